@@ -237,7 +237,7 @@ class Members(Line, tag="members", frozen=True, kw_only=True, gc=False):
 
 
 class Fault(Line, tag="fault", frozen=True, kw_only=True, gc=False):
-    """Something that was broken on purpose, and when it was mended.
+    """Something that was broken on purpose, and when it was healed.
 
     What it does to availability is said in words that need no knowledge of its kind: who could not
     take part, and which ways were closed.
@@ -248,7 +248,7 @@ class Fault(Line, tag="fault", frozen=True, kw_only=True, gc=False):
     parameters: dict[str, Any] = {}
     start_us: int
     end_us: int | None = None
-    """When it was mended; None where the run ended first."""
+    """When it was healed; None where the run ended first."""
     down: tuple[str, ...] = ()
     """Nodes that were dead, stopped or unable to save because of it."""
     cuts: tuple[tuple[str, str], ...] = ()

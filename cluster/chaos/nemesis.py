@@ -76,7 +76,7 @@ class Nemesis:
     def begin(
         self, injection: Injection, *, begun: asyncio.Future[Effect] | None = None
     ) -> asyncio.Task[None]:
-        """Begin one fault now; the task ends when it is mended.
+        """Begin one fault now; the task ends when it is healed.
 
         `begun` is told what it does as soon as it is at work, or that it cannot strike.
         """
@@ -85,9 +85,9 @@ class Nemesis:
         return task
 
     async def heal(self) -> None:
-        """End every fault, and return when all is mended; raises what went wrong in one.
+        """End every fault, and return when all is healed; raises what went wrong in one.
 
-        Who stops waiting for it, as at a Ctrl-C, stops no mending half-way: it may be called again.
+        Cancelling the call, as Ctrl-C does, interrupts no heal half-way: it may be called again.
         """
         self._context.healing.set()
         if self._tasks:
@@ -95,7 +95,7 @@ class Nemesis:
         self.raise_failure()
 
     def give_up(self) -> None:
-        """End every fault without mending what takes long: the site is going down."""
+        """End every fault without repairing what takes long: the site is going down."""
         self._context.healing.set()
         for task in self._tasks:
             task.cancel()

@@ -161,7 +161,7 @@ async def _release(context: FaultContext, names: Sequence[str]) -> None:
 
 
 async def _serve(context: FaultContext, names: Sequence[str]) -> None:
-    """Wait until nodes answer, unless another fault holds them: only then is this one mended.
+    """Wait until nodes answer, unless another fault holds them: only then is this one healed.
 
     On a busy machine a start takes seconds, and who else dies meanwhile takes the majority along.
     """

@@ -83,7 +83,7 @@ def check_service(tally: Tally, case: Case) -> Availability:
     pace = Pace(each.line for each in case.every(Machine))
     work = _Work(case, pace)
     gaps = [_check_period(tally, case, work, each) for each in periods if each.is_connected]
-    recoveries = [_mend(work, periods, each) for each in case.every(Fault)]
+    recoveries = [_recovery_from(work, periods, each) for each in case.every(Fault)]
     recoveries = [
         replace(each, is_judged=_check_heal(tally, case, work, periods, each))
         for each in recoveries
@@ -171,7 +171,7 @@ def _around(work: _Work, gap: Gap) -> tuple[int, ...]:
     return (*(each.line for each in commits), *(() if waited is None else (waited.number,)))
 
 
-def _mend(work: _Work, periods: list[Period], each: Numbered[Fault]) -> Recovery:
+def _recovery_from(work: _Work, periods: list[Period], each: Numbered[Fault]) -> Recovery:
     fault = each.line
     heal = None if fault.end_us is None else work.next_commit(fault.end_us)
     lasted_us = _LASTING_US if fault.end_us is None else fault.end_us - fault.start_us

@@ -81,7 +81,7 @@ class Trouble:
         return self._keep(self._cluster.begin(self._fault).result(_BEGIN_S))
 
     def end(self) -> None:
-        """End it, and return when all that it broke is mended."""
+        """End it, and return when all that it broke is repaired."""
         if self._strike is not None:
             self._cluster.end(self._strike).result(_END_S)
 

@@ -80,7 +80,7 @@ class Clients:
         self.unheard.clear()
 
     def call(self, machine: Machine, action: Callable[[Machine], None]) -> None:
-        """A call is at a machine's door, if the way there is open."""
+        """Deliver a call to a machine, unless clients are cut off from it."""
         if self.unreachable[machine.number] > 0:
             self._trace.coverage["calls cut off"] += 1
         else:

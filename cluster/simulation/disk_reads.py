@@ -111,8 +111,8 @@ class DiskReads:
         self._world.trace.coverage["blocks repaired"] += is_repaired
         if is_repaired:
             self._world.watch.repaired(self._machine, block)
-        mending = self._machine.running.fetching.block_repair
-        self._machine.when_awake(partial(mending.written, block.index, is_repaired=is_repaired))
+        repair = self._machine.running.fetching.block_repair
+        self._machine.when_awake(partial(repair.written, block.index, is_repaired=is_repaired))
 
     def _scrub(self, scrubber: Scrubber) -> None:
         if not self._machine.is_paused:

@@ -85,7 +85,7 @@ class Nemesis:
                 self._plan(random, rates[kind] / MINUTE_S, strike)
 
     def stop(self) -> None:
-        """All faults are over: mend what is broken, start what is down."""
+        """All faults are over: repair what is broken, start what is down."""
         self.is_over = True
         self._network.calm()
         for machine in self._machines:
@@ -222,7 +222,7 @@ class Nemesis:
             self._for_a_while(random, links, longest_s=0.4)
 
     def _swizzle(self, random: Random) -> None:
-        """Cut some nodes off one by one, and mend them one by one in another order.
+        """Cut some nodes off one by one, and reconnect them one by one in another order.
 
         FoundationDB's "swizzle-clogging": rare states come up while only some are back.
         """

@@ -52,7 +52,7 @@ Seen = tuple[object, ...]
 
 
 class Page(NamedTuple):
-    """A question for a user's history, as the faces put it."""
+    """A question for a user's history, as the APIs put it."""
 
     user: str
     after: Place | None

@@ -1,6 +1,6 @@
 """One run: a cluster, its clients and its nemesis in one event queue, checked after every event.
 
-`simulate` lets faults rage for the scenario's time, then mends everything and demands progress:
+`simulate` injects faults for the scenario's time, then heals everything and demands progress:
 every node answers a read and records a transaction within five seconds, and all have one head. What
 breaks a rule, or raises in shipped code, ends the run as a violation. Relies on every other file of
 this folder.

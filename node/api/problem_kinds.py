@@ -1,6 +1,6 @@
 """Every kind of problem the HTTP API answers with (RFC 9457), and the error that carries one.
 
-A `ProblemError` is the one exception a handler raises for what is the client's to mend. Clients
+A `ProblemError` is the one exception a handler raises for what the client has to fix. Clients
 know these kinds as well, so this relies on `shapes` alone.
 """
 

@@ -148,7 +148,7 @@ class ClientPort:
         source = source_of(host)
         is_free = self._by_source[source] < self.limits.connections_per_source
         if is_free and len(self._connections) >= self._max_connections:
-            is_free = self._crowd_out_stranger()
+            is_free = self._evict_unauthenticated()
         if not is_free:
             self._turned_away += 1
             return False
@@ -159,7 +159,7 @@ class ClientPort:
         self._by_source[source] += 1
         return True
 
-    def _crowd_out_stranger(self) -> bool:
+    def _evict_unauthenticated(self) -> bool:
         """Drops the oldest connection in its handshake; False where all are through it."""
         for connection in self._connections:
             if connection.is_stranger:

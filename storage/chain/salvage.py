@@ -358,19 +358,19 @@ class Salvage:
 
     def _scan(self) -> WriteMarker:
         """Note every row that may be of use; the marker of the last write."""
-        witnesses: list[WriteMarker] = []
+        markers: list[WriteMarker] = []
         for page in range(self._pages.count):
             if self._pages.flags(page) != LEAF:
                 continue
             for position, item in enumerate(self._pages.items(page)):
                 if item.key == WRITE_MARKER_KEY:
                     marker = decode_write_marker(self._pages.value(item))
-                    witnesses += [] if marker is None else [marker]
+                    markers += [] if marker is None else [marker]
                 elif len(item.key) == NUMBER.size:
                     self._note(page << _POSITION_BITS | position, item)
-        return self._last(witnesses)
+        return self._last(markers)
 
-    def _last(self, witnesses: Sequence[WriteMarker]) -> WriteMarker:
+    def _last(self, markers: Sequence[WriteMarker]) -> WriteMarker:
         """The marker of the last write. One page is damaged, as a rule: not all that tells it.
 
         The meta pages are of the last write and the one before. Where one of them is not sound, or
@@ -388,7 +388,7 @@ class Salvage:
         ]
         in_a_row = len(written) > 1 and max(written) - min(written) <= 1
         # Of two with one number the one in use comes first: the other's write was cut short.
-        found = [marker for marker in in_use if marker] + list(witnesses)
+        found = [marker for marker in in_use if marker] + list(markers)
         for marker in sorted(found, key=lambda one: one.transaction, reverse=True):
             beyond = [marker.transaction - number for number in written]
             if in_a_row and max(written) > marker.transaction:

@@ -8,7 +8,7 @@ the last one.
 
 A write that a crash cuts short before its meta page leaves a marker too, and LMDB gives its number
 to the next write. So the first save after a store was opened is preceded by a write that changes
-nothing but this row. Whichever of the two witnesses is found then, nothing is forgotten that was
+nothing but this row. Whichever of the two markers is found then, nothing is forgotten that was
 promised under that number: the one that was cut short says what was asked of the member, as if the
 crash had come a moment later. If this write is cut short as well, the next start finds the same
 last write and takes the same number again. So what is promised has a number that no marker had.

@@ -5,7 +5,7 @@
 
 Tests here are plain functions: Playwright's own event loop runs while a browser is open, so that a
 coroutine could not. Use `bitnexus.Ledger` to record, and `cluster.nemesis.kill("node2")` with
-`with` to break things; who breaks more than can be mended asks for `ledger_cluster`, which is for
+`with` to break things; a test that does lasting damage asks for `ledger_cluster`, which is for
 one test alone. Relies on Debian's `chromium` on PATH: without it the tests are skipped.
 """
 

@@ -111,7 +111,7 @@ async def test_killed_nodes_lose_nothing_and_record_nothing_twice(tmp_path):
     check_chains(folders.values(), callers)
 
 
-async def test_both_faces_of_a_cluster_know_the_same_ids(tmp_path):
+async def test_http_and_client_port_know_the_same_ids(tmp_path):
     """A retry over HTTP has the port's receipt, a conflict is one on both, a batch is shared."""
     options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(nodes=1, http_port=0))
     async with LocalCluster(options) as cluster:

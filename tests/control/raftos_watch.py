@@ -1,6 +1,6 @@
 """Shows raftos to the project's own checkers, and writes down what they say.
 
-`RaftosView` has the public face of our `Raft`, so that `consensus.invariants` examines raftos by
+`RaftosView` has the interface of our `Raft`, so that `consensus.invariants` examines raftos by
 the very code that examines ours; `Watch` adds, as `cluster.simulation.watch` does, that nobody
 votes for two candidates of one term. Nothing is stopped by a breach: raftos goes on, and the first
 breach of each rule is kept. What clients saw goes through `cluster.checker.check`.

@@ -159,7 +159,7 @@ class FakeNode:
             call.settle(slot, outcome)
 
     def abandon(self, call, slot=None):
-        """Answer no more, or note who of a crowd has gone."""
+        """Cancel the call, or note which client of a batch has left."""
         self.abandoned.append((call, slot))
         if slot is None or len(call.ids) == 1:
             self.calls[call].cancel()

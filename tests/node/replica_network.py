@@ -39,7 +39,7 @@ class EmptyIndex:
         return []
 
 
-class Seat:
+class Host:
     """One member: what survives a crash (key and chain), and the replica that runs now."""
 
     def __init__(self, key, chain):
@@ -75,36 +75,36 @@ class ReplicaNetwork:
         self.saves_held = set()
         self.lost = []
         self._wire = deque()
-        self.seats = {bytes(key.verify_key): Seat(key, MemoryChain(self.genesis)) for key in keys}
-        for seat in self.seats.values():
-            self.start(seat.member)
+        self.seats = {bytes(key.verify_key): Host(key, MemoryChain(self.genesis)) for key in keys}
+        for host in self.seats.values():
+            self.start(host.member)
 
     def start(self, member):
         """Starts a member from what its chain holds."""
-        seat = self.seats[member]
+        host = self.seats[member]
         recent = RecentIndex()
-        sealer = Sealer(seat.key, self.genesis.hash, self.random)
+        sealer = Sealer(host.key, self.genesis.hash, self.random)
         raft = Raft(
             config=RaftConfig(),
             member=member,
             cluster_id=self.genesis.hash,
             sealer=sealer,
-            chain=seat.chain,
-            hard_state=seat.chain.hard_state,
+            chain=host.chain,
+            hard_state=host.chain.hard_state,
             applied_index=0,
             random=self.random,
         )
-        seat.replica = Replica(
+        host.replica = Replica(
             raft=raft, recent=recent, lookup=Lookup(EmptyIndex(), recent), limits=self.limits
         )
-        seat.replica.tick(self.now_us, GENESIS_US + self.now_us)
-        return seat.replica
+        host.replica.tick(self.now_us, GENESIS_US + self.now_us)
+        return host.replica
 
     def crash(self, member):
         """Ends a member; a save under way is lost."""
-        seat = self.seats[member]
-        seat.replica = None
-        seat.save = None
+        host = self.seats[member]
+        host.replica = None
+        host.save = None
 
     def isolate(self, member):
         """Cuts a member off, both ways."""
@@ -119,7 +119,7 @@ class ReplicaNetwork:
     @property
     def running(self):
         """The replicas that run."""
-        return [seat.replica for seat in self.seats.values() if seat.replica is not None]
+        return [host.replica for host in self.seats.values() if host.replica is not None]
 
     @property
     def leader(self):
@@ -172,22 +172,22 @@ class ReplicaNetwork:
 
     def _pump_all(self):
         busy = False
-        for seat in self.seats.values():
-            if seat.replica is None:
+        for host in self.seats.values():
+            if host.replica is None:
                 continue
-            effects = seat.replica.pump()
+            effects = host.replica.pump()
             for target, _lane, message in effects.envelopes:
-                self._wire.append((seat.member, target, encode_message(message)))
+                self._wire.append((host.member, target, encode_message(message)))
             for serving in effects.servings:
-                reply = encode_message(serve(seat.chain, serving, on_damage=_ignored))
-                self._wire.append((seat.member, serving.target, reply))
-                seat.replica.fetching.served(serving.target)
+                reply = encode_message(serve(host.chain, serving, on_damage=_ignored))
+                self._wire.append((host.member, serving.target, reply))
+                host.replica.fetching.served(serving.target)
                 busy = True
             for one in effects.recorded:
-                one.settle(seat.chain.block(one.place.index))
+                one.settle(host.chain.block(one.place.index))
             if effects.save is not None:
-                assert seat.save is None, "one save in flight"
-                seat.save = effects.save
+                assert host.save is None, "one save in flight"
+                host.save = effects.save
             busy = busy or bool(effects.envelopes) or effects.save is not None or effects.more
         return busy
 
@@ -204,14 +204,14 @@ class ReplicaNetwork:
         return True
 
     def _save_one(self):
-        for seat in self.seats.values():
-            if seat.save is None or seat.replica is None or seat.member in self.saves_held:
+        for host in self.seats.values():
+            if host.save is None or host.replica is None or host.member in self.saves_held:
                 continue
-            save, seat.save = seat.save, None
-            seat.chain.save(
+            save, host.save = host.save, None
+            host.chain.save(
                 hard_state=save.hard_state, truncate_from=save.truncate_from, blocks=save.blocks
             )
-            seat.replica.saved(save)
+            host.replica.saved(save)
             return True
         return False
 

@@ -64,7 +64,7 @@ def test_what_cannot_be_used_keeps_a_node_from_starting(tmp_path, files, detail)
 
 
 def test_a_file_that_turns_bad_leaves_what_was_there(tmp_path):
-    """It is an alarm until it is mended; what has not changed is not read again."""
+    """It is an alarm until it is fixed; what has not changed is not read again."""
     file = tmp_path / "access.toml"
     write_clients(file)
     credentials = Credentials(config_for(tmp_path, access_file=file))
@@ -270,7 +270,7 @@ def test_what_is_no_token_is_not_shown(token):
 
 @pytest.mark.asyncio
 async def test_who_speaks_no_tls_keeps_nobody_waiting(tmp_path, monkeypatch):
-    """Others get in though one source has every seat."""
+    """Other clients get in though one source has used up the connection limit."""
     monkeypatch.setattr("bitnexus.node.http.server._MAX_ENCRYPTED", 8)
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         silent = [await asyncio.open_connection(server.host, server.port) for _ in range(20)]

@@ -165,7 +165,7 @@ def test_no_write_is_hidden_by_a_wrong_number(path, blocks, page, bit):
 
 
 def test_an_old_vote_is_never_taken_for_the_last(path, blocks):
-    """Pages of earlier writes lie in the file with witnesses of their own, each with its digest."""
+    """Pages of earlier writes lie in the file with markers of their own, each with its digest."""
     pages = PageFile(path)
     newest = max(meta.transaction for meta in (pages.meta(0), pages.meta(1)) if meta)
     salvage = Salvage(path, blocks[0])
@@ -207,7 +207,7 @@ def test_a_damaged_size_takes_no_memory(path, blocks):
 
 
 def test_a_vote_that_was_cut_short_never_takes_the_place_of_one_that_was_sent(path, author):
-    """After a crash LMDB gives its next write the same number, and both witnesses may be there."""
+    """After a crash LMDB gives its next write the same number, and both markers may be there."""
     file = path / "data.mdb"
     with closing(open_store(path, genesis=author.genesis)) as store:
         store.save(hard_state=None, truncate_from=None, blocks=author.blocks(9))
@@ -225,14 +225,14 @@ def test_a_vote_that_was_cut_short_never_takes_the_place_of_one_that_was_sent(pa
         Salvage(path, author.genesis)
 
 
-def test_of_two_witnesses_of_one_number_the_one_in_use_counts(path, blocks):
+def test_of_two_write_markers_of_one_number_the_one_in_use_counts(path, blocks):
     """The other one is of a write that was cut short, and its blocks may be nowhere."""
     salvage = Salvage(path, blocks[0])
     cut_short = msgspec.structs.replace(salvage.marker, last_hash=b"x" * 32)
     assert salvage.marker == salvage._last([cut_short, salvage.marker])
 
 
-def test_a_save_that_was_refused_halfway_leaves_no_witness(path, author, monkeypatch):
+def test_a_save_that_was_refused_halfway_leaves_no_write_marker(path, author, monkeypatch):
     """The map was full, and there was no room to grow it: what is written next tells the truth."""
     store = open_store(path, genesis=author.genesis)
     store.save(hard_state=HardState(1, None, 0), truncate_from=None, blocks=author.blocks(1))

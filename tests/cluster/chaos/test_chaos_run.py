@@ -20,7 +20,7 @@ from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Fault, Mix, Scenario, Workload
-from tests.cluster.chaos.witness import among_clients
+from tests.cluster.chaos.driver import among_clients
 
 pytestmark = pytest.mark.cluster
 
@@ -126,11 +126,11 @@ def test_members_are_wiped_and_replaced_and_strangers_are_kept_out(tmp_path):
     )
 
     async def work(context):
-        async with among_clients(scenario, context) as witness:
+        async with among_clients(scenario, context) as driver:
             for kind in (FaultKind.WRONG_CLUSTER, FaultKind.DUPLICATE):
-                await witness.strike(kind, "node1", for_s=1.5)
-            await (await witness.strike(FaultKind.MEMBER_CHANGE, for_s=0.5))
-            await (await witness.strike(FaultKind.WIPE, "node2", for_s=0.0))
+                await driver.strike(kind, "node1", for_s=1.5)
+            await (await driver.strike(FaultKind.MEMBER_CHANGE, for_s=0.5))
+            await (await driver.strike(FaultKind.WIPE, "node2", for_s=0.0))
 
     out = tmp_path / "out"
     verdict = run_soundly(RunOptions(scenario=scenario, out=out, work=work))
@@ -191,7 +191,7 @@ def writes_during(out, kind):
     """How many were offered to a fault's target while it lasted, and how many recorded by then."""
     lines = list(HistoryReader(out / "history.jsonl"))
     (fault,) = (line for line in lines if isinstance(line, FaultLine) and line.kind == kind)
-    assert fault.end_us is not None, "it was mended"
+    assert fault.end_us is not None, "it was healed"
     last_us = fault.end_us
     asked = [
         line

@@ -130,9 +130,9 @@ def test_a_folder_that_cannot_be_made_is_named(good):
 def test_more_clients_than_files_may_be_open_are_refused(tmp_path, monkeypatch):
     """Before anything starts: a harness without descriptors would accuse a sound cluster."""
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 4_096))
-    scenario = tmp_path / "crowd.toml"
+    scenario = tmp_path / "overload.toml"
     scenario.write_text(
-        "name = 'crowd'\nstory = 'Too many.'\n[[workload]]\nkind = 'bursts'\nclients = 40\n"
+        "name = 'overload'\nstory = 'Too many.'\n[[workload]]\nkind = 'bursts'\nclients = 40\n"
     )
     result = run("chaos", "run", str(scenario), "--out", str(tmp_path / "out"))
     assert ExitCode.CONFIG == result.code

@@ -177,11 +177,11 @@ def test_the_true_history_is_sound():
 def test_what_was_measured():
     """The longest gap while a majority was asked, the heal, and the failover."""
     availability = judge(list(true_history().values())).availability
-    (mending,) = availability.recoveries
+    (recovery,) = availability.recoveries
 
     assert 20 * S == availability.connected_us
     assert 3 == availability.commits
-    assert (3.1 * S, 6.1 * S) == (mending.heal_us, mending.failover_us)
+    assert (3.1 * S, 6.1 * S) == (recovery.heal_us, recovery.failover_us)
     # Nobody asked between the second write and the third.
     assert 0.1 * S == availability.longest_gap.length_us
 
@@ -197,8 +197,8 @@ def test_what_was_measured():
 )
 def test_what_is_no_failover(fields):
     """A follower's end, a pause too short to be missed, the end of a majority."""
-    (mending,) = judge(changed("fault", **fields)).availability.recoveries
-    assert mending.failover_us is None
+    (recovery,) = judge(changed("fault", **fields)).availability.recoveries
+    assert recovery.failover_us is None
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Faults that end: what they have broken is mended, whoever waits for it.
+"""The end of a fault: it is healed in full, even if the caller stops waiting.
 
 Relies on a fault made for the purpose, in the place of a change of members.
 """

@@ -1,6 +1,6 @@
 """The harness finds what is planted: defective nodes as real processes, and healthy ones beside.
 
-Clients work as in every run, and a witness among them waits for what has to happen instead of
+Clients work as in every run, and a driver among them waits for what has to happen instead of
 trusting to time: each defect shows on a slow machine too. Relies on `defective_node.py`, which is
 no part of the project's packages.
 """
@@ -18,7 +18,7 @@ from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario, Workload
-from tests.cluster.chaos.witness import TIMEOUT_S, among_clients
+from tests.cluster.chaos.driver import TIMEOUT_S, among_clients
 
 pytestmark = pytest.mark.cluster
 
@@ -31,33 +31,33 @@ SCENARIO = Scenario(
 )
 
 
-async def partition(witness):
+async def partition(driver):
     """The leader is cut off, the others record something, and then that leader is asked for it."""
-    old = await witness.context.observer.wait_for_leader(TIMEOUT_S)
-    await witness.strike(FaultKind.ISOLATE, old)
-    offer = witness.offer()
-    await witness.record(offer, *(name for name in witness.context.site.names if name != old))
-    read, _ = await witness.caller.read(old, offer.user, limit=10)
-    witness.context.journal.add(read)
+    old = await driver.context.observer.wait_for_leader(TIMEOUT_S)
+    await driver.strike(FaultKind.ISOLATE, old)
+    offer = driver.offer()
+    await driver.record(offer, *(name for name in driver.context.site.names if name != old))
+    read, _ = await driver.caller.read(old, offer.user, limit=10)
+    driver.context.journal.add(read)
 
 
-async def power_cut(witness):
+async def power_cut(driver):
     """All nodes die the moment that something was recorded."""
-    await witness.record(witness.offer(), *witness.context.site.names)
-    await witness.strike(FaultKind.KILL, "all")
+    await driver.record(driver.offer(), *driver.context.site.names)
+    await driver.strike(FaultKind.KILL, "all")
 
 
-async def retry(witness):
+async def retry(driver):
     """What was recorded is offered again, at every node; one that records it twice then ends."""
-    offer = witness.offer()
-    await witness.record(offer, *witness.context.site.names)
-    for node in witness.context.site.names:
-        await witness.caller.write(node, offer)
+    offer = driver.offer()
+    await driver.record(offer, *driver.context.site.names)
+    for node in driver.context.site.names:
+        await driver.caller.write(node, offer)
 
 
-async def crash(witness):
+async def crash(driver):
     """No fault at all, until a node has ended by itself and was started again."""
-    news, nodes = witness.context.observer.news, witness.context.site.nodes
+    news, nodes = driver.context.observer.news, driver.context.site.nodes
     processes = [node.process for node in nodes.values()]
     async with asyncio.timeout(TIMEOUT_S), news:
         await news.wait_for(lambda: any(process.starts > 1 for process in processes))
@@ -79,8 +79,8 @@ def verdict_of(folder, defect, story):
     scenario = msgspec.structs.replace(SCENARIO, nodes=3 if story is partition else 1)
 
     async def work(context):
-        async with among_clients(scenario, context) as witness:
-            await story(witness)
+        async with among_clients(scenario, context) as driver:
+            await story(driver)
 
     options = RunOptions(
         scenario=scenario,

@@ -77,7 +77,7 @@ async def test_a_proof_waits_for_its_slot_as_pages_do(stage):
 
 @pytest.mark.asyncio
 async def test_a_damaged_block_is_no_proof(stage, monkeypatch):
-    """503 and told on, so that it is mended; a damaged tree is 503 as well."""
+    """503, and reported so that it is repaired; a damaged tree is 503 as well."""
     await stage.record(id=ID)
     stage.node.damaged = {1}
     problem_of(await stage.get(f"{LEDGER}/proofs/{ID}"), 503, "unavailable")

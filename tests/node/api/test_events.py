@@ -197,7 +197,7 @@ def test_small_events_count_with_all_they_take(node):
 
 @pytest.mark.asyncio
 async def test_a_damaged_block_ends_the_stream_with_its_problem(node, follow):
-    """All before it come, nothing after it does, and once it is mended the client goes on."""
+    """All before it come, nothing after it does, and after its repair the client goes on."""
     seal(node, count=8)
     node.damaged = {4}
     feed = EventFeed(node.applied_blocks)

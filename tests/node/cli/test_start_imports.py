@@ -30,7 +30,7 @@ except SystemExit: pass
 @pytest.mark.parametrize(
     ("module", "later"),
     [
-        # The index process starts first, and what the faces and PostgreSQL need comes meanwhile.
+        # The index process starts first, and what the servers and PostgreSQL need comes meanwhile.
         ("bitnexus.node.__main__", {"httptools", "httpx", "psycopg", "rich.console", "typer"}),
         ("bitnexus.node.index.process", {"asyncio", "psycopg", "structlog", "zmq"}),
     ],

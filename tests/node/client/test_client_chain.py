@@ -38,7 +38,7 @@ def twins(count):
 
 
 @asynccontextmanager
-async def faces(*nodes):
+async def http_apis(*nodes):
     """The api of each, until the end."""
     async with AsyncExitStack() as stack:
         servers = [HttpServer(node, "127.0.0.1", 0) for node in nodes]
@@ -63,7 +63,7 @@ async def test_a_consumer_goes_on_at_another_node():
     for node in nodes:
         seal(node, count=4)
     seen = []
-    async with faces(*nodes) as servers, client_of(servers) as ledger:
+    async with http_apis(*nodes) as servers, client_of(servers) as ledger:
         stopped = 0
         async with aclosing(ledger.events(0)) as events:
             async for block in events:
@@ -109,7 +109,7 @@ async def test_a_damaged_block_is_read_elsewhere():
         seal(node, count=6)
     nodes[0].damaged = {3}
     async with (
-        faces(*nodes) as servers,
+        http_apis(*nodes) as servers,
         client_of(servers) as ledger,
         aclosing(ledger.events(0)) as events,
     ):
@@ -123,7 +123,7 @@ async def test_two_chains_are_told_apart():
     for node in nodes:
         seal(node, count=3)
     nodes[0].damaged = {2}
-    async with faces(*nodes) as servers, client_of(servers) as ledger:
+    async with http_apis(*nodes) as servers, client_of(servers) as ledger:
         with pytest.raises(ProtocolError, match="block 2 is not of the chain"):
             async for _ in ledger.events(0):
                 pass
@@ -135,7 +135,7 @@ async def test_a_block_that_no_node_has_ends_in_time():
     (node,) = twins(1)
     seal(node, count=3)
     node.damaged = {2}
-    async with faces(node) as servers, client_of(servers, timeout_s=0.2) as ledger:
+    async with http_apis(node) as servers, client_of(servers, timeout_s=0.2) as ledger:
         with pytest.raises(UnavailableError):
             async for _ in ledger.events(2):
                 pass
@@ -299,10 +299,10 @@ async def test_who_was_no_member_yet_leaves_the_proof_to_others():
         await node.administration.add(late, timeout_s=1)
     nodes[0].proving._signing_key = key
     wanted = UUID(bytes=transaction_id(nodes[0].blocks[1].transactions[0]))
-    async with faces(*nodes) as servers, client_of(servers) as ledger:
+    async with http_apis(*nodes) as servers, client_of(servers) as ledger:
         assert "node4" == (await ledger.proof(wanted)).signer.name
         assert "node1" == (await ledger.proof(wanted, size=3)).signer.name
-    async with faces(nodes[0]) as servers, client_of(servers, timeout_s=0.2) as ledger:
+    async with http_apis(nodes[0]) as servers, client_of(servers, timeout_s=0.2) as ledger:
         with pytest.raises(UnavailableError, match="no member yet when the chain had 3 blocks"):
             await ledger.proof(wanted, size=3)
 
@@ -348,13 +348,13 @@ async def test_a_later_head_continues_the_one_that_is_known():
     seal(other, count=3, size=11)
     seal(one, count=2)
     seal(other, count=2)
-    async with faces(one) as servers, client_of(servers) as ledger:
+    async with http_apis(one) as servers, client_of(servers) as ledger:
         signed = await ledger.head(3)
         assert 6 == (await ledger.consistency(signed)).head.size
         old = signed.head
         assert 6 == (await ledger.consistency(old)).head.size
         assert 4 == (await ledger.consistency(old, 4)).head.size
-    async with faces(other) as servers, client_of(servers) as ledger:
+    async with http_apis(other) as servers, client_of(servers) as ledger:
         with pytest.raises(ProtocolError, match="not of the head that is known"):
             await ledger.consistency(old)
         assert 3 == parse_head((await ledger.head(3)).note).head.size

@@ -40,10 +40,10 @@ def _begin():
 
 
 class Desk:
-    """A crowd, and the requests that it makes; each waits until the test lets it go on."""
+    """A coalescer, and the requests that it makes; each waits until the test releases it."""
 
     def __init__(self):
-        self.crowd = Coalescer(_begin, self._record_one, self._try_many)
+        self.coalescer = Coalescer(_begin, self._record_one, self._try_many)
         self.requests = []
         self.gate = asyncio.Event()
         self.instead = {}
@@ -53,7 +53,7 @@ class Desk:
     def call(self, number, size_bytes=100, timeout_s=LONG_S):
         """A caller with the transaction of that number."""
         new = NewTransaction(id=uuid.UUID(int=number), user_id="a", kind="k", payload=1)
-        return asyncio.create_task(self.crowd.record(new, size_bytes, timeout_s=timeout_s))
+        return asyncio.create_task(self.coalescer.record(new, size_bytes, timeout_s=timeout_s))
 
     async def _record_one(self, new, _attempts):
         return (await self._answer([new]))[0]
@@ -214,7 +214,7 @@ async def test_closing_leaves_nobody_waiting():
     desk = Desk()
     calls = [desk.call(number) for number in range(5)]
     await desk.settle()
-    desk.crowd.close()
+    desk.coalescer.close()
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     assert [UnknownOutcomeError] * 2 + [UnavailableError] * 3 == [type(one) for one in outcomes]
 

@@ -214,7 +214,7 @@ async def work(turns, name, done):
     done.append(name)
 
 
-async def test_a_crowd_is_spread_over_turns_of_the_loop():
+async def test_a_burst_is_spread_over_turns_of_the_loop():
     """Ten at once, three in a turn, in the order in which they came."""
     turns = Turns(per_turn=3)
     done = []
@@ -286,7 +286,7 @@ async def test_what_waits_to_be_read_is_announced():
 
 
 async def test_no_body_is_taken_for_more_than_a_batch():
-    """However long it is: who sends nonsense must not close the door for others."""
+    """However long it is: a client that sends nonsense must not block the others."""
     assert MAX_BATCH_TRANSACTIONS == await announced(Bodies(), [MAX_BODY_BYTES])
 
 

@@ -129,7 +129,7 @@ async def blocks_of(node, last):
     return blocks
 
 
-async def expect_healing(configs, last):
+async def expect_repair(configs, last):
     """All run, read as one, record, and hold the same rows in the end."""
     async with AsyncExitStack() as stack:
         nodes = [Node(quick(config)) for config in configs]
@@ -159,7 +159,7 @@ async def test_all_but_one_lose_pages_of_a_kind(folders, kinds):
         assert all(found), "there are pages of every kind"
         for numbers in found:
             flip_pages(config, numbers[:: 1 + len(numbers) // 6])
-    await expect_healing(configs, indexes[-1])
+    await expect_repair(configs, indexes[-1])
 
 
 @pytest.mark.asyncio(loop_scope="module")
@@ -169,7 +169,7 @@ async def test_each_has_lost_something_else(folders):
     for config, kind in zip(configs, ("headers", "bodies", "overflow"), strict=True):
         numbers = pages_of(config, kind)
         flip_pages(config, numbers[: max(1, len(numbers) // 3)])
-    await expect_healing(configs, indexes[-1])
+    await expect_repair(configs, indexes[-1])
 
 
 @pytest.mark.asyncio(loop_scope="module")

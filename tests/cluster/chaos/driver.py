@@ -1,4 +1,4 @@
-"""A client that waits for what has to happen, so that a test need not trust to time.
+"""A client that drives a test: it injects faults and waits for their effects, never for a time.
 
 Relies on the harness's own caller and nemesis.
 """
@@ -13,7 +13,7 @@ from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.scenario import Fault, injection
 from bitnexus.cluster.chaos.workloads import ClientGroup
 
-WITNESS = 700_000
+DRIVER = 700_000
 """Its number among the clients."""
 TIMEOUT_S = 60.0
 LONG_S = 600.0
@@ -21,19 +21,19 @@ LONG_S = 600.0
 PAUSE_S = 0.05
 
 
-class Witness:
+class Driver:
     """A client that sees to it that something happens, and a nemesis at its side."""
 
     def __init__(self, context):
         self.context = context
-        self.caller = Caller(WITNESS, context.site, context.journal)
+        self.caller = Caller(DRIVER, context.site, context.journal)
         self.nemesis = Nemesis(context)
         self._ids = self._faults = 0
 
     def offer(self):
-        """A new transaction of the witness."""
+        """A new transaction of the driver."""
         self._ids += 1
-        return Offer(id=UUID(int=self._ids), user="witness", kind="chaos", payload=self._ids)
+        return Offer(id=UUID(int=self._ids), user="driver", kind="chaos", payload=self._ids)
 
     async def record(self, offer, *nodes):
         """Offer it to one of these nodes after the other, until one has recorded it."""
@@ -57,12 +57,12 @@ class Witness:
 
 @asynccontextmanager
 async def among_clients(scenario, context):
-    """A witness, while clients work as the scenario says; what it broke is mended in the end."""
-    clients, witness = ClientGroup(scenario, context.site, context.journal), Witness(context)
+    """A driver, while clients work as the scenario says; its faults are healed in the end."""
+    clients, driver = ClientGroup(scenario, context.site, context.journal), Driver(context)
     clients.start()
     try:
-        yield witness
-        await witness.nemesis.heal()
+        yield driver
+        await driver.nemesis.heal()
     finally:
         await clients.stop()
-        await witness.caller.close()
+        await driver.caller.close()
