@@ -198,7 +198,7 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
 
 
 def remembers(chain: ChainStore, member: MemberId) -> bool:
-    """Whether a chain's store holds what this member has promised.
+    """Whether a chain's store holds this member's durable state.
 
     One that no node has opened since an earlier version wrote it does not say whose it is, and is
     taken for the member's own.

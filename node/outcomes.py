@@ -246,7 +246,7 @@ class UnknownChangeError(LedgerError):
 
 
 class LostChainError(LedgerError):
-    """The chain of a node that has run before is gone, and with it what it promised to others."""
+    """The chain of a node that has run before is gone, and with it its durable state."""
 
 
 class RefusedError(LedgerError):

@@ -220,7 +220,7 @@ class Administrator:
         site.switch_off_us = None
 
     def _set_up(self, site: Site) -> None:
-        """A new data folder, with a new key: the old one has forgotten what it promised."""
+        """A new data folder, with a new key: the old one has lost its durable state."""
         machine = site.machine
         if machine.in_service or not site.is_wanted:
             return

@@ -179,7 +179,7 @@ class Scenario:
 
 @unique
 class Boundary(StrEnum):
-    """Between which two steps a machine crashes: what separates a promise from what it rests on."""
+    """Between which two steps a machine crashes: they separate a message from the save it needs."""
 
     BEFORE_SENDING = "before anything left"
     BEFORE_SAVE = "after sending, before the save"

@@ -3,7 +3,7 @@
 Cheap, since it compares with what it saw last: only what changed is examined, against the members
 that run and against the one committed chain, which it writes down as members first commit it. What
 it demands is in `consensus.invariants` and, beyond that, what only the whole cluster can see: what
-a message promises is durable when it leaves, a leader has the votes of a majority, what is
+a message vouches for is durable when it leaves, a leader has the votes of a majority, what is
 committed lies on the disks of a majority for ever, every saved block is sound, ids are unique, and
 a client hears only what is true: each receipt, each conflict, each row of each page and each place
 of an id, at the moment the node answers. Majorities are those of the members in force
@@ -96,7 +96,7 @@ class Watch:
         self._trace.coverage["restarts"] += machine.life > 1
 
     def crashed(self, machine: Machine) -> None:
-        """A machine is gone; what it had promised is on its disk."""
+        """A machine is gone; its durable state is on its disk."""
         raft = machine.running.raft
         self.members.look(machine)
         if raft.log.saved_index < raft.log.last_index:
@@ -265,7 +265,7 @@ class Watch:
     # What leaves a machine
 
     def leaves(self, machine: Machine, target: MemberId, message: AnyMessage) -> None:
-        """What a message promises must be durable at the moment it leaves (paper, figure 2)."""
+        """The state behind a message must be durable when the message leaves (paper, figure 2)."""
         assert machine.member not in self.members.dead, (
             f"{machine.name} speaks under the key of a wiped disk"
         )

@@ -4,7 +4,7 @@ Backups, restored nodes and restored checkpoints are all made by this one way, s
 blocks come from, a chain that does not hold from genesis to its end never comes to be. Its hard
 state says that the blocks are committed, and nothing of votes: it is no member's memory. So its
 store is marked as restored, and `node.bootstrap` lets it be taken up only under a key that never
-promised anything. Relies on `node.offline.audit` for every rule and on the chain store.
+voted or acknowledged a block. Relies on `node.offline.audit` for every rule and on the chain store.
 """
 
 from __future__ import annotations

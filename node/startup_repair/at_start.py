@@ -5,7 +5,7 @@ not known to be committed. Where LMDB's pages are damaged, or a row that all thi
 store is built anew from whatever verifies (`storage.chain.salvage`). What is gone is asked of the
 members by its hash, and of PostgreSQL; meanwhile this node takes no part, votes for nobody, and
 serves what it has to others who are in the same plight. What nobody has stays, unless another block
-has been committed in its place (`blocks`, `headers`). What it has promised is remembered, or it
+has been committed in its place (`blocks`, `headers`). Its durable state is recovered, or it
 never votes again. Relies on the transport; old damage is left to the running node.
 """
 
@@ -109,7 +109,7 @@ async def open_repaired(
 
     Raises:
         NodeFailedError: it waited for others, and `is_stopped` became true.
-        LostChainError: it is gone, or what this member has promised is.
+        LostChainError: it is gone, or this member's durable state is.
         StorageError: it cannot be opened, for another reason than damage.
     """
     chain = await _open_sound(config, bootstrap, is_stopped)
@@ -254,7 +254,7 @@ def _open_rebuilt(config: NodeConfig, genesis: Block) -> ChainStore:
     try:
         return _open_proven(config, genesis)
     except DamagedBlockError as error:
-        # No member has made that end, so nobody knows what this one has promised.
+        # No member has made that end, so nobody knows this one's durable state.
         raise lost_chain(config, f"the chain is damaged ({error})") from error
 
 

@@ -79,7 +79,7 @@ def read_changes(environment: Environment) -> list[int]:
 
 
 def read_owner(environment: Environment) -> bytes | None:
-    """The key of the member whose promises these are.
+    """The key of the member whose durable state this is.
 
     None where nothing tells: no node has taken the store up, or only one of an earlier version.
     """

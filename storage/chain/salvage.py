@@ -5,7 +5,7 @@ compared, and with `everything` all pages are walked. Of a damaged store every p
 rows that verify: blocks are taken by their hashes, backwards from the last one that the marker
 names, so a stale row of an older page is never taken for a newer one. Headers that are gone are
 fetched by their hashes; bodies that are gone stay so, as damaged blocks. Without the marker of the
-last write nobody knows what this member has promised, and no store is made. Of a long chain most of
+last write nobody knows this member's durable state, and no store is made. Of a long chain most of
 the places of rows are in a temporary folder, so that a block takes 8 bytes of memory. Relies on
 `storage.lmdb.pages`, since LMDB itself may be ended by a damaged page.
 """
@@ -86,7 +86,7 @@ _ROW_BYTES: Final = 4096
 
 
 class LostPromisesError(DamagedStoreError):
-    """What this member has promised cannot be read any more: it must never vote again."""
+    """This member's durable state cannot be read any more: it must never vote again."""
 
 
 class _Places:
@@ -259,7 +259,7 @@ class Salvage:
         shutil.rmtree(aside, ignore_errors=True)
         self._check_room(reserve_bytes)
         try:
-            # Until it has what was promised, nobody may take it for their own.
+            # Until it has the durable state, no node may take it for its own.
             create_chain(building, self._genesis, map_bytes, restored=True)
             with closing(
                 Environment(building, LAYOUT, readonly=False, reserve_bytes=reserve_bytes)
@@ -278,7 +278,7 @@ class Salvage:
         check_free(self.path, needed_bytes, folder=self.path.parent)
 
     def _fill(self, environment: Environment) -> int:
-        """Put the blocks in, and last what the member has promised."""
+        """Put the blocks in, and last the member's durable state."""
         tip = tip_after(None, self._genesis)
         lost = 0
         for rows in self._batches():
@@ -289,7 +289,7 @@ class Salvage:
             )
             lost += sum(row.body is None for row in rows)
 
-        def promise(txn: Transaction) -> None:
+        def put_durable_state(txn: Transaction) -> None:
             databases = environment.databases
             put_hard_state(txn, databases, self.marker.hard_state)
             if self.marker.changes:
@@ -299,7 +299,7 @@ class Salvage:
             marker = msgspec.structs.replace(self.marker, transaction=txn.id())
             put_write_marker(txn, databases, marker)
 
-        environment.write(promise, needed_bytes=0, may_use_reserve=True)
+        environment.write(put_durable_state, needed_bytes=0, may_use_reserve=True)
         return lost
 
     def _batches(self) -> Iterator[list[_Rows]]:
@@ -441,7 +441,7 @@ def finish_rebuild(path: Path) -> None:
     """Give a store that is complete its name, durably, once the damaged one is put aside.
 
     Also at each start, since a crash may have come after either of the two renames. If a power cut
-    brought the damaged store back later, what was promised meanwhile would be forgotten.
+    brought the damaged store back later, the durable state saved meanwhile would be lost.
     """
     building = path.with_name(path.name + BUILDING)
     if not path.exists() and building.exists():

@@ -1,6 +1,6 @@
 """The row that says what every write of the chain's store left behind, by the write's own number.
 
-A member is bound by what it has promised: its hard state, and the last block that it acknowledged.
+A member is bound by its durable state: its hard state, and the last block that it acknowledged.
 If LMDB's pages are damaged these must be found again beyond doubt, or the member must not vote. So
 each write puts them, with the list of membership changes, LMDB's number of the write and the key of
 the member, into one row with a digest: found by its number anywhere in the file, it is known to be
@@ -8,10 +8,10 @@ the last one.
 
 A write that a crash cuts short before its meta page leaves a marker too, and LMDB gives its number
 to the next write. So the first save after a store was opened is preceded by a write that changes
-nothing but this row. Whichever of the two markers is found then, nothing is forgotten that was
-promised under that number: the one that was cut short says what was asked of the member, as if the
-crash had come a moment later. If this write is cut short as well, the next start finds the same
-last write and takes the same number again. So what is promised has a number that no marker had.
+nothing but this row. Whichever of the two markers is found then, nothing is lost that was
+acknowledged under that number: the one that was cut short says what was asked of the member, as if
+the crash had come a moment later. If this write is cut short as well, the next start finds the same
+last write and takes the same number again. So an acknowledged save has a number that no marker had.
 Relies on msgpack.
 """
 
@@ -44,7 +44,7 @@ class WriteMarker(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     is_restored: bool = False
     """Whether no node has taken the store up yet, see `storage.chain.rows`."""
     owner: bytes | None = None
-    """The key of the member that has promised this; None where no node has said so yet."""
+    """The key of the member whose durable state this is; None where no node has said so yet."""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(WriteMarker)

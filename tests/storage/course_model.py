@@ -1,4 +1,4 @@
-"""What a crash course may leave behind, by what was promised before it ended.
+"""What a crash course may leave behind, given what it had reported as durable.
 
 Relies on `crash_course`, whose steps are the same in every run.
 """
@@ -32,7 +32,7 @@ class Durability:
         """One more line."""
         word, number = line.split()
         if word == "step":
-            assert int(number) >= self.step, "a step that was promised is not done again"
+            assert int(number) >= self.step, "a durable step is not done again"
             self.step = int(number)
         else:
             assert word == "applied"
@@ -41,35 +41,35 @@ class Durability:
     @classmethod
     def of(cls, lines):
         """All of these."""
-        promises = cls()
+        durable = cls()
         for line in lines:
-            promises.take(line)
-        return promises
+            durable.take(line)
+        return durable
 
 
-def check(folder, promises):
-    """The stores hold what was promised, or what was about to be; and they can be gone on with."""
+def check(folder, durable):
+    """The stores hold what was reported as durable, or was about to be, and remain usable."""
     chain_dir, index_dir = folder / "chain", folder / "index"
     if not chain_dir.exists():
-        assert (NOTHING, NOTHING) == (promises.step, promises.applied), "the chain is gone"
+        assert (NOTHING, NOTHING) == (durable.step, durable.applied), "the chain is gone"
         return
     with closing(ChainStore.open(chain_dir, genesis=GENESIS, reserve_bytes=RESERVE_BYTES)) as chain:
-        check_chain(chain, promises.step)
+        check_chain(chain, durable.step)
         if not index_dir.exists():
-            assert promises.applied == NOTHING, "the index is gone"
+            assert durable.applied == NOTHING, "the index is gone"
             return
         cluster_id = chain.cluster_id
         with closing(
             IndexStore.open(index_dir, cluster_id=cluster_id, reserve_bytes=RESERVE_BYTES)
         ) as index:
-            assert index.applied_index >= promises.applied, "the index fell behind its report"
+            assert index.applied_index >= durable.applied, "the index fell behind its report"
             check_index(chain, index)
             apply_through(chain, index, chain.hard_state.commit_index, report=lambda *_: None)
             check_index(chain, index)
 
 
 def check_chain(chain, step):
-    """The chain is what it was after the last step promised, or after the one that followed."""
+    """The chain is what it was after the last durable step, or after the one that followed."""
     blocks = chain.blocks(0, max_blocks=1_000, max_bytes=1 << 30)
     state = State(chain.hard_state, tuple(block.hash for block in blocks), tuple(blocks))
     allowed = STATES[max(0, step) : step + 2]

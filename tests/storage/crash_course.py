@@ -3,8 +3,8 @@
 Run as a program it waits for lines `BOUNDARY FOLDER`, and for each forks a child that takes the
 course in that folder, or goes on with it there, and kills itself with SIGKILL at that boundary,
 counted from 0. A boundary is each side of a transaction's end, of a change of a map's size, of a
-folder's making, syncing, renaming and removal, and of a promise; and before each put and delete.
-What is promised goes to standard output before anything else happens: `step N` once N steps are
+folder's making, syncing, renaming and removal, and of a report; and before each put and delete.
+What is durable goes to standard output before anything else happens: `step N` once N steps are
 durable, `applied N` when the index says so; then `end STATUS` from whoever forked. With one
 argument, a folder, it takes the course there once, to be watched by others.
 
@@ -212,10 +212,10 @@ class Course:
         self._cross = boundaries.cross
 
     def run(self):
-        """Take every step that is not done yet, and promise what is durable."""
+        """Take every step that is not done yet, and report what is durable."""
         chain, index = self._open()
         done = STATES.index(_state_of(chain))
-        self._promise(f"step {done}")
+        self._report(f"step {done}")
         for number, step in enumerate(STEPS[done:], done + 1):
             match step:
                 case Save():
@@ -230,10 +230,10 @@ class Course:
                     index.close()
                     chain.close()
                     if step.loses_index:
-                        self._promise("applied -1")
+                        self._report("applied -1")
                         shutil.rmtree(self._folder / "index")
                     chain, index = self._open()
-            self._promise(f"step {number}")
+            self._report(f"step {number}")
         index.close()
         chain.close()
 
@@ -246,14 +246,14 @@ class Course:
             reserve_bytes=RESERVE_BYTES,
         )
         index = index_process._open_index(self._folder / "index", chain, RESERVE_BYTES)
-        self._promise(f"applied {index.applied_index}")
+        self._report(f"applied {index.applied_index}")
         return chain, index
 
     def _index(self, chain, index):
         target = chain.hard_state.commit_index
-        apply_through(chain, index, target, report=lambda _, n, __: self._promise(f"applied {n}"))
+        apply_through(chain, index, target, report=lambda _, n, __: self._report(f"applied {n}"))
 
-    def _promise(self, text):
+    def _report(self, text):
         self._cross()
         os.write(1, f"{text}\n".encode())
         self._cross()

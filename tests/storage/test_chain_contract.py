@@ -1,4 +1,4 @@
-"""What both chain stores promise: the one in LMDB and the one in memory pass the same tests."""
+"""The contract of chain stores: the one in LMDB and the one in memory pass the same tests."""
 
 from contextlib import closing
 from functools import reduce
@@ -226,7 +226,7 @@ def test_committed_blocks_are_never_truncated(chain, author, truncate_from):
         (HardState(2, b"a" * 32, 1), "committed is saved"),
     ],
 )
-def test_a_hard_state_that_breaks_a_promise_is_refused(chain, hard_state, rule):
+def test_a_hard_state_that_breaks_a_rule_is_refused(chain, hard_state, rule):
     """A term does not fall, a vote is not taken back, and only saved blocks are committed."""
     held = HardState(2, b"a" * 32, 0)
     chain.save(hard_state=held, truncate_from=None, blocks=())
@@ -296,20 +296,20 @@ def test_members_get_the_blocks_that_others_read(chain, author):
         chain.blocks_for_members(2, max_blocks=3, max_bytes=1 << 20)
 
 
-PROMISED = frozenset(name for name in vars(Chain) if not name.startswith("_"))
+CONTRACT = frozenset(name for name in vars(Chain) if not name.startswith("_"))
 
 
-def test_the_suite_names_all_that_a_chain_promises():
+def test_the_suite_covers_the_whole_contract():
     """A method that is added to the contract is tried here, on both stores, or this is red."""
     source = Path(__file__).read_text(encoding="utf-8")
-    assert [] == sorted(name for name in PROMISED if f"chain.{name}" not in source)
+    assert [] == sorted(name for name in CONTRACT if f"chain.{name}" not in source)
 
 
 @pytest.mark.parametrize("kind", [ChainStore, MemoryChain])
-def test_both_stores_have_all_that_a_chain_promises(kind, author):
+def test_both_stores_implement_the_whole_contract(kind, author):
     """Also what no program asks of one of them yet."""
     has = {*vars(kind), *vars(MemoryChain(author.genesis)), "cluster_id"}
-    assert [] == sorted(PROMISED - has)
+    assert [] == sorted(CONTRACT - has)
 
 
 def test_a_save_of_nothing_changes_nothing(chain, author):

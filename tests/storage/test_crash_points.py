@@ -1,4 +1,4 @@
-"""SIGKILL at every boundary of saves, commits, index batches and restarts loses nothing promised.
+"""SIGKILL at every boundary of saves, commits, index batches and restarts loses nothing durable.
 
 A thorough run tries every boundary, any other one in 17; see `crash_course` for what counts as
 one.
@@ -47,13 +47,13 @@ class Courses:
             text=True,
         )
 
-    def run(self, folder, kill_at, promises):
-        """Take the course until that boundary, note what is promised; the signal it ended by."""
+    def run(self, folder, kill_at, durable):
+        """Take the course until that boundary, note what is durable; the signal it ended by."""
         self._program.stdin.write(f"{kill_at} {folder}\n")
         self._program.stdin.flush()
         while not (line := self._program.stdout.readline()).startswith("end "):
             assert line, "the program has ended"
-            promises.take(line)
+            durable.take(line)
         return int(line.split()[1])
 
     def close(self):
@@ -81,18 +81,18 @@ def memory(tmp_path):
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_a_kill_at_every_boundary_loses_nothing_promised(memory, courses, step):
-    """What was promised is there; what was not is there as a whole or not at all; all goes on."""
-    boundary, status, promises = -step, int(signal.SIGKILL), Durability()
+def test_a_kill_at_every_boundary_loses_nothing_durable(memory, courses, step):
+    """What was durable is there; what was not is there as a whole or not at all; all goes on."""
+    boundary, status, durable = -step, int(signal.SIGKILL), Durability()
     while status == signal.SIGKILL:
         boundary += step
-        folder, promises = memory / str(boundary), Durability()
+        folder, durable = memory / str(boundary), Durability()
         folder.mkdir()
-        status = courses.run(folder, boundary, promises)
+        status = courses.run(folder, boundary, durable)
         with telling(boundary):
-            check(folder, promises)
+            check(folder, durable)
         shutil.rmtree(folder)
-    assert (0, len(STATES) - 1) == (status, promises.step)
+    assert (0, len(STATES) - 1) == (status, durable.step)
     assert boundary >= LEAST_BOUNDARIES
 
 
@@ -100,12 +100,12 @@ def test_a_kill_at_every_boundary_loses_nothing_promised(memory, courses, step):
 def test_a_second_kill_in_recovery_loses_nothing_either(memory, courses, step):
     """The course goes on from what the first kill left, and is killed on its way once more."""
     for boundary in count(step=step):
-        folder, promises = memory / str(boundary), Durability()
+        folder, durable = memory / str(boundary), Durability()
         folder.mkdir()
-        first = courses.run(folder, boundary, promises)
-        courses.run(folder, boundary % SECOND_BOUNDARIES, promises)
+        first = courses.run(folder, boundary, durable)
+        courses.run(folder, boundary % SECOND_BOUNDARIES, durable)
         with telling(boundary):
-            check(folder, promises)
+            check(folder, durable)
         shutil.rmtree(folder)
         if first != signal.SIGKILL:
             break

@@ -1,9 +1,9 @@
-"""A power cut at any moment loses nothing promised, whichever of the unsynced pages reach the disk.
+"""A power cut at any moment loses nothing durable, whichever of the unsynced pages reach the disk.
 
 The course of `crash_course` is watched by strace once; then the files are rebuilt as they might be
 after a cut between any two calls, or in one of three such places where the run is no thorough one,
 with unsynced pages dropped one by one, kept one by one, and at random, opened by the shipped
-stores, and compared with what had been promised by then.
+stores, and compared with what had been reported as durable by then.
 """
 
 import hashlib
@@ -63,29 +63,29 @@ def lay_out(folder, files):
 
 
 @pytest.mark.parametrize("step", [3, pytest.param(1, marks=pytest.mark.thorough)])
-def test_a_power_cut_at_any_moment_loses_nothing_promised(traced, memory, step):
-    """Any subset of the unsynced pages leaves a chain and an index that keep every promise."""
-    random, disk, promises = Random(5), Disk(), Durability()
+def test_a_power_cut_at_any_moment_loses_nothing_durable(traced, memory, step):
+    """Any subset of the unsynced pages leaves a chain and an index with all durable state."""
+    random, disk, durable = Random(5), Disk(), Durability()
     tried = set()
     for number, event in enumerate(traced):
         disk.take(event)
         if isinstance(event, Said):
-            promises.take(event.text)
-        if promises.step < 0 or number % step:
+            durable.take(event.text)
+        if durable.step < 0 or number % step:
             continue
         for kept in cuts(len(disk.pending), random):
             files = disk.files(kept)
-            said = f"{promises.step} {promises.applied}".encode()
+            said = f"{durable.step} {durable.applied}".encode()
             state = hashlib.sha256(said + b"".join(map(bytes, files.values()))).digest()
             if state in tried:
                 continue
             tried.add(state)
             lay_out(memory / "disk", files)
             try:
-                check(memory / "disk", promises)
+                check(memory / "disk", durable)
             except (AssertionError, StorageError) as error:
                 lost = kept.count(False)
                 text = f"cut after call {number}, {lost} of {len(kept)} pages lost: {error}"
                 raise AssertionError(text) from error
-    assert len(STATES) - 1 == promises.step
+    assert len(STATES) - 1 == durable.step
     assert len(tried) >= LEAST_CUTS // step

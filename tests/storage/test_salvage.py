@@ -81,7 +81,7 @@ def repair(path, blocks):
 
 
 def expect_whole(store, blocks):
-    """What was promised is remembered, and what is not there can be put back."""
+    """The durable state is kept, and what is not there can be put back."""
     assert STATE == store.hard_state
     assert blocks[-1].hash == store.tip(store.last_index).hash
     for block in blocks:
@@ -184,7 +184,7 @@ def changes(author, count):
 
 
 @pytest.mark.parametrize("first", [300, 900])
-def test_a_long_list_of_changes_hides_no_promise(path, author, first):
+def test_a_long_list_of_changes_hides_no_durable_state(path, author, first):
     """A marker that names hundreds of changes stands in overflow pages, and is found there."""
     with closing(open_store(path, genesis=author.genesis)) as store:
         for count in (first, 900 - first):
@@ -272,7 +272,7 @@ def fail_second_write(monkeypatch, error):
 
 
 def test_a_store_that_is_half_rebuilt_is_nobodys(path, blocks, monkeypatch):
-    """Without its promises it would vote again; somebody who removes the other must not help."""
+    """Without durable state it would vote again, even if somebody removes the damaged store."""
     salvage = Salvage(path, blocks[0])
     fail_second_write(monkeypatch, KeyboardInterrupt())
     with pytest.raises(KeyboardInterrupt):
@@ -326,19 +326,19 @@ def test_large_blocks_are_rebuilt_in_several_writes(path, author, monkeypatch):
     monkeypatch.setattr(Environment, "write", watch)
     assert salvage.missing() is None
     assert 0 == salvage.rebuild(map_bytes=MIB, reserve_bytes=RESERVE_BYTES)
-    assert len(needed) > 2, "the last one is for what was promised"
+    assert len(needed) > 2, "the last one is for the durable state"
     assert max(needed) < 10 << 20
 
 
 def test_a_rebuilt_store_is_its_nodes_own(path, blocks):
-    """It remembers what was promised."""
+    """It keeps the durable state."""
     store, _ = repair(path, blocks)
     assert not store.is_restored
     store.close()
 
 
 def test_a_rebuilt_store_has_its_name_for_good(path, blocks, monkeypatch):
-    """If a power cut brought back the damaged one, what was promised since would be forgotten."""
+    """If a power cut brought back the damaged one, the state saved since would be lost."""
     calls = []
     rename, fsync = Path.rename, os.fsync
 
@@ -362,7 +362,7 @@ def test_a_rebuilt_store_has_its_name_for_good(path, blocks, monkeypatch):
 
 
 def test_a_crash_between_the_renames_leaves_a_whole_store(path, blocks, monkeypatch):
-    """The next start finds none by the name, and takes up the new one with its promises."""
+    """The next start finds none by the name, and takes up the new one with its durable state."""
     salvage = Salvage(path, blocks[0])
     assert salvage.missing() is None
     rename = Path.rename

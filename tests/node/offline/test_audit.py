@@ -279,7 +279,7 @@ def test_false_term_starts_are_found(ledger):
 
 
 def test_a_hard_state_behind_the_chain_is_found(ledger):
-    """A member whose term is below its own block's has forgotten a promise."""
+    """A member whose term is below its own block's has lost durable state."""
     ledger.chain.hard_state = HardState(term=2, commit_index=6)
     expected = Finding(6, "term: the node is in 2, behind its block")
     assert ledger.finding() == expected

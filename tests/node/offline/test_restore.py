@@ -91,7 +91,7 @@ def test_a_new_node_has_the_backups_chain_and_a_key_of_its_own(tmp_path, backup,
     assert 0 == run("verify", "--data-dir", tmp_path / "n7").code
 
 
-def test_no_node_takes_a_restored_chain_up_under_a_key_that_has_promised(tmp_path, backup, society):
+def test_a_restored_chain_is_refused_under_a_used_key(tmp_path, backup, society):
     """Put into a member's folder by hand, it would have forgotten that member's votes."""
     shutil.rmtree(tmp_path / "n2" / "chain")
     shutil.copytree(backup / "chain", tmp_path / "n2" / "chain")

@@ -260,7 +260,7 @@ async def test_a_node_whose_index_is_made_anew_can_be_stopped(tmp_path, monkeypa
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_there", [True, False], ids=["empty", "missing"])
 async def test_a_chain_of_which_no_page_is_left_is_lost(tmp_path, *, is_there):
-    """With it went what this member has promised: the node says which commands bring it back."""
+    """With it went this member's durable state: the node says which commands bring it back."""
     (config,), _ = written(tmp_path, 1, 1)
     file = config.chain_dir / "data.mdb"
     file.unlink()

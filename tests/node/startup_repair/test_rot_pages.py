@@ -66,7 +66,7 @@ def kind_of_leaf(pages, number):
     """Which sub-database a leaf is of, by its first row."""
     item = next(pages.items(number), None)
     if item is None or any(one.key == WRITE_MARKER_KEY for one in pages.items(number)):
-        return "promises"
+        return "marker"
     if len(item.key) == 9:
         return "history"
     if len(item.key) != 8 or item.size_bytes == 8:
@@ -152,7 +152,7 @@ async def expect_repair(configs, last):
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("kinds", KINDS)
 async def test_all_but_one_lose_pages_of_a_kind(folders, kinds):
-    """Blocks come back from what is left and from the others; what was promised is remembered."""
+    """Blocks come back from what is left and from the others; the durable state is kept."""
     configs, indexes = folders
     for config in configs[:2]:
         found = [pages_of(config, kind) for kind in kinds]
@@ -176,7 +176,7 @@ async def test_each_has_lost_something_else(folders):
 async def test_who_has_lost_its_promises_never_votes_again(folders):
     """The node does not start, and says which commands bring it back; the others go on."""
     configs, _ = folders
-    flip_pages(configs[0], pages_of(configs[0], "promises"))
+    flip_pages(configs[0], pages_of(configs[0], "marker"))
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, configs[1:])
         words = f"its vote and its last block.*member replace {configs[0].name}"
