@@ -90,7 +90,7 @@ def main() -> int:
     obey(Path(sys.argv[2]))
     del sys.argv[1:3]
     # After it, so that nothing keeps the true clock under a name of its own.
-    from bitnexus.node.__main__ import main as run  # noqa: PLC0415 - see above
+    from bitnexus.node.__main__ import main as run  # noqa: PLC0415 - after the clock is set
 
     return run()
 

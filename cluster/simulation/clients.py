@@ -98,11 +98,11 @@ class Clients:
             return
         draw = self.random.random()
         machine = self._anyone()
-        if draw < 0.4:  # noqa: PLR2004 - this and the following are shares of what clients do
+        if draw < 0.4:  # noqa: PLR2004 - the share of reads
             self._read(client, machine, self.random.choice(USERS))
-        elif draw < 0.8:  # noqa: PLR2004 - see above
+        elif draw < 0.8:  # noqa: PLR2004 - the share of single writes
             self._write(client, machine, [self._fresh()])
-        elif draw < 0.88:  # noqa: PLR2004 - see above
+        elif draw < 0.88:  # noqa: PLR2004 - the share of batches
             size = self.random.randrange(2, MAX_BATCH)
             self._write(client, machine, [self._fresh() for _ in range(size)])
         else:

@@ -64,13 +64,13 @@ class MembershipNemesis:
         spare = [site for site in sites if not site.is_wanted and not site.machine.in_service]
         quiet = [site for site in wanted if self._administrator.is_at_rest(site)]
         draw = random.random()
-        if draw < 0.15:  # noqa: PLR2004 - this and the following are shares of what is wanted
+        if draw < 0.15:  # noqa: PLR2004 - the share of moves
             if quiet:
                 self._administrator.move(random.choice(quiet), restarts=draw < 0.1)  # noqa: PLR2004 - a share
-        elif draw < 0.6 and spare and len(wanted) < self._most:  # noqa: PLR2004 - see above
+        elif draw < 0.6 and spare and len(wanted) < self._most:  # noqa: PLR2004 - share of joins
             self._administrator.enlist(random.choice(spare))
         elif quiet and len(wanted) > self._least:
-            leader = self._leading(quiet) if draw < 0.8 else None  # noqa: PLR2004 - see above
+            leader = self._leading(quiet) if draw < 0.8 else None  # noqa: PLR2004 - share of leaders
             self._administrator.retire(leader or random.choice(quiet))
 
     def _transfer(self, random: Random) -> None:

@@ -149,8 +149,8 @@ def _answers(address: str, cluster_id: bytes) -> bool:
 def _answers_by(scheme: str, address: str, cluster_id: str) -> bool:
     url = f"{scheme}://{address}/api/v1/cluster"
     try:
-        # Whoever it is, it is told nothing, and keeps us from nothing but a recovery.
-        response = httpx.get(url, timeout=ASK_TIMEOUT_S, trust_env=False, verify=False)  # noqa: S501 - see above
+        # No certificate is checked: an impostor learns nothing, and can only block a recovery.
+        response = httpx.get(url, timeout=ASK_TIMEOUT_S, trust_env=False, verify=False)  # noqa: S501 - no secret is sent
         if response.status_code == HTTPStatus.UNAUTHORIZED:
             return cluster_id in response.headers.get("www-authenticate", "")
         return msgspec.json.decode(response.content, type=Cluster).cluster_id == cluster_id

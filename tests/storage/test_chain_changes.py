@@ -74,7 +74,7 @@ def test_a_damaged_list_is_refused(path, society, offset):
 
 
 def test_a_list_that_is_cut_short_is_refused(path, society):
-    """As above."""
+    """A node must never miss a change of the members."""
     assert 3 == society.tip.index
     edit(path, "meta", b"changes", lambda value: value[:-8])
     with pytest.raises(DamagedStoreError, match="list of membership changes"):

@@ -40,10 +40,10 @@ def stub(name, *, is_installed=True, fault=""):
         install = f"install Debian's package {name}-server"
         acknowledgement = "on disk"
         workloads = (Workload.SINGLE_64, Workload.BATCHED)
-        notes = {Workload.BATCHED: "COPY"}  # noqa: RUF012 - as the others have it
+        notes = {Workload.BATCHED: "COPY"}  # noqa: RUF012 - never changed
         rates_alone = frozenset(workloads)
         leader = "one"
-        servers = {"one": SimpleNamespace(pid=None)}  # noqa: RUF012 - as above
+        servers = {"one": SimpleNamespace(pid=None)}  # noqa: RUF012 - never changed
         log = []  # noqa: RUF012 - of all its rounds
 
         @staticmethod
@@ -160,7 +160,7 @@ async def test_clusters_that_take_no_write_again_are_counted(tmp_path):
 
     class Forgetful(stub("raftos")):
         failovers = (Workload.FAILOVER,)
-        notes = {Workload.FAILOVER: "heartbeat 150 ms"}  # noqa: RUF012 - as above
+        notes = {Workload.FAILOVER: "heartbeat 150 ms"}  # noqa: RUF012 - never changed
 
         async def fail_over(self):
             if next(is_lost):

@@ -302,7 +302,7 @@ def test_a_tail_replaced_during_the_walk_is_left_out(ledger):
 
 @pytest.mark.parametrize("truncate_from", [7, 8])
 def test_a_tail_cut_off_during_the_walk_is_left_out(ledger, truncate_from):
-    """As above, where the new tail is shorter, also by the block behind the one walked last."""
+    """A new leader may leave a shorter tail, even without the block after the one walked last."""
     for _ in range(2):
         ledger.save(ledger.author.seal_for("dora", term=3), commit=False)
     walk = audit_store(ledger.chain)

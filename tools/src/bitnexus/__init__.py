@@ -185,5 +185,5 @@ _NAMES: Final = {
     "node.peers.transport": "TransportError",
     "storage.errors": "BlockNotFoundError DamagedBlockError StorageError",
 }
-"""As above, for programs that run: a test compares them."""
+"""The names that type checkers import, for programs that run: a test compares both lists."""
 _HOMES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
