@@ -175,7 +175,7 @@ def test_the_version_is_the_same_everywhere() -> None:
     assert f"{client['name']}=={VERSION}" in ledger["dependencies"]
 
 
-def test_what_is_imported_is_required() -> None:
+def test_every_imported_library_is_a_requirement() -> None:
     """No file leans on a library that is there only because another library brought it."""
     known = importlib.metadata.packages_distributions()
     declared = {canonicalize_name(each.name) for each in requirements("dependencies")}

@@ -85,7 +85,7 @@ def test_a_proof_may_be_dropped(checker):
         (CHAIN.head(), CHAIN.cluster_id, "This is a signed head, not a proof"),
     ],
 )
-def test_what_is_missing_is_said(checker, proof, ledger_id, said):
+def test_checker_names_the_missing_input(checker, proof, ledger_id, said):
     give(checker, proof, ledger_id)
     expect(heading(checker, said)).to_be_visible()
 
@@ -124,7 +124,7 @@ def test_its_policy_allows_nothing_but_itself(browser, tmp_path, directive, act)
 
 
 @pytest.mark.cluster
-def test_what_a_node_gives_out_checks_its_proofs(page, cluster, tmp_path):
+def test_checker_downloaded_from_a_node_verifies_its_proofs(page, cluster, tmp_path):
     with Ledger(cluster.urls) as ledger:
         receipt = ledger.record_transaction(user_id="eve", kind="k", payload={"sum": "7.00"})
         proved = ledger.proof(receipt.id)

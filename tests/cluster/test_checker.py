@@ -101,7 +101,7 @@ def test_a_lawful_history_passes():
         ([write(1, 9), read(5, 6, 1)], chain(1), "a read is not from the future"),
     ],
 )
-def test_what_cannot_be_true_is_named(operations, committed, rule):
+def test_impossible_history_names_the_broken_rule(operations, committed, rule):
     """One lie in a history, and the rule it breaks."""
     for operation in operations:
         if isinstance(operation, Write) and operation.complete_us == NEVER_US:

@@ -63,7 +63,7 @@ def breaches(*operations):
     return check_history([*OFFERS, *operations], CHAIN)
 
 
-def test_what_sessions_may_see():
+def test_valid_session_reads_pass():
     """Local reads may be old, as old as their `min_index` allows; others see what is known."""
     assert [] == breaches(
         read(30, 3, read_index=3),
@@ -107,7 +107,7 @@ def test_what_sessions_may_see():
         ([lookup(1, 2, (1, 0)), lookup(1, 5, None)], Rule.LOOKUP_STALE),
     ],
 )
-def test_what_sessions_cannot_see_is_named(operations, rule):
+def test_invalid_session_read_names_the_broken_rule(operations, rule):
     """One lie, and the rule it breaks, with at most two operations that show it."""
     found = breaches(*operations)
 

@@ -12,7 +12,7 @@ from bitnexus.node.cli.errors import ExitCode
 
 
 @pytest.mark.parametrize("as_json", [True, False])
-def test_who_cannot_be_told_stops_nobody(*, as_json):
+def test_failed_log_write_does_not_prevent_a_restart(*, as_json):
     """The disk with the log is full: whoever reports a node's end goes on and starts it again."""
     with Path("/dev/full").open("w", encoding="utf-8") as stream:
         voice = Voice(stream, as_json=as_json)

@@ -53,7 +53,7 @@ def test_choices_are_completed(line, choices, tmp_path):
         assert set(choices) <= set(completed_by_fish(f"bitnexus {line}", tmp_path))
 
 
-def test_what_somebody_types_stays_text(tmp_path):
+def test_completion_never_executes_typed_text(tmp_path):
     made = tmp_path / "made"
     for text in (f"$(touch {made})", f"`touch {made}`", f"';touch {made};'", "*", "a b"):
         assert [] == completed_by_bash(["bitnexus", "transactions", text, text])

@@ -52,7 +52,7 @@ def test_a_new_folder_has_everything_three_nodes_need(tmp_path):
     assert {entry.name for entry in path.iterdir()} == entries
 
 
-def test_what_is_made_is_for_its_owner_alone(tmp_path):
+def test_folders_and_key_are_private_to_their_owner(tmp_path):
     before = os.umask(0)
     try:
         make(tmp_path / "data")

@@ -62,7 +62,7 @@ async def _lead_and_leave(town, load):
         await gone.stop()
 
 
-async def test_who_was_down_during_everything_and_has_moved_catches_up(tmp_path):
+async def test_moved_member_that_missed_all_changes_catches_up(tmp_path):
     """A member comes back at another port, after changes that it knows nothing of."""
     async with Town(tmp_path) as town:
         await town.start()

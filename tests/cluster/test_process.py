@@ -144,7 +144,7 @@ async def test_a_stop_is_graceful_and_final(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_what_ignores_the_stop_is_killed_at_the_deadline(tmp_path):
+async def test_process_that_ignores_the_stop_is_killed_at_the_deadline(tmp_path):
     async with supervised(tmp_path, STUBBORN) as fixture:
         await fixture.until_up()
         await fixture.process.stop(deadline_s=0.01)

@@ -77,7 +77,7 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
         (("--http-port", "70000"), ExitCode.USAGE, "HTTP ports 70000 to 70002"),
     ],
 )
-def test_what_cannot_be_is_one_line(tmp_path, arguments, code, words):
+def test_invalid_arguments_give_one_line_of_error(tmp_path, arguments, code, words):
     """Each has its exit code, and nothing is started."""
     result = run("up", "--data-dir", tmp_path / "data", *arguments)
     assert (result.code, result.stdout) == (code, "")

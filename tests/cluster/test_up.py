@@ -57,7 +57,7 @@ def test_a_signal_stops_everything(tmp_path, number):
 
 
 @pytest.mark.parametrize("options", [(), ("--for-people",)])
-def test_nobody_listening_changes_nothing(tmp_path, options):
+def test_closed_output_does_not_prevent_a_restart(tmp_path, options):
     """A node that dies after the reader of the lines has gone is started again all the same."""
     with up(tmp_path, *options) as running_up:
         assert running_up.process.stdout.readline()

@@ -94,7 +94,7 @@ def test_raftos_needs_no_crash_to_forget_its_vote(raftos, tmp_path):
         pytest.param(raftos_repaired.both, set(), id="durable writes and votes kept"),
     ],
 )
-def test_what_is_repaired_is_reported_no_more(raftos, tmp_path, repair, expected):
+def test_repaired_defect_is_no_longer_reported(raftos, tmp_path, repair, expected):
     """With fsync nothing acknowledged is lost; with its votes kept as well, nothing is found."""
     with repair(raftos):
         results = campaign(raftos, "disk", tmp_path, CRASH_SEEDS)

@@ -27,7 +27,7 @@ def test_the_key_of_the_rfc():
 @pytest.mark.parametrize(
     "text", ["", "x", RFC_32[:-1], RFC_32 + "0", "~" * 40, "#" * 40, "é" * 40, "0" * 63, "g" * 64]
 )
-def test_what_is_no_key_is_refused(text):
+def test_malformed_key_is_refused(text):
     """Another length, another alphabet, or a group beyond 32 bits."""
     with pytest.raises(ValueError, match=r".+"):
         parse_key(text)

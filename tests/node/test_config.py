@@ -265,7 +265,7 @@ def test_an_address_as_url_works_from_this_machine(address, expected):
 
 
 @pytest.mark.parametrize("address", ["", ":", "host", "host:", ":1", "host:x", "host:²", "h:65536"])
-def test_what_is_no_address_is_refused(address):
+def test_malformed_address_is_refused(address):
     """Neither part may be empty, and a port is plain digits."""
     with pytest.raises(ValueError, match=r"host:port|1 to 65535"):
         split_address(address)

@@ -55,7 +55,7 @@ async def certificate_of(server, trusted, *, source="127.0.0.1"):
         ({"access_file": "localhost.pem"}, "is not TOML"),
     ],
 )
-def test_what_cannot_be_used_keeps_a_node_from_starting(tmp_path, files, detail):
+def test_unusable_credentials_prevent_the_start(tmp_path, files, detail):
     """The file is named, and nobody is asked for a passphrase."""
     folder = shutil.copytree(TLS, tmp_path / "node")
     write_clients(folder / "access.toml")
@@ -201,7 +201,7 @@ def test_a_file_that_keeps_its_size_and_time_is_read_again(tmp_path):
     assert ["new"] == [client.name for client in (credentials.clients or {}).values()]
 
 
-def test_a_bad_certificate_keeps_nobody_in(tmp_path, monkeypatch):
+def test_bad_certificate_does_not_prevent_a_revocation(tmp_path, monkeypatch):
     """Who is taken off the access file is out all the same; nor does it end the node."""
     access, certificate = tmp_path / "access.toml", tmp_path / "http.pem"
     write_clients(access)
@@ -262,14 +262,14 @@ async def test_the_client_speaks_tls_and_shows_its_token(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("token", ["", " a", "a b", "a\n", "\xe4"])
-def test_what_is_no_token_is_not_shown(token):
+def test_malformed_token_is_not_sent(token):
     """It would break the head of a request, or be taken for another one."""
     with pytest.raises(ValueError, match="one word of ASCII"):
         LedgerClient("http://[::1]:1", token=token)
 
 
 @pytest.mark.asyncio
-async def test_who_speaks_no_tls_keeps_nobody_waiting(tmp_path, monkeypatch):
+async def test_clients_without_a_handshake_do_not_block_others(tmp_path, monkeypatch):
     """Other clients get in though one source has used up the connection limit."""
     monkeypatch.setattr("bitnexus.node.http.server._MAX_ENCRYPTED", 8)
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
@@ -280,7 +280,7 @@ async def test_who_speaks_no_tls_keeps_nobody_waiting(tmp_path, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_who_speaks_plain_http_is_told_to_speak_tls(tmp_path):
+async def test_plain_http_client_is_told_to_use_tls(tmp_path):
     """Also where a body is under way, which would take the answer along if it were not read."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         url = server.url.replace("https", "http")

@@ -37,7 +37,7 @@ def write(path, content, mode=384):
     return path
 
 
-def test_what_is_created_is_loaded(path):
+def test_identity_round_trips(path):
     """The file gives back the identity that was made with it."""
     assert create_identity(path) == load_identity(path)
 
@@ -158,7 +158,7 @@ def test_malformed_content_is_refused(path, content):
 
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir])
-def test_what_is_no_file_is_refused_at_once(path, make):
+def test_pipe_or_folder_as_key_file_is_refused_at_once(path, make):
     """A pipe does not hold the node, and a folder in the file's place is one clear error."""
     make(path, 0o700)
     with pytest.raises(IdentityError, match="not a regular file"):
@@ -211,7 +211,7 @@ def test_a_key_is_unused_until_a_node_has_run_under_it(path):
     assert not is_unused(path)
 
 
-def test_what_says_that_a_key_is_unused_must_be_readable(path):
+def test_unreadable_marker_of_an_unused_key_is_an_error(path):
     """Else one clear error."""
     create_identity(path)
     unused_file(path).unlink()

@@ -27,7 +27,7 @@ SMALLEST_MAP_BYTES = 16 * 4096
 # Opening
 
 
-def test_what_is_saved_is_there_after_reopening(stored, path, opened):
+def test_saved_state_survives_reopening(stored, path, opened):
     """Blocks, hard state, terms and history outlive the process."""
     store = opened(path)
 
@@ -294,7 +294,7 @@ for line in sys.stdin:
 """
 
 
-def test_what_was_acknowledged_survives_sigkill(path):
+def test_acknowledged_saves_survive_sigkill(path):
     """A process killed between and within saves loses nothing that it said was saved."""
     child = start_python(WRITER, str(path))
     child.stdin.write("1000000\n")

@@ -115,7 +115,7 @@ def test_a_kill_in_the_middle_leaves_a_whole_version(old, step, version):
         check_new(environment)
 
 
-def test_what_has_no_way_to_this_version_stays_as_it_is(old):
+def test_store_that_cannot_be_migrated_is_left_unchanged(old):
     """A step is missing, it is opened to be read only, or it is of a later version."""
     content = (old / "data.mdb").read_bytes()
     with pytest.raises(FormatVersionError, match="has format version 1; this program reads 3"):

@@ -120,7 +120,7 @@ def test_a_failure_names_each_place_and_its_cause(nowhere, no_resolver):
     assert "host db.example.org, port 6003: failed to resolve host" in said
 
 
-def test_what_may_be_written_in_a_string_is_taken():
+def test_valid_connection_strings_are_accepted():
     """Socket folders, zones, user names with an @, several hosts, passwords with everything."""
     password = "p@ss/w?rd:#[]%'\\ é"
     written = quote(password, safe="")
@@ -217,6 +217,6 @@ def test_a_string_is_shown_without_its_passwords():
     assert "env:LEDGER" == without_passwords("env:LEDGER")
 
 
-def test_a_host_that_cannot_be_a_name_is_asked_of_nobody():
+def test_invalid_host_name_is_never_resolved():
     """The resolver cannot even write it down."""
     assert "host a..b, port 5432: the host is no name" == said_of("host=a..b password=secret")[:41]

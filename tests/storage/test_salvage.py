@@ -271,7 +271,7 @@ def fail_second_write(monkeypatch, error):
     monkeypatch.setattr(Environment, "write", write_once)
 
 
-def test_a_store_that_is_half_rebuilt_is_nobodys(path, blocks, monkeypatch):
+def test_half_rebuilt_store_has_no_owner(path, blocks, monkeypatch):
     """Without durable state it would vote again, even if somebody removes the damaged store."""
     salvage = Salvage(path, blocks[0])
     fail_second_write(monkeypatch, KeyboardInterrupt())

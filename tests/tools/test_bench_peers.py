@@ -116,7 +116,7 @@ async def test_postgres_waits_for_a_standby_and_keeps_whole_transactions(tmp_pat
                 await insert
 
 
-def test_who_promises_less_says_so():
+def test_store_with_weaker_durability_says_so():
     """PostgreSQL alone, whose one disk is no majority of several, and raftos, which never syncs."""
     assert [postgres.Postgres, Raftos] == [peer for peer in PEERS if not peer.is_durable]
     assert "lost with" in postgres.Postgres.acknowledgement

@@ -165,9 +165,7 @@ def test_failed_tests_are_red(monkeypatch, capsys, tools, part):
 
 @pytest.mark.parametrize("part", ALL_TESTS)
 @pytest.mark.parametrize(("status", "expected"), [(1, 0), (2, 1), (-9, 1)])
-def test_what_failed_beside_others_runs_again_alone(
-    monkeypatch, capsys, tools, part, status, expected
-):
+def test_failed_parallel_tests_run_again_alone(monkeypatch, capsys, tools, part, status, expected):
     """It is named if it passes then. A run that did not come to its end is red at once."""
     tools.status = status
 
@@ -211,7 +209,7 @@ def test_only_what_has_failed_runs_again(tmp_path):
     assert (5, []) == run(*check.AGAIN)
 
 
-def test_what_runs_beside_gives_way_and_is_heard():
+def test_parallel_check_has_low_priority_and_keeps_its_output():
     """A real tool, run for real: at a low priority, its words kept for later."""
     program = "import os, sys; print(os.nice(0)); sys.exit(3)"
     status, told = check.tool_beside("timeit", "-n1", "-r1", program)

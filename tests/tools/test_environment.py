@@ -134,7 +134,7 @@ def spoil_stamp(checkout, text):
         (spoil_stamp, "[]"),
     ],
 )
-def test_what_cannot_be_trusted_is_made_anew(checkout, recorder, spoil, argument):
+def test_untrusted_environment_is_rebuilt(checkout, recorder, spoil, argument):
     """No leftover of the old environment is kept."""
     checkout.prepare(TO_RUN)
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT)
@@ -275,7 +275,7 @@ def test_a_failed_step_is_one_line(checkout, capfd):
     assert ("", "words\n") == capfd.readouterr()
 
 
-def test_what_is_installed_is_compiled_and_what_cannot_be_is_left(checkout, recorder):
+def test_installed_files_are_compiled_where_possible(checkout, recorder):
     """Else each start would do it, or every process where compiled files are not written."""
     recorder.modules = {"lib/sound.py": "x = 1\n", "lib/of_python_2.py": "print x\n"}
     checkout.prepare(TO_RUN)

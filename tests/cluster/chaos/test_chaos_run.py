@@ -61,7 +61,7 @@ def run_soundly(options):
 
 
 @pytest.mark.postgres
-def test_a_short_mixed_run_keeps_its_word(tmp_path):
+def test_short_mixed_run_breaks_no_rule(tmp_path):
     """Three nodes under everything at once, all kinds of work, and nothing that cannot be."""
     scenario = Scenario(
         name="mixed",
@@ -84,7 +84,7 @@ def test_a_short_mixed_run_keeps_its_word(tmp_path):
 
 @pytest.mark.postgres
 @pytest.mark.thorough
-def test_what_a_short_mix_may_leave_out_strikes_real_processes(tmp_path):
+def test_faults_a_short_mix_may_skip_hit_real_processes(tmp_path):
     """Links, clients, PostgreSQL, clocks and disks, of four nodes: fewer make no ring.
 
     Whoever asks a node that does not answer asks no other meanwhile, so there are many clients.

@@ -69,7 +69,7 @@ def test_a_history_that_is_cut_off_ends_with_22(good):
     assert "note: its last line is torn" in result.stdout
 
 
-def test_what_is_no_history_is_named(tmp_path):
+def test_invalid_history_is_reported_with_file_and_line(tmp_path):
     path = tmp_path / "history"
     path.write_text("{}\n")
     result = run("chaos", "check", str(path))

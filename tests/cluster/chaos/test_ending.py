@@ -81,7 +81,7 @@ async def test_a_history_that_cannot_be_written_ends_the_run(tmp_path, monkeypat
 
 
 @pytest.mark.asyncio
-async def test_who_ends_a_run_waits_for_no_leader(tmp_path):
+async def test_interrupted_run_does_not_wait_for_a_leader(tmp_path):
     """There may be none any more; and nodes that have no chain yet have broken no word."""
     scenario = Scenario(name="x", story="Somebody is in a hurry.", nodes=1, postgres=False)
     idle = (sys.executable, "-c", "import signal; signal.pause()")
@@ -118,7 +118,7 @@ class Silent:
 
 
 @pytest.mark.asyncio
-async def test_where_nobody_tells_the_blocks_there_is_no_verdict(tmp_path, monkeypatch):
+async def test_no_verdict_if_no_node_serves_the_blocks(tmp_path, monkeypatch):
     """By half a chain honest nodes would be liars."""
     monkeypatch.setattr(ending, "LedgerClient", Silent)
     site = Site(SiteOptions(data_dir=tmp_path), report=lambda _: None)
@@ -210,7 +210,7 @@ def test_a_node_with_damaged_transactions_has_not_the_same_chain(tmp_path):
     ],
     ids=lambda line: type(line).__name__,
 )
-def test_whatever_an_answer_tells_of_is_read_from_the_chain(tmp_path, line):
+def test_chain_is_read_up_to_every_block_an_answer_names(tmp_path, line):
     """Or an honest answer after the last look at the nodes would pass for a lie."""
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)

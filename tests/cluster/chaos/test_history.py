@@ -65,7 +65,7 @@ def test_the_lines_are_as_documented(tmp_path):
     ) == path.read_text()
 
 
-def test_what_is_written_is_read(tmp_path):
+def test_history_round_trips(tmp_path):
     path = tmp_path / "history"
     lines = [WRITE, READ, Observation(node="a", at_us=3)]
     with HistoryWriter(path, HEADER) as writer:
@@ -78,7 +78,7 @@ def test_what_is_written_is_read(tmp_path):
     assert (4, False) == (reader.line, reader.is_torn)
 
 
-def test_what_is_flushed_outlives_its_writer(tmp_path):
+def test_flushed_lines_survive_a_killed_writer(tmp_path):
     """A run that is killed leaves what it flushed."""
     path = tmp_path / "history"
     writer = HistoryWriter(path, HEADER)
@@ -127,7 +127,7 @@ def test_a_torn_last_line_is_left_out(tmp_path, torn):
         (HEADER_TEXT + WRITE_TEXT.replace(":5", ':"5"'), "line 2: .*start_us"),
     ],
 )
-def test_what_is_wrong_is_named_by_its_line(tmp_path, text, error):
+def test_invalid_line_is_reported_by_number(tmp_path, text, error):
     """The first line that is not as documented ends the reading."""
     path = tmp_path / "history"
     path.write_text(text)

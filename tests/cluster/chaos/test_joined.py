@@ -112,7 +112,7 @@ async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path)
 
 @pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
-async def test_who_ends_a_run_gets_the_members_back(cluster, tmp_path):
+async def test_interrupted_run_restores_the_membership(cluster, tmp_path):
     """Ctrl-C while a node that the harness has added takes part: it is removed first."""
     before = await members(cluster.urls)
     run = Run(
@@ -144,7 +144,7 @@ async def test_a_node_that_is_added_has_a_name_that_nobody_else_has(tmp_path):
     assert re.fullmatch(r"chaos-[0-9a-f]{8}-node1", name)
 
 
-def test_who_is_paused_goes_on_when_the_harness_dies():
+def test_paused_node_resumes_when_the_harness_dies():
     """The guard wakes it once nobody holds the other end of its pipe."""
     with subprocess.Popen(["/bin/sleep", "60"], start_new_session=True) as process:
         guard = joined._guard(process.pid)
@@ -156,7 +156,7 @@ def test_who_is_paused_goes_on_when_the_harness_dies():
     assert os.CLD_CONTINUED == woken.si_code
 
 
-def test_who_ends_just_before_it_is_paused_is_no_failure(tmp_path, monkeypatch):
+def test_pausing_a_node_that_just_exited_is_no_failure(tmp_path, monkeypatch):
     """Faults overlap, and another one may have killed it."""
     with subprocess.Popen(["/bin/true"]) as process:
         process.wait()
@@ -196,7 +196,7 @@ def test_a_process_that_closes_files_is_there_all_the_same(tmp_path, monkeypatch
         assert os.getpid() == joined.OthersProcess("node1", tmp_path / "lock").pid
 
 
-def test_what_cannot_be_done_there_is_refused_or_left_out():
+def test_unsupported_fault_is_refused_or_left_out():
     """A fault that was asked for is refused by name; a mix draws from the others."""
     cut = scenario([(FaultKind.ISOLATE, 1.0, 1.0, None)])
     with pytest.raises(ValueError, match=r"fault\[0\].kind: isolate cannot be done"):

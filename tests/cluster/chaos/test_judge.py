@@ -174,7 +174,7 @@ def test_the_true_history_is_sound():
     assert verdict.sentence.startswith("The cluster kept its word: 9 operations under one fault, ")
 
 
-def test_what_was_measured():
+def test_verdict_measures_gap_heal_and_failover():
     """The longest gap while a majority was asked, the heal, and the failover."""
     availability = judge(list(true_history().values())).availability
     (recovery,) = availability.recoveries
@@ -195,7 +195,7 @@ def test_what_was_measured():
         {"down": ("a", "b")},
     ],
 )
-def test_what_is_no_failover(fields):
+def test_other_faults_do_not_count_as_failovers(fields):
     """A follower's end, a pause too short to be missed, the end of a majority."""
     (recovery,) = judge(changed("fault", **fields)).availability.recoveries
     assert recovery.failover_us is None
@@ -269,7 +269,7 @@ def test_a_lie_breaks_its_rule_and_no_other(lines, expected):
         ),
     ],
 )
-def test_what_is_late_by_load_alone_breaks_no_word(lines, broken):
+def test_delay_from_cpu_load_breaks_no_limit(lines, broken):
     """Limits are counted in the time in which no process waited for a processor."""
     idle = [Machine(at_us=at * S, withheld_us=0) for at in range(1, 201)]
     busy = [Machine(at_us=at * S, withheld_us=at * S * 3 // 4) for at in range(1, 201)]
@@ -397,7 +397,7 @@ def test_periods_begin_where_something_breaks():
     ] == find_periods(NODES, members, faults, 99)
 
 
-def test_what_is_cut_off_is_not_fully_judged(tmp_path):
+def test_truncated_history_is_not_fully_judged(tmp_path):
     """Without its end, or with a torn line, a history proves less, and the verdict says so."""
     path = tmp_path / "history"
     with HistoryWriter(path, HEADER) as writer:
@@ -414,7 +414,7 @@ def test_what_is_cut_off_is_not_fully_judged(tmp_path):
     assert "not everything could be judged" in verdict.sentence
 
 
-def test_wherever_a_true_history_ends_it_accuses_nobody():
+def test_every_prefix_of_a_valid_history_passes():
     """Also in the midst of the chain, which is written last: what follows is not missing."""
     lines = Model(Random(1)).run(100)
 
@@ -437,14 +437,14 @@ def test_an_unreachable_node_need_not_tell_its_chain():
     assert () == judge(list(lines.values())).broken
 
 
-def test_whatever_the_harness_saw_is_told():
+def test_every_problem_the_harness_saw_is_reported():
     """One breach for each, and all of them in the one that is shown."""
     found = rule(changed("end", seen=("b ended", "c tells no chain")), RunRule.SEEN)
 
     assert (2, "b ended; c tells no chain") == (found.breaches, found.excerpt.detail)
 
 
-def test_who_was_down_when_a_person_ended_the_run_need_not_have_the_whole_chain():
+def test_interrupted_run_allows_a_down_node_to_lag():
     """Nobody waited for it; another block is a lie all the same."""
     lines = true_history()
     lines["end"] = End(at_us=20 * S, operations=9, is_interrupted=True)

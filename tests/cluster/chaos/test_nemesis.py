@@ -27,7 +27,7 @@ def planned(kind):
 
 
 @pytest.mark.asyncio
-async def test_who_stops_waiting_for_a_heal_stops_no_mending(tmp_path, monkeypatch):
+async def test_cancelled_wait_does_not_interrupt_a_heal(tmp_path, monkeypatch):
     """A Ctrl-C while a node that the harness has added is removed would leave a dead voter."""
     removing, may_go_on = asyncio.Event(), asyncio.Event()
     members = {"node1"}
@@ -59,7 +59,7 @@ async def test_who_stops_waiting_for_a_heal_stops_no_mending(tmp_path, monkeypat
 
 
 @pytest.mark.asyncio
-async def test_who_is_down_when_the_site_stops_never_came_back(tmp_path):
+async def test_node_down_at_shutdown_is_not_recorded_as_restarted(tmp_path):
     """Or the cluster would be asked for commits while most of its nodes are dead."""
     site = Site(SiteOptions(data_dir=tmp_path), report=lambda _: None)
     process = SimpleNamespace(pid=None, kill_now=lambda: None)

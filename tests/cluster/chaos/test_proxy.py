@@ -209,7 +209,7 @@ async def test_a_black_hole_takes_everything_and_ends_with_a_reset():
 
 
 @pytest.mark.asyncio
-async def test_whoever_gave_up_meanwhile_is_not_connected_after_a_heal():
+async def test_abandoned_connection_is_not_made_after_a_heal():
     """A connection that ended while it could not be made never reaches the other side."""
     async with stage() as scene:
         scene.there.put(1, CUT)
@@ -223,7 +223,7 @@ async def test_whoever_gave_up_meanwhile_is_not_connected_after_a_heal():
 
 
 @pytest.mark.asyncio
-async def test_nobody_is_let_in_where_nobody_listens():
+async def test_proxy_refuses_connections_while_its_node_is_down():
     """Connections are refused as the node itself would refuse them, until it listens again."""
     links = Links(Random(1))
     pair = (links.link("a", "b"), links.link("b", "a"))
@@ -293,7 +293,7 @@ class ClosedSink(asyncio.Transport):
 
 
 @pytest.mark.asyncio
-async def test_bytes_for_who_has_gone_are_no_error():
+async def test_bytes_for_a_closed_connection_are_no_error():
     """They come in the same turn in which the other end is closed."""
     connection = SimpleNamespace(finish=lambda _sink: None)
     flow = _Flow(connection, Links(Random(1)).link("a", "b"))
@@ -305,7 +305,7 @@ async def test_bytes_for_who_has_gone_are_no_error():
 
 @pytest.mark.parametrize("turns", range(8))
 @pytest.mark.asyncio
-async def test_who_comes_while_a_proxy_closes_is_sent_away(turns):
+async def test_closing_proxy_drops_a_client_that_is_connecting(turns):
     """However far the loop is with accepting him: no socket stays behind."""
     before = descriptors_of(os.getpid())
     async with stage() as made:
@@ -318,7 +318,7 @@ async def test_who_comes_while_a_proxy_closes_is_sent_away(turns):
 
 
 @pytest.mark.asyncio
-async def test_an_end_for_who_was_reset_just_now_is_no_error():
+async def test_eof_for_a_connection_just_reset_is_no_error():
     """The loop has not heard of the reset when the other side's end is passed on."""
     async with stage() as scene, asyncio.timeout(TIMEOUT_S):
         host, port = scene.proxy.address.split(":")
@@ -350,7 +350,7 @@ def test_a_burst_of_clients_is_accepted_at_once():
     assert uvloop.run(turns_until_served()) < 20
 
 
-def test_who_resets_before_it_is_accepted_is_nobody():
+def test_connection_reset_before_accept_is_ignored():
     """The kernel knows no name of such a client any more, and the loop hears of no error."""
     errors = []
 

@@ -100,7 +100,7 @@ def test_it():
 """
 
 
-def test_who_asks_for_no_fixture_pays_nothing(tmp_path):
+def test_plugin_costs_nothing_without_its_fixtures(tmp_path):
     """Nothing is imported for them, no process is started, and options and marker are there."""
     code, told = run_pytest(tmp_path, "--strict-markers", code=NOTHING)
     assert 0 == code, told
@@ -226,7 +226,7 @@ def test_a_scenario_of_the_library_runs_against_real_processes(tmp_path):
 
 
 @pytest.mark.cluster
-def test_what_a_client_hears_is_written_down(tmp_path):
+def test_every_client_call_is_recorded_with_its_outcome(tmp_path):
     """Each kind of call is a line, with the outcome that it had; what was never sent is none."""
     cluster = LedgerCluster(SessionOptions(out=tmp_path / "ledger", title="calls", nodes=1))
     one, other = uuid7(), uuid7()

@@ -94,6 +94,6 @@ async def test_clients_go_on_until_a_missing_commit_can_be_told(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_who_commits_after_the_heal_is_asked_no_longer(tmp_path):
+async def test_quiet_time_ends_after_a_commit_follows_the_heal(tmp_path):
     """The clock need not go on for that."""
     assert 0.0 == await stopped_after(tmp_path, are_heard=True)

@@ -65,7 +65,7 @@ def test_the_verdict_stands_on_top():
     )
 
 
-def test_what_is_not_judged_is_said_on_top():
+def test_report_says_first_that_a_run_was_not_judged():
     """A history without its end is neither kept nor broken."""
     lines = Model(Random(1)).run(50)
     assert isinstance(lines.pop(), End)
@@ -93,7 +93,7 @@ def test_every_rule_stands_in_the_page():
         assert f"{rule.rule}{rule.looked_at:,}0{'✓ kept' if rule.looked_at else 'not'}" in text
 
 
-def test_what_others_wrote_is_text():
+def test_report_escapes_text_from_the_history():
     """Names, users, errors and parameters are shown as they are, and do nothing."""
     lines = [
         Header(

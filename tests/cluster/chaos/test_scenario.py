@@ -175,7 +175,7 @@ def test_a_wrong_scenario_is_refused(text, expected):
     assert str(refused.value).startswith(expected)
 
 
-def test_what_a_scenario_is_changed_to_is_checked_as_well():
+def test_scenario_overrides_are_validated():
     """The command line has numbers of its own: of a mix without an end there is no plan."""
     scenario = Scenario(name="a", story="b", mix=Mix())
 

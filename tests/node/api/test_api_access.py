@@ -94,7 +94,7 @@ async def test_two_tokens_are_none(http):
 
 
 @pytest.mark.parametrize("path", [f"{TRANSACTIONS}/alice", "/api/v1/ledger/blocks/latest"])
-async def test_who_is_taken_off_the_file_is_out(api, http, tmp_path, path):
+async def test_revoked_client_is_refused(api, http, tmp_path, path):
     """On the same connection, the short way and the long one; whoever was added is in.
 
     The last client too: a file without any lets nobody in.
@@ -118,7 +118,7 @@ async def test_who_is_taken_off_the_file_is_out(api, http, tmp_path, path):
         ("/api/v1/cluster/members", Right.ADMINISTER, ""),
     ],
 )
-async def test_who_is_taken_off_while_a_body_comes_is_out(
+async def test_client_revoked_during_its_upload_is_refused(
     api, tmp_path, monkeypatch, path, right, more
 ):
     """The short way and the long one: a body may take half a minute."""

@@ -71,7 +71,7 @@ async def test_a_wildcard_is_no_address_to_go_to(stage, peer, http, expected):
 
 
 @pytest.mark.asyncio
-async def test_nobody_is_sent_to_another_machines_loopback(stage):
+async def test_no_redirect_to_another_machines_loopback(stage):
     """There the client would find itself, or this very node again."""
     lead_elsewhere(stage, peer="10.0.0.2:7001", http="127.0.0.1:8001")
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
@@ -79,7 +79,7 @@ async def test_nobody_is_sent_to_another_machines_loopback(stage):
 
 
 @pytest.mark.asyncio
-async def test_nobody_is_sent_in_a_circle(stage):
+async def test_no_redirect_to_the_nodes_own_address(stage):
     """Where the leader has this node's own address the client would come back at once."""
     lead_elsewhere(stage, http=stage.node.member.http)
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
@@ -186,7 +186,7 @@ async def test_a_change_under_way_when_the_node_stops_is_unknown(stage, monkeypa
     ],
 )
 @pytest.mark.asyncio
-async def test_what_is_no_member_is_refused(stage, body, status, kind, path):
+async def test_invalid_member_is_refused(stage, body, status, kind, path):
     """With the place of the fault; the node is not asked."""
     raw = body if isinstance(body, bytes) else msgspec.json.encode(NODE4 | body)
     headers = {"content-type": "application/json"}
@@ -205,7 +205,7 @@ async def test_what_is_no_member_is_refused(stage, body, status, kind, path):
     ],
 )
 @pytest.mark.asyncio
-async def test_what_is_no_move_is_refused(stage, body, path):
+async def test_invalid_move_is_refused(stage, body, path):
     """There must be an address, it must be one, and nothing but addresses changes."""
     response = await call(stage, "PATCH", MEMBERS + "/node1", body)
     problem = problem_of(response, 422, "invalid-content")

@@ -42,7 +42,7 @@ FAULTS = [
 
 @pytest.mark.parametrize(("path", "status", "kind", "place"), FAULTS)
 @pytest.mark.asyncio
-async def test_what_cannot_be_proved_is_a_problem(stage, path, status, kind, place):
+async def test_impossible_proof_is_answered_with_a_problem(stage, path, status, kind, place):
     """It names the parameter, or says that the node has not come so far."""
     await stage.record(id=ID)
     response = await stage.http.get(f"{LEDGER}/{path}")

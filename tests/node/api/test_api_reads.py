@@ -88,7 +88,7 @@ async def test_a_name_in_another_spelling_is_no_empty_history(stage):
     ],
 )
 @pytest.mark.asyncio
-async def test_what_is_no_user_id_is_refused(stage, encoded, status, name):
+async def test_invalid_user_id_is_refused(stage, encoded, status, name):
     """404 for none at all; 400 for what no user id can be."""
     target = stage.http.build_request("GET", f"{TRANSACTIONS}/x")
     target.url = target.url.copy_with(raw_path=f"{TRANSACTIONS}/{encoded}".encode())
@@ -175,7 +175,7 @@ async def test_linearizable_reads_need_a_leader(stage, path):
     ],
 )
 @pytest.mark.asyncio
-async def test_what_is_no_id_is_refused(stage, text):
+async def test_invalid_transaction_id_is_refused(stage, text):
     """400 naming it, as strictly as where a transaction is submitted."""
     response = await stage.get(f"/api/v1/ledger/receipts/{text}")
     problem = problem_of(response, 400, "invalid-request")

@@ -118,7 +118,7 @@ async def test_json_is_taken_however_it_is_named(stage, content_type):
     ],
 )
 @pytest.mark.asyncio
-async def test_what_is_not_json_is_refused_by_its_type(stage, headers):
+async def test_content_type_other_than_json_is_refused(stage, headers):
     """415; a form posted by a foreign web page ends here too."""
     problem_of(await stage.post(GOOD, **headers), 415, "unsupported-media-type")
     assert 0 == stage.node.recorded

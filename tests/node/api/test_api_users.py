@@ -213,7 +213,7 @@ async def test_a_proof_is_of_its_users_transactions_or_tells_nothing(http):
 
 
 @pytest.mark.asyncio
-async def test_what_another_token_may_on_a_connection_does_not_count(api):
+async def test_tokens_on_one_connection_do_not_share_rights(api):
     """The server remembers heads of requests, and whose they were."""
     body = json.dumps(new("bob")).encode()
 

@@ -118,7 +118,7 @@ async def test_many_consumers_cost_one_read(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_who_gives_up_does_not_end_the_read_of_others(node, follow):
+async def test_cancelled_subscriber_does_not_cancel_a_shared_read(node, follow):
     """Two wait for one page, and the one that asked for it leaves."""
     seal(node, count=2)
     chain = node.applied_blocks
@@ -160,7 +160,7 @@ async def test_a_slow_client_is_sent_no_more_than_it_reads(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_what_the_slow_hold_is_bounded(node, follow):
+async def test_memory_held_by_slow_subscribers_is_bounded(node, follow):
     """Those that have held a large event for longest are cut off; the others see every block."""
     feed = EventFeed(node.applied_blocks, kept_bytes=50_000, held_bytes=150_000)
     slow = []
@@ -235,7 +235,7 @@ async def test_the_end_of_the_node_is_told(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_the_end_of_the_node_waits_for_nobody_who_does_not_read(node, follow, monkeypatch):
+async def test_shutdown_does_not_wait_for_a_stalled_subscriber(node, follow, monkeypatch):
     """Its connection is cut off."""
     monkeypatch.setattr("bitnexus.node.api.events.STOP_GRACE_S", 0.001)
     feed = EventFeed(node.applied_blocks)
@@ -272,7 +272,7 @@ async def test_there_are_only_so_many_streams(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_who_gives_way_to_another_source_goes_on_once_there_is_room(node, follow):
+async def test_evicted_subscriber_resumes_once_a_stream_is_free(node, follow):
     """Its source has its share of the streams until then; the other one is left alone."""
     feed = EventFeed(node.applied_blocks, max_streams=2)
     first, second = [follow(feed, b"from=0", source="many") for _ in range(2)]
@@ -311,7 +311,7 @@ BAD = [
 
 @pytest.mark.parametrize(("query", "ids", "place"), BAD)
 @pytest.mark.asyncio
-async def test_what_is_no_place_to_begin_is_refused(node, follow, query, ids, place):
+async def test_invalid_start_position_is_refused(node, follow, query, ids, place):
     """400 that names it; no stream is opened."""
     feed = EventFeed(node.applied_blocks)
     consumer = follow(feed, query, *((b"last-event-id", one) for one in ids))

@@ -310,7 +310,7 @@ def test_a_fault_deep_in_a_batch_names_the_transaction(fault):
         assert path.startswith("$.transactions[3000]")
 
 
-def test_what_follows_a_long_batch_is_no_fault_of_a_transaction():
+def test_trailing_bytes_after_a_long_batch_are_an_error_of_the_body():
     """It is the body's own."""
     assert "$" == refusal(batch(*[single()] * 3_000) + b"x")[1]
 

@@ -224,7 +224,7 @@ def test_a_user_without_transactions_is_no_error(stage):
     assert (result.code, result.stdout) == (0, "[red]né/./?# has no transactions\n")
 
 
-def test_what_users_write_is_not_markup(stage):
+def test_user_text_is_not_read_as_markup(stage):
     """A kind or a payload with brackets is shown as it was recorded."""
     stage.run("submit", "--user", "alice", "--kind", "[bold]", "--payload", '"[/bold]"')
     row = stage.run("transactions", "alice").stdout.splitlines()[1]
@@ -232,7 +232,7 @@ def test_what_users_write_is_not_markup(stage):
     assert '"[/bold]"' in row
 
 
-def test_what_users_write_does_not_command_the_terminal(stage):
+def test_control_characters_in_user_text_are_escaped(stage):
     """Control characters, in the ledger or in an error, are shown as escapes."""
     transaction = ("--user", "al\x1bice", "--kind", "\x1b[2J\x9b", "--payload", '"\x9b\u2028"')
     stage.run("submit", *transaction)
@@ -365,7 +365,7 @@ def test_status_tells_machines_the_same(stage):
     ]
 
 
-def test_status_shows_who_learns_and_how_far_it_has_come(stage):
+def test_status_shows_learners_and_their_progress(stage):
     """A learner is no follower, and what it fetches is more than it knows to be committed."""
     stage.node.membership = Membership(
         (stage.node.member,), frozenset({stage.node.member.public_key})
@@ -447,7 +447,7 @@ class Elsewhere(FakeNode):
         return replace(super().status(), node=name, leader=leader, term=term, members=members)
 
 
-def test_status_asks_those_whom_better_views_name():
+def test_status_uses_the_newest_list_of_members():
     """A node that lags knows one of them at an address of before, and another not at all."""
     lagging = Elsewhere("node1", leader=None, term=1)
     follower = Elsewhere("node2", leader="node3", term=2)

@@ -88,7 +88,7 @@ def test_status_passes_over_a_node_that_does_not_let_us_in(tmp_path):
     assert "is not known here" in alone.error
 
 
-def test_what_keeps_tls_from_a_node_is_said(tmp_path):
+def test_tls_failure_names_its_cause(tmp_path):
     """Plain HTTP on either side, a certificate that is not trusted, no file of trusted ones."""
     guarded = serving(FakeNode(), credentials=credentials_in(tmp_path, CERTIFICATE))
     with serving(FakeNode()) as (insecure,), guarded as (url,):

@@ -52,7 +52,7 @@ def test_a_node_that_is_well_exits_with_0(folder):
     assert "well     cluster: The only node is well\n" in text
 
 
-def test_what_a_node_says_is_wrong_is_said(folder):
+def test_doctor_shows_the_problems_a_node_reports(folder):
     node = healthy_node()
     node.verdict = Verdict(VerdictState.DEGRADED, "node2 silent for 40 s")
     node.alarms = ("SILENT: node2",)

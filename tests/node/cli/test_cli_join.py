@@ -94,7 +94,7 @@ def test_a_node_that_tells_another_genesis_is_refused(tmp_path, node, url):
         ("http", "127.0.0.1:8001", "--http: 127.0.0.1:8001 is that of a member"),
     ],
 )
-def test_what_a_member_has_is_refused(tmp_path, url, key, value, words):
+def test_join_refuses_values_a_member_already_uses(tmp_path, url, key, value, words):
     """The cluster would refuse to add it."""
     result = join(tmp_path / "n4", url, **{key: value})
     assert ExitCode.ALREADY_THERE == result.code

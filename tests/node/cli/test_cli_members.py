@@ -348,7 +348,7 @@ def test_half_a_command_is_refused(stage, arguments):
 
 @pytest.mark.parametrize("text", [None, "", "{", "[]", '{"name": "node4"}', "\udcff"])
 @pytest.mark.parametrize("command", [("add",), ("replace", "node2")])
-def test_what_is_no_member_file_is_refused(stage, command, text):
+def test_invalid_member_file_is_refused(stage, command, text):
     """Absent, not JSON, or not what `node init` writes; the file is named."""
     if text is None:
         stage.file.unlink()

@@ -80,7 +80,7 @@ def test_the_checker_is_written_as_nodes_serve_it(tmp_path):
     assert ExitCode.ALREADY_THERE == run("proof", "checker", file).code
 
 
-def test_what_is_no_proof_at_all(tmp_path):
+def test_proof_verify_refuses_bad_arguments(tmp_path):
     """No file, no cluster id, both ways to name a cluster."""
     assert ExitCode.INPUT == run("proof", "verify", tmp_path / "none").code
     assert ExitCode.USAGE == run("proof", "verify", tmp_path, "--cluster-id", "x").code
@@ -156,7 +156,7 @@ def test_a_chain_that_has_not_only_grown(kept_head, node, words):
     assert (ExitCode.VERIFY_FAILED, True) == (result.code, words in result.error)
 
 
-def test_what_is_no_head_of_the_ledger(kept_head, tmp_path):
+def test_foreign_or_altered_head_is_refused(kept_head, tmp_path):
     """Another ledger's id, a changed size, a note that a stranger has signed, no file."""
     node = make_node(1, 2, 3, 4)
     note = kept_head.read_text()

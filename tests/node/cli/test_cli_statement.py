@@ -144,7 +144,7 @@ def test_totals_are_shown(url):
 
 
 @pytest.mark.parametrize("command", ["totals", "transactions"])
-def test_who_has_none_is_told_from_who_has_none_of_these(url, command):
+def test_empty_history_and_empty_selection_have_different_messages(url, command):
     assert "bob has no transactions\n" == run(command, "bob", "--node", url).stdout
     result = run(command, "ada", "--node", url, "--to", "2023-11-13")
     assert (0, "ada has no such transactions\n") == (result.code, result.stdout)
@@ -178,7 +178,7 @@ def test_wide_and_combining_characters_keep_columns_in_line():
     )
 
 
-def test_what_a_terminal_might_obey_is_shown_as_an_escape():
+def test_table_escapes_control_characters():
     assert "\\x1b[2J" == Table(("a",)).lines([("\x1b[2J",)])[1]
 
 

@@ -78,7 +78,7 @@ async def test_any_user_is_found(stage):
 
 
 @pytest.mark.asyncio
-async def test_what_is_refused_for_good_is_not_tried_again(stage):
+async def test_permanent_refusal_is_not_retried(stage):
     """A reserved kind, a bad parameter, a block that is not there: each its own error."""
     async with LedgerClient([stage.server.url]) as client:
         with pytest.raises(RejectedError, match=r"\$\.kind") as caught:
@@ -93,7 +93,7 @@ async def test_what_is_refused_for_good_is_not_tried_again(stage):
 
 @pytest.mark.parametrize("payload", [float("nan"), {1: "x"}, (1,), 2**64, {"a": "\0"}])
 @pytest.mark.asyncio
-async def test_what_json_would_change_is_never_sent(stage, payload):
+async def test_value_that_json_would_alter_is_never_sent(stage, payload):
     """NaN would become null, an int key text and a tuple a list, without a word."""
     async with LedgerClient([stage.server.url]) as client:
         with pytest.raises(InvalidTransactionError):
@@ -173,7 +173,7 @@ def test_history_of_a_period_and_kind(ledger):
     assert ["2.10"] == amounts(ledger.history_page("ada", kind="refund").transactions)
 
 
-def test_what_is_no_date_is_named(ledger):
+def test_invalid_date_is_named(ledger):
     with pytest.raises(UsageError, match="time zone"):
         list(ledger.transactions("ada", since=datetime(2023, 11, 14)))  # noqa: DTZ001 - the fault
     with pytest.raises(UsageError, match="no date"):
@@ -184,7 +184,7 @@ def test_what_is_no_date_is_named(ledger):
         ledger.totals("ada", until=datetime.max.replace(tzinfo=timezone(timedelta(hours=-5))))
 
 
-def test_what_is_no_text_selects_nothing(ledger):
+def test_filter_that_is_not_a_string_is_refused(ledger):
     """`None` as text would be the beginning of no name, and a wrong answer."""
     with pytest.raises(UsageError, match="None is no beginning of a name"):
         list(ledger.users(None))

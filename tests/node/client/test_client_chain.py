@@ -289,7 +289,7 @@ async def test_a_proof_is_verified_before_it_is_given(stage):
 
 
 @pytest.mark.asyncio
-async def test_who_was_no_member_yet_leaves_the_proof_to_others():
+async def test_client_asks_another_node_if_the_signer_joined_later():
     """Nobody knows its key by the blocks of that size; the client goes on by itself."""
     key = SigningKey(b"4" * 32)
     late = Member("node4", bytes(key.verify_key), "h:7004", "h:8004")

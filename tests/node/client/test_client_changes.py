@@ -190,7 +190,7 @@ def test_a_token_stays_under_tls_on_its_way():
 
 @pytest.mark.parametrize("step", [NO_LEADER, problem(503, "unavailable"), problem(408, "too-slow")])
 @pytest.mark.asyncio
-async def test_what_is_certainly_not_made_is_asked_for_again(step):
+async def test_change_that_was_certainly_not_made_is_retried(step):
     """At the next node."""
     async with (
         ScriptedNode(step) as first,
@@ -212,7 +212,7 @@ async def test_what_is_certainly_not_made_is_asked_for_again(step):
     ],
 )
 @pytest.mark.asyncio
-async def test_what_may_be_made_is_not_asked_for_again(step):
+async def test_change_with_unknown_outcome_is_not_retried(step):
     """Its fate is unknown, and whoever asked must look."""
     async with (
         ScriptedNode(step) as first,

@@ -174,14 +174,14 @@ async def test_a_connection_that_outlives_its_client_is_closed():
         b"HTTP/1.1 200 OK\r\n" + b"x: y\r\n" * 50_000 + b"\r\n",
     ],
 )
-async def test_what_is_no_whole_answer_is_told_as_such(answer):
+async def test_incomplete_response_is_an_error(answer):
     async with serving(answer, is_closing=True) as (url, _), http() as client:
         with pytest.raises(ReadError) as caught:
             await get(client, url)
         assert url == caught.value.url
 
 
-async def test_nobody_there_has_heard_nothing():
+async def test_failed_connect_means_the_request_was_not_sent():
     async with http() as client:
         with pytest.raises(ConnectError, match=r"refused|Connect call failed"):
             await get(client, f"http://{NOWHERE}")
@@ -195,7 +195,7 @@ async def test_an_early_refusal_of_a_large_body_is_heard():
         assert 413 == answer.status_code
 
 
-async def test_what_a_request_says():
+async def test_request_has_its_path_query_host_and_authorization():
     answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
     async with serving(answer) as (url, heads), http("secret") as client:
         await get(client, f"{url}/below/", after="a b&c\r\n")

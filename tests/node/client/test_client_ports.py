@@ -226,7 +226,7 @@ async def test_a_broken_connection_is_made_anew(stage):
             await stage.until(lambda: link_of(ledger)._connection is None)
 
 
-async def test_what_was_not_sent_is_known_not_to_be_recorded():
+async def test_unsent_request_is_known_to_be_unrecorded():
     """Nobody listens: unavailable. No answer: unknown, with the id to ask again with."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
@@ -288,7 +288,7 @@ async def test_without_an_http_url_the_rest_is_refused_in_words(stage):
         f"tcp://127.0.0.1:1?key={'02' * 32}",
     ],
 )
-async def test_what_names_no_port_is_refused_at_once(url):
+async def test_invalid_port_url_is_refused_at_once(url):
     """With the URL in the message."""
     with pytest.raises(ValueError, match="tcp://"):
         LedgerClient([url])
@@ -303,7 +303,7 @@ async def test_an_address_in_words():
         LedgerClient([f"tcp://[::1]:9001?key={KEY}"], client_key=b"short")
 
 
-async def test_what_is_no_ledger_is_told_so(stage, monkeypatch):
+async def test_malformed_answer_is_an_error(stage, monkeypatch):
     """Bytes that are no answer end the connection; an answer that makes no sense is an error."""
     async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
         monkeypatch.setattr("bitnexus.node.zmq_port.connection.encode_answers", lambda _: b"?")

@@ -93,7 +93,7 @@ async def test_a_conflict_is_one_after_any_attempt():
 
 
 @pytest.mark.parametrize("before", [[HangUp()], []])
-async def test_who_shared_a_request_hears_what_it_may_have_recorded(before):
+async def test_coalesced_calls_each_learn_of_an_unknown_outcome(before):
     """Each of those who went together, when what answers in the end is no ledger."""
     script = [committed] * MAX_REQUESTS + before + [STRANGE]
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:

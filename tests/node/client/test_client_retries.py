@@ -234,7 +234,7 @@ async def test_out_of_time_after_it_may_have_been_recorded(step):
     ],
 )
 @pytest.mark.asyncio
-async def test_what_a_shared_request_may_have_recorded_is_not_forgotten(together, may_be_recorded):
+async def test_unknown_outcome_of_a_coalesced_request_is_kept(together, may_be_recorded):
     """Two calls share a request, go on together or alone, and hear from a full queue at the end."""
     script = [committed] * MAX_REQUESTS + together
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
@@ -246,7 +246,7 @@ async def test_what_a_shared_request_may_have_recorded_is_not_forgotten(together
 
 
 @pytest.mark.asyncio
-async def test_those_a_shared_request_leaves_open_share_the_next_after_a_pause():
+async def test_unresolved_calls_are_retried_together_after_a_pause():
     """As long as the ledger asks for; whoever has a receipt is not sent again."""
     some = of_each(receipt_for, *[refused(429, "queue-full")] * 2, status=207)
     script = [*[committed] * MAX_REQUESTS, some, of_each(receipt_for, receipt_for, status=201)]
@@ -337,7 +337,7 @@ async def test_reads_go_to_another_node_too():
 
 
 @pytest.mark.asyncio
-async def test_what_is_no_ledger_is_told_as_such():
+async def test_answer_of_another_service_is_an_error():
     """An answer of another shape is not taken for one of ours; who gave it may have recorded."""
     pages = (Answer(201, b"<html>"), Answer(201, {"id": 7}), Answer(200, {}), Answer(418, b""))
     async with ScriptedNode(*pages) as node, LedgerClient([node.url]) as client:

@@ -127,7 +127,7 @@ async def test_some_of_many_may_fail():
     assert outcomes[5] is away
 
 
-async def test_one_that_is_still_open_holds_nobody_back():
+async def test_unresolved_call_does_not_delay_its_batch():
     """It goes on alone; the others have their answers by then."""
     desk = Desk()
     desk.instead = {5: None}
@@ -153,7 +153,7 @@ async def test_a_caller_that_never_had_its_turn_knows_that_nothing_was_sent():
     assert [[0], [1], [8]] == desk.requests
 
 
-async def test_one_that_is_refused_takes_nobody_with_it():
+async def test_refused_call_does_not_fail_its_batch():
     """Where all are refused together each is tried alone."""
     desk = Desk()
     desk.refused = lambda numbers: REFUSED if 4 in numbers else None
@@ -163,7 +163,7 @@ async def test_one_that_is_refused_takes_nobody_with_it():
     assert outcomes[4] is REFUSED
 
 
-async def test_who_is_not_let_in_is_so_for_all_who_went_together():
+async def test_authentication_failure_fails_the_whole_batch():
     """Hundreds that ask again one by one would hear of it after their time."""
     desk = Desk()
     desk.refused = lambda _: AccessError(REFUSED.problem)
@@ -174,7 +174,7 @@ async def test_who_is_not_let_in_is_so_for_all_who_went_together():
     assert [[0], [1], list(range(2, 40))] == desk.requests
 
 
-async def test_a_user_whom_the_token_does_not_name_takes_nobody_with_it():
+async def test_forbidden_user_does_not_fail_its_batch():
     """The others may well be of users that it does name."""
     desk = Desk()
     fault = Fault(path="$.transactions[2].user_id", detail="shop is held to other users")
@@ -186,7 +186,7 @@ async def test_a_user_whom_the_token_does_not_name_takes_nobody_with_it():
     assert 5 == sum(isinstance(one, Receipt) for one in outcomes)
 
 
-async def test_a_fault_is_heard_by_all_who_went_together():
+async def test_error_reaches_every_call_of_the_batch():
     """And the next go on."""
     desk = Desk()
     fault = ZeroDivisionError("a bug of ours")
@@ -219,7 +219,7 @@ async def test_closing_leaves_nobody_waiting():
     assert [UnknownOutcomeError] * 2 + [UnavailableError] * 3 == [type(one) for one in outcomes]
 
 
-async def test_those_that_are_still_open_go_together_again():
+async def test_unresolved_calls_are_batched_again():
     """Not one after the other; whoever has an answer hears it before that."""
     desk = Desk()
 

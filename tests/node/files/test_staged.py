@@ -108,7 +108,7 @@ def test_a_part_that_cannot_be_moved_leaves_an_empty_folder(tmp_path, monkeypatc
     assert [] == list(tmp_path.iterdir())
 
 
-def test_what_is_whole_or_not_ours_stays(tmp_path):
+def test_complete_or_foreign_files_are_kept(tmp_path):
     """Also where a killed run had not yet taken away its empty folder."""
     fill(tmp_path, "old")
     (tmp_path / ".partial").mkdir()
@@ -131,7 +131,7 @@ def test_a_key_put_beside_what_a_killed_run_left_stays(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["key", "letters"])
-def test_what_a_killed_run_had_not_renamed_yet_is_not_its_own(tmp_path, name):
+def test_foreign_file_is_not_taken_for_a_killed_runs_part(tmp_path, name):
     """It was renaming its parts, and still has that one, or never had it."""
     kill_at_a_rename(tmp_path, 0)
     (tmp_path / name).write_text("mine")
@@ -150,7 +150,7 @@ def test_the_root_of_a_new_file_system_is_filled(tmp_path):
     assert (tmp_path / "lost+found").is_dir()
 
 
-def test_what_comes_meanwhile_is_not_written_over(tmp_path):
+def test_file_created_meanwhile_is_not_overwritten(tmp_path):
     """Somebody puts a file there while the folder is being filled."""
     with ExitStack() as filling:
         building = filling.enter_context(staged_folder(tmp_path, contents=CONTENTS, last=LAST))

@@ -48,7 +48,7 @@ def test_a_code_page_is_asked_for_and_not_guessed():
         (b"caf\xe9", "ascii", "line 1: byte 0xe9 is no ascii text"),
     ],
 )
-def test_what_is_no_text_is_refused_with_the_cause(data, encoding, words):
+def test_undecodable_file_is_refused_with_the_cause(data, encoding, words):
     with pytest.raises(TextFileError, match=words):
         decode_text(data, encoding)
 

@@ -125,7 +125,7 @@ async def test_work_that_asks_for_more_work_waits_for_it(turns, clock):
     assert ["outer", "inner"] == clock.done
 
 
-async def test_who_has_gone_takes_no_turn(turns, clock):
+async def test_departed_client_takes_no_turn(turns, clock):
     async def ask(name):
         await turns.take("a")
         clock.work(name)
@@ -147,7 +147,7 @@ async def test_a_fault_of_one_does_not_stop_the_others(turns, clock):
     assert 1 == len(faults)
 
 
-async def test_what_is_remembered_of_sources_is_bounded():
+async def test_state_kept_about_sources_is_bounded():
     queue = FairQueue()
     queue.put("old", 0)
     queue.put("old", 0)
@@ -182,7 +182,7 @@ async def test_slots_go_to_sources_in_turn(clock):
     assert 0 == slots.waiting
 
 
-async def test_who_waits_for_a_slot_in_vain_is_refused_and_counted():
+async def test_slot_timeout_is_refused_and_counted():
     slots = FairSlots(1)
     async with slots.take("a", timeout_s=10):
         with pytest.raises(NoSlotError):
@@ -193,7 +193,7 @@ async def test_who_waits_for_a_slot_in_vain_is_refused_and_counted():
         pass
 
 
-async def test_who_leaves_as_it_is_given_a_slot_gives_it_back():
+async def test_waiter_cancelled_as_it_gets_a_slot_releases_it():
     slots = FairSlots(1)
 
     async def read():
@@ -238,7 +238,7 @@ async def test_one_alone_does_not_wait():
         await asyncio.sleep(0)
 
 
-async def test_who_has_gone_takes_no_counted_turn():
+async def test_departed_client_takes_no_counted_turn():
     """The next one has it."""
     turns = Turns(per_turn=1)
     done = []
@@ -275,7 +275,7 @@ async def announced(turns, sizes_bytes):
     return arriving
 
 
-async def test_what_waits_to_be_read_is_announced():
+async def test_queued_bodies_are_announced_to_the_node():
     """As many transactions as such a body held of late; what is being read is no longer."""
     turns = Bodies()
     assert 0 == await announced(turns, [])
@@ -290,7 +290,7 @@ async def test_no_body_is_taken_for_more_than_a_batch():
     assert MAX_BATCH_TRANSACTIONS == await announced(Bodies(), [MAX_BODY_BYTES])
 
 
-async def test_who_goes_while_it_waits_to_be_read_is_not_awaited():
+async def test_queued_body_of_a_departed_client_is_withdrawn():
     """What it announced is taken back, and its place is free."""
     turns, node, gate = Bodies(), Node(), asyncio.Event()
     tasks = [asyncio.create_task(read(turns, node, 1, gate)) for _ in range(READING + 2)]

@@ -69,7 +69,7 @@ async def test_submits_of_one_turn_are_one_call(stage):
     assert list(enumerate(ids)) == [(row["payload"], row["id"]) for row in rows]
 
 
-async def test_who_wants_another_answer_is_in_another_call(stage):
+async def test_submits_with_different_options_are_not_batched(stage):
     """Until what to wait, and how long."""
     line = b"POST " + TRANSACTIONS.encode()
     soon = submit(body("alice")).replace(line, line + b"?wait=accepted")
@@ -111,7 +111,7 @@ async def test_each_hears_what_became_of_its_own(stage):
     assert re.search(rb"\r\nretry-after: 3\r\n", answers[1])
 
 
-async def test_nobody_is_recorded_who_left_before_its_turn(stage):
+async def test_submit_of_a_client_that_left_early_is_not_recorded(stage):
     """And who leaves afterwards is given up, the others not."""
     lines = [await Line(stage).open() for _ in range(3)]
     stage.node.gate = asyncio.Event()
@@ -184,7 +184,7 @@ async def test_a_receipt_on_a_disk_is_read_by_itself(stage):
     assert content(at_hand[0]) == content((await ask_at_once(stage, receipt_of(identifier)))[0])
 
 
-async def test_who_reads_otherwise_does_not_wait_for_the_others(stage):
+async def test_local_read_does_not_wait_for_linearizable_ones(stage):
     """A local read needs no leader; those who do need one all hear that there is none."""
     identifier = (await stage.record())["id"]
     stage.node.leader = None
@@ -194,7 +194,7 @@ async def test_who_reads_otherwise_does_not_wait_for_the_others(stage):
     assert [503, 200, 503] == statuses(answers)
 
 
-async def test_reading_ends_with_the_last_who_waits(stage, monkeypatch):
+async def test_shared_read_ends_when_its_last_client_leaves(stage, monkeypatch):
     """And not with the first."""
     waiting, ended = asyncio.Event(), asyncio.Event()
 

@@ -135,7 +135,7 @@ async def test_one_request_of_a_connection_is_answered_in_a_turn(stage):
 
 
 @pytest.mark.asyncio
-async def test_what_looks_like_a_request_within_a_body_is_body(stage):
+async def test_request_text_within_a_body_is_read_as_body(stage):
     """A body may come in a segment of its own and hold anything."""
     line = await Line(stage).open()
     whole = submit(submit())
@@ -148,7 +148,7 @@ async def test_what_looks_like_a_request_within_a_body_is_body(stage):
 
 
 @pytest.mark.asyncio
-async def test_what_looks_like_a_request_within_a_head_is_head(stage):
+async def test_request_text_within_a_header_is_read_as_header(stage):
     """A field may be cut anywhere, and what comes next may look like a whole request."""
     line = await Line(stage).open()
     line.end.data_received(b"GET /livez HTTP/1.1\r\nX: ")
@@ -361,7 +361,7 @@ async def test_an_idle_connection_is_closed(stage):
 
 
 @pytest.mark.asyncio
-async def test_what_was_not_read_is_not_late(stage):
+async def test_pipelined_body_does_not_time_out_while_it_waits(stage):
     """A body waits for the answer before it, and has all its time after that."""
     stage.node.gate = asyncio.Event()
     line = await Line(stage).open()
@@ -430,7 +430,7 @@ async def leave_unread(line, rows):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_closing", [False, True])
-async def test_who_does_not_read_is_cut_off(stage, *, is_closing):
+async def test_client_that_does_not_read_is_disconnected(stage, *, is_closing):
     """To close waits until the client has read, which it need not ever do."""
     record_long_history(stage)
     line = await Line(stage).open()
@@ -445,7 +445,7 @@ async def test_who_does_not_read_is_cut_off(stage, *, is_closing):
 
 
 @pytest.mark.asyncio
-async def test_who_has_not_read_for_longest_is_cut_off_first(stage, monkeypatch):
+async def test_longest_stalled_reader_is_disconnected_first(stage, monkeypatch):
     """Once more than the bound waits for all together, and no more of them than it takes."""
     record_long_history(stage)
     lines = [await Line(stage).open() for _ in range(3)]
@@ -468,7 +468,7 @@ async def test_who_has_not_read_for_longest_is_cut_off_first(stage, monkeypatch)
 
 
 @pytest.mark.asyncio
-async def test_nothing_more_is_carried_out_for_who_does_not_read(stage):
+async def test_requests_pause_while_a_client_does_not_read(stage):
     """Its answers would wait in memory; whoever reads on has them."""
     record_long_history(stage)
     line = await Line(stage).open()
@@ -526,7 +526,7 @@ async def test_one_source_keeps_no_other_out(stage):
 
 
 @pytest.mark.asyncio
-async def test_what_counts_as_at_rest(stage):
+async def test_when_a_connection_counts_as_idle(stage):
     """All is answered and read, and nothing has come since; a newcomer has a moment to ask."""
     line = await Line(stage).open()
     assert not line.end.is_at_rest

@@ -103,7 +103,7 @@ def test_requests_may_come_with_the_last_words(run, tmp_path):
 
 @on_both_loops
 @pytest.mark.parametrize("last", [b"", bytes(400)], ids=["", "garbage"])
-def test_who_goes_in_the_middle_leaves_nothing(run, last, tmp_path, caplog, monkeypatch):
+def test_disconnect_during_a_handshake_leaks_nothing(run, last, tmp_path, caplog, monkeypatch):
     """No task, no connection, and no line in the log that anybody could fill."""
     monkeypatch.setattr(handshakes, "HANDSHAKE_S", 1_000.0)  # nobody is waited for that long
 

@@ -123,7 +123,7 @@ def test_chunks_are_put_together_however_they_come(chunks, piece_bytes, extensio
         ((b"1;" + b"x" * 9_000 + b"\r\na\r\n") * 9, 431),
     ],
 )
-def test_what_are_no_chunks_is_refused(data, status):
+def test_invalid_chunked_encoding_is_refused(data, status):
     """As soon as it is sure."""
     with pytest.raises(ProblemError) as caught:
         ChunkedBody(16).take(data)

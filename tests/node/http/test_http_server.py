@@ -77,7 +77,7 @@ def test_a_loop_may_end_with_its_server(turns):
 
 
 @pytest.mark.parametrize("turns", range(6))
-def test_whoever_arrives_at_a_stop_is_answered_or_refused(turns):
+def test_client_arriving_at_shutdown_is_answered_or_refused(turns):
     """And the stop waits for nobody: uvloop told of no end of such a connection."""
 
     async def serve():

@@ -71,7 +71,7 @@ def test_a_client_with_a_token_is_one_source_wherever_it_is():
 
 
 @pytest.mark.parametrize("text", ["", "proxy.example", "10.0.0.7/8", "10.0.0.0/33", "*"])
-def test_what_is_no_address_and_no_network_is_refused(tmp_path, text):
+def test_invalid_address_or_network_is_refused(tmp_path, text):
     with pytest.raises(ConfigError, match="trusted_proxies"):
         NodeConfig(data_dir=tmp_path, name="n", http_port=0, trusted_proxies=(text,))
 
@@ -120,7 +120,7 @@ async def test_a_server_tells_its_clients_apart(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_where_nobody_needs_a_token_it_tells_nothing():
+async def test_token_names_no_source_without_authentication():
     server = HttpServer(FakeNode(), "127.0.0.1", 0)
     await server.start()
     try:

@@ -88,7 +88,7 @@ async def test_a_last_answer_is_read_in_peace(tmp_path):
         writer.close()
 
 
-async def test_who_says_no_farewell_is_not_waited_for(tmp_path):
+async def test_server_does_not_wait_for_close_notify(tmp_path):
     """A client that has all of its last answer, and neither closes nor says that it heard."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         _, writer = await ask(server, "/livez", "Connection: close\r\n")
@@ -100,7 +100,7 @@ async def test_who_says_no_farewell_is_not_waited_for(tmp_path):
         writer.transport.abort()
 
 
-async def test_what_waits_for_a_client_is_known(tmp_path):
+async def test_unsent_tls_bytes_are_counted(tmp_path):
     """All of it, or those who do not read would fill the memory; nothing follows a farewell."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         size = fill(server)

@@ -60,7 +60,7 @@ def test_a_flood_is_taken_in_parts(monkeypatch):
     assert uvloop.run(turns_of_a_burst()) >= BURST / 5
 
 
-def test_who_arrives_at_the_end_is_known():
+def test_connection_accepted_at_close_reaches_its_protocol():
     """Accepted by the system's count, and known to nobody here yet: its protocol ends it."""
 
     class Ending(asyncio.Protocol):
@@ -81,7 +81,7 @@ def test_who_arrives_at_the_end_is_known():
     assert b"" == uvloop.run(end())
 
 
-def test_who_finds_no_descriptor_is_accepted_later():
+def test_accept_is_retried_when_descriptors_run_out():
     """The loop does not spin meanwhile, and nobody who waits is forgotten."""
 
     async def shortage():

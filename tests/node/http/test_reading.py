@@ -85,7 +85,7 @@ async def test_clients_that_go_at_one_moment_are_noticed_in_turns(stage, lines, 
 
 
 @pytest.mark.asyncio
-async def test_who_has_sent_too_much_has_no_turn(stage, lines):
+async def test_paused_connection_is_not_read_until_it_is_answered(stage, lines):
     """Nothing more is read from it until it has its answer, whoever comes and goes meanwhile."""
     stage.node.gate = asyncio.Event()
     line, *others = lines
@@ -121,7 +121,7 @@ def test_connections_by_tls_have_their_turns_too(tmp_path):
     uvloop.run(ask())
 
 
-def test_who_is_heard_again_by_tls_was_watched_before(tmp_path):
+def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
     """It had stopped reading while it was watched: both its TLS and its wire go on."""
 
     async def ask():

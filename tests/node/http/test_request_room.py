@@ -40,7 +40,7 @@ def test_room_is_given_in_the_order_of_asking():
     assert 0 == stage.room.used_bytes
 
 
-def test_who_waits_for_room_and_leaves_is_forgotten():
+def test_departed_waiter_leaves_the_queue():
     """Its place goes to the next."""
     stage = Stage()
     stage.hold("a", X, 100)
@@ -63,7 +63,7 @@ def test_a_source_that_has_its_share_keeps_no_other_waiting():
     assert ["b"] == stage.given
 
 
-def test_those_who_hold_and_want_more_do_not_wait_for_each_other():
+def test_holders_that_need_more_do_not_deadlock():
     """Whoever waits keeps what it uses and no more, so room is given until all had theirs."""
     stage = Stage()
     assert stage.hold("a", X, 50)
@@ -79,7 +79,7 @@ def test_those_who_hold_and_want_more_do_not_wait_for_each_other():
     assert (51, ["c", "a", "b"]) == (stage.room.used_bytes, stage.given)
 
 
-def test_who_asks_again_keeps_its_place():
+def test_waiter_that_asks_again_keeps_its_place():
     """It overtakes nobody, and hears at once if there is room for what it asks now."""
     stage = Stage()
     stage.hold("a", X, 60)
@@ -105,7 +105,7 @@ def test_small_ones_of_a_source_do_not_overtake_its_large_one():
     assert ["c", "d"] == stage.given
 
 
-def test_who_needs_no_more_after_all_lets_the_next_pass():
+def test_waiter_that_needs_no_more_unblocks_the_next():
     """Those behind it waited for it alone."""
     stage = Stage()
     stage.hold("a", X, 60)
@@ -116,7 +116,7 @@ def test_who_needs_no_more_after_all_lets_the_next_pass():
     assert (100, ["c"]) == (stage.room.used_bytes, stage.given)
 
 
-def test_who_does_not_wait_is_told_at_once():
+def test_request_that_cannot_wait_is_answered_at_once():
     """It holds what it held, and may ask again."""
     room = Room(100, share_bytes=60)
     assert room.take("a", X, 50)
@@ -174,7 +174,7 @@ def test_one_source_may_take_all_places_and_no_more():
     assert 1 == len(stage.let_in("proxy", 2))
 
 
-def test_others_take_the_places_of_who_has_most_up_to_an_equal_share():
+def test_largest_source_is_evicted_down_to_an_equal_share():
     """Each takes one; beyond its share a source is turned away, and so are those who had most."""
     stage = Admission(10)
     stage.let_in("few", 2)
@@ -187,7 +187,7 @@ def test_others_take_the_places_of_who_has_most_up_to_an_equal_share():
     assert ["many"] == [one.source for one in stage.admitted.make_room()]
 
 
-def test_who_is_at_rest_gives_way_first():
+def test_idle_connection_is_evicted_first():
     """Of a source with more than its share; nobody else does, were it the only one at rest."""
     stage = Admission(6)
     stage.let_in("many", 4, is_at_rest=False)
@@ -199,7 +199,7 @@ def test_who_is_at_rest_gives_way_first():
     assert ["many"] == [one.source for one in stage.admitted.make_room()]
 
 
-def test_those_who_come_in_one_turn_leave_each_source_its_share():
+def test_burst_of_connections_leaves_each_source_its_share():
     """They are not all taken from one."""
     stage = Admission(12)
     for source in ("one", "two"):

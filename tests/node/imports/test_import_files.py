@@ -140,7 +140,7 @@ def test_a_mapping_can_be_kept(tmp_path):
     assert f"{mapping}: Object contains unknown field 'usr'" == result.error
 
 
-def test_columns_with_the_ledgers_names_need_no_word(tmp_path):
+def test_columns_with_the_ledgers_names_need_no_options(tmp_path):
     text = f"id,user_id,kind,amount\n{UUID(int=7)},alice,sale,12.50\n,bob,sale,3\n"
     file = tmp_path / "file.csv"
     file.write_text(text)
@@ -166,7 +166,7 @@ def test_columns_with_the_ledgers_names_need_no_word(tmp_path):
         (json.dumps(ONE), ("--user", "=a"), "is JSON, in which each transaction says it all"),
     ],
 )
-def test_what_is_open_is_asked_for(text, options, words, tmp_path):
+def test_ambiguous_file_is_refused_with_a_question(text, options, words, tmp_path):
     assert refusal(tmp_path, text, *options).startswith(words)
 
 

@@ -93,7 +93,7 @@ def test_a_file_of_one_line_may_grow(node, submit, tmp_path):
     assert [1, 2] == recorded(node)
 
 
-def test_what_was_refused_is_taken_up_by_the_same_command(node, submit, tmp_path):
+def test_same_command_resumes_after_a_refusal(node, submit, tmp_path):
     """The last transaction waits for all others, so that an unfinished file shows."""
     file = write(tmp_path, [sale(1), sale(2, "bob"), sale(3), sale(4)])
     node.refusals = {b"bob": Refusal(b"", RefusalReason.NO_SPACE, "no room", 5)}

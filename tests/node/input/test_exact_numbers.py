@@ -48,7 +48,7 @@ def recorded(raw):
 @example("1.23456789e-320")
 @example("12345678901234567e1")
 @example("100000000000000000000001e0")
-def test_what_is_accepted_reads_back_with_the_value_that_was_written(number):
+def test_accepted_number_reads_back_unchanged(number):
     try:
         raw = read(number)
     except ProblemError as error:
@@ -112,7 +112,7 @@ def test_numbers_as_people_write_them(number, expected):
     "number",
     ["1e-99999999999999999999999", "0.1000000000000000055", "9999999999999999.99", "1e-324"],
 )
-def test_what_a_float_cannot_hold_is_refused(number):
+def test_number_that_a_float_cannot_hold_is_refused(number):
     assert not is_exact(number)
 
 

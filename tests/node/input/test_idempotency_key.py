@@ -61,7 +61,7 @@ def test_a_key_is_a_string_with_or_without_quotes(value, key):
 @pytest.mark.parametrize(
     "value", [b"", b'""', b"two words", b'"open', b'"a"b"', b'"\\x"', b"\xe9", b'"\t"', b"x" * 256]
 )
-def test_what_is_no_string_is_refused(value):
+def test_malformed_key_is_refused(value):
     with pytest.raises(ProblemError, match="idempotency-key"):
         read_key([(b"idempotency-key", value)])
 

@@ -339,7 +339,7 @@ def test_a_chain_that_grows_during_the_last_comparison_holds(ledger, monkeypatch
     assert ledger.finding() is None
 
 
-def test_what_is_derived_is_compared_though_the_chain_has_grown(ledger):
+def test_derived_data_is_checked_while_the_chain_grows(ledger):
     """A busy node is compared as well as one that rests."""
     ledger.chain.false_terms = [(0, 0), (1, 1), (6, 3), (7, 4)]
     walk = audit_store(ledger.chain)

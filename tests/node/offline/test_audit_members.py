@@ -181,7 +181,7 @@ def test_a_member_that_goes_on_alone_holds_and_is_listed(society):
     assert (ChangeKind.RECOVER, "n4", ("n4",)) == (change.kind, change.member, change.members)
 
 
-def test_those_who_were_given_up_seal_nothing_any_more(society):
+def test_members_dropped_by_a_recovery_may_not_seal(society):
     """Not even the next block: nobody waits for them as for a leader that removes itself."""
     society.change(ChangeKind.RECOVER, 4, by=4, term=3)
     society.record(by=2, term=4)

@@ -80,7 +80,7 @@ def test_the_manifest_says_what_is_in_it(tmp_path, folder, society):
     } == {file["name"]: file["sha256"] for file in manifest["files"]}
 
 
-def test_what_the_index_holds_is_committed_too(tmp_path, folder, society):
+def test_indexed_blocks_count_as_committed(tmp_path, folder, society):
     """An idle node saves no hard state after its last commit; its index knows, if it is its own."""
     cluster_id = society.genesis.hash
     with closing(open_index(folder, cluster_id=cluster_id, readonly=False)) as index:

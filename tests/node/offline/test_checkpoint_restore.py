@@ -89,7 +89,7 @@ def test_the_chain_comes_back_byte_for_byte(tmp_path, filled, society):
     assert 0 == run("verify", "--data-dir", tmp_path / "n7", "--postgres", filled).code
 
 
-def test_what_the_cursor_counts_comes_back(tmp_path, filled, society):
+def test_blocks_up_to_the_cursor_are_restored(tmp_path, filled, society):
     """Rows beyond the cursor were never checkpoints; they are left where they are."""
     with psycopg.connect(filled, autocommit=True) as connection:
         connection.execute(

@@ -241,7 +241,7 @@ def test_an_auditor_needs_the_ledger_id_and_the_two_files(tmp_path, made, what):
     )
 
 
-def test_what_cannot_be_verified(tmp_path, made):
+def test_verify_export_refuses_bad_arguments(tmp_path, made):
     """No file, no proof, a node beside it."""
     assert ExitCode.INPUT == verify(tmp_path / "none").code
     file, _ = copied(made, "blocks", tmp_path)

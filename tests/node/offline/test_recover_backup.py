@@ -137,7 +137,7 @@ def test_a_key_that_does_not_vote_is_refused(tmp_path, society, number, words):
 
 
 @pytest.mark.parametrize("number", [2, 3])
-def test_nobody_goes_on_while_a_member_answers(tmp_path, number):
+def test_recovery_from_backup_is_refused_while_a_member_answers(tmp_path, number):
     """Not even the member itself, which then has not lost its chain at all."""
     there = FakeNode()
     with serving(there) as (url,):

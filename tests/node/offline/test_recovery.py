@@ -145,7 +145,7 @@ def test_verify_accepts_the_chain_and_shows_the_break(survivor):
 
 
 @pytest.mark.parametrize("is_ours", [True, False])
-def test_whoever_still_answers_is_not_given_up(tmp_path, *, is_ours):
+def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
     """Unless that is insisted on. A node of another cluster at the address is nobody."""
     there = FakeNode()
     with serving(there) as (url,):
@@ -166,7 +166,7 @@ def test_whoever_still_answers_is_not_given_up(tmp_path, *, is_ours):
 
 
 @pytest.mark.parametrize("is_told", [True, False])
-def test_who_was_moved_may_still_run_where_it_was(tmp_path, *, is_told):
+def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
     """Or where `node rejoin` was told that it is, of which this chain does not know yet."""
     there = FakeNode()
     with serving(there) as (url,):
@@ -185,14 +185,14 @@ def test_who_was_moved_may_still_run_where_it_was(tmp_path, *, is_told):
     assert (ExitCode.REFUSED, True) == (refused.code, "n3 still answers" in refused.error)
 
 
-def test_a_mistyped_host_keeps_nobody_from_going_on(tmp_path):
+def test_mistyped_host_does_not_prevent_a_recovery(tmp_path):
     """It is in the chain for good, and it is nothing that a resolver would look up."""
     society = Society(3, http_of_3="10.0.0..5:8003")
     survivor = settle(tmp_path, society, 2, committed=0)
     assert ExitCode.OK == survivor.recover("--unsafe", "--yes").code
 
 
-def test_who_became_a_member_meanwhile_is_not_passed_over(tmp_path):
+def test_member_unknown_to_the_chain_is_probed_too(tmp_path):
     """This chain has never heard of it; `node rejoin` was told, and it may be of a majority."""
     there = FakeNode()
     with serving(there) as (url,):
@@ -242,7 +242,7 @@ def test_a_damaged_chain_is_refused(survivor):
         assert 4 == chain.last_index
 
 
-def test_who_is_no_member_is_refused(tmp_path):
+def test_recovery_of_a_non_member_is_refused(tmp_path):
     """By its own chain, whatever was committed of that."""
     society = Society(3)
     society.change(ChangeKind.REMOVE, 2)

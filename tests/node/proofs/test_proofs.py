@@ -320,7 +320,7 @@ def at(document, path):
 
 
 @pytest.mark.parametrize("path", places(VECTORS["proof"]), ids=str)
-def test_whatever_is_changed_is_refused(path):
+def test_any_altered_field_is_refused(path):
     """Each text with another last digit, cut and lengthened; each number one more; lists cut."""
     value = at(VECTORS["proof"], path)
     others = []
@@ -414,7 +414,7 @@ async def test_the_last_change_may_be_left_out_and_lets_nobody_in():
 
 
 @pytest.mark.asyncio
-async def test_what_block_0_records_is_proved_too():
+async def test_transaction_of_block_0_can_be_proved():
     """By its hash alone, for nobody signs it: a signature there is somebody's addition."""
     node = await make_node()
     genesis = node.blocks[0]
@@ -429,7 +429,7 @@ async def test_what_block_0_records_is_proved_too():
 
 
 @pytest.mark.parametrize("raw", [b"", b"{}", b"[]", b"\xff", b"[" * 100_000, b'{"format":1}'])
-def test_what_is_no_proof_is_refused(raw):
+def test_malformed_proof_is_refused(raw):
     """Whatever the bytes are."""
     with pytest.raises(ProofError, match=r"\$: is no proof"):
         verify_proof(raw)

@@ -49,7 +49,7 @@ def blocks_of(chain):
 
 
 @pytest.mark.parametrize("damaged", [(), (5,)], ids=["sound", "header of the next one damaged"])
-def test_what_lost_its_election_gives_way_to_what_is_committed(tmp_path, damaged):
+def test_committed_block_replaces_a_stale_tail(tmp_path, damaged):
     """In one save, with the term of whoever knows of the commit; no vote is made up."""
     theirs = branch(3, 3, 3, 3, by=2)
     path = stored(tmp_path, branch(2, 2, 2))
@@ -80,7 +80,7 @@ def test_a_term_out_of_reach_is_not_believed(tmp_path):
     ],
     ids=["uncommitted", "committed before", "the same and shorter", "out of place", "nothing"],
 )
-def test_what_may_be_part_of_a_commit_stays(tmp_path, reply, commit_index):
+def test_possibly_committed_tail_is_kept(tmp_path, reply, commit_index):
     """Nothing is cut off for a block that is not committed, or that is the same."""
     ours = branch(2, 2)
     with closing(open_store(stored(tmp_path, ours))) as chain:
@@ -98,7 +98,7 @@ def test_what_may_be_part_of_a_commit_stays(tmp_path, reply, commit_index):
     ],
     ids=["of the same term", "sealed by a stranger", "contradicts what is committed here"],
 )
-def test_what_cannot_lawfully_stand_there_changes_nothing(tmp_path, theirs, error):
+def test_invalid_replacement_block_changes_nothing(tmp_path, theirs, error):
     """Such an answer proves damage or a lie, and no commit."""
     ours = branch(2, 2)
     with closing(open_store(stored(tmp_path, ours))) as chain:

@@ -66,7 +66,7 @@ def tell(headers, theirs):
 
 @pytest.mark.parametrize("changed", [None, 1, 4], ids=["no change", "old change", "lost change"])
 @pytest.mark.parametrize("first_lost", [6, 5, 3], ids=["last", "uncommitted", "committed too"])
-def test_what_lost_its_election_gives_way_to_what_is_committed(tmp_path, first_lost, changed):
+def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
     """With the term of whoever knows of the commit; no vote is made up, and no change is missed."""
     ours = branch(society(changed=changed), 2, 2)
     made = society(changed=changed)
@@ -109,7 +109,7 @@ def test_what_lost_its_election_gives_way_to_what_is_committed(tmp_path, first_l
         "they went on without it later",
     ],
 )
-def test_what_may_be_part_of_a_commit_stays(tmp_path, ours, theirs, first_lost):
+def test_possibly_committed_tail_is_kept(tmp_path, ours, theirs, first_lost):
     """It is asked for by its hash as before."""
     headers = salvaged(tmp_path, ours, range(first_lost, 7))
     before = headers.salvage

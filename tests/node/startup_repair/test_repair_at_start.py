@@ -133,7 +133,7 @@ def moved_and_damaged(base, name):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("name", "index"), [("bodies", 9), ("headers", 9), ("headers", 1)])
-async def test_what_a_node_was_told_counts_until_its_chain_has_come_as_far(
+async def test_join_file_counts_until_the_chain_catches_up(
     tmp_path, monkeypatch, name, index
 ):
     """By `node rejoin`, of itself too. Without its last header a chain tells of genesis alone."""
@@ -149,7 +149,7 @@ async def test_what_a_node_was_told_counts_until_its_chain_has_come_as_far(
 
 
 @pytest.mark.asyncio
-async def test_who_has_moved_is_looked_for_where_it_was_as_well(tmp_path, monkeypatch):
+async def test_moved_member_is_also_sought_at_its_old_address(tmp_path, monkeypatch):
     """It may not have been restarted yet."""
     config = moved_and_damaged(tmp_path, "bodies")
     own, second, third = load_bootstrap(config).genesis.members
@@ -161,7 +161,7 @@ async def test_who_has_moved_is_looked_for_where_it_was_as_well(tmp_path, monkey
 
 
 @pytest.mark.asyncio
-async def test_who_is_removed_is_asked_until_that_is_committed(tmp_path, monkeypatch):
+async def test_removed_member_is_asked_until_the_removal_commits(tmp_path, monkeypatch):
     """Nobody else may have heard of it, and who is to be removed may be the only other one."""
     config = cluster_folders(tmp_path, 3)[0]
     genesis = load_bootstrap(config).genesis
@@ -180,7 +180,7 @@ async def test_who_is_removed_is_asked_until_that_is_committed(tmp_path, monkeyp
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_damaged", [True, False])
-async def test_what_a_node_was_told_before_it_went_on_alone_is_out_of_date(
+async def test_forced_recovery_outdates_the_join_file(
     tmp_path, monkeypatch, *, is_damaged
 ):
     """However far the others had come: its chain has gone another way, and it has moved since."""

@@ -172,7 +172,7 @@ async def test_a_block_that_reads_well_again_is_no_longer_missed(tmp_path, monke
 
 
 @pytest.mark.asyncio
-async def test_what_is_damaged_everywhere_is_named_and_not_cut_off(tmp_path):
+async def test_block_damaged_on_all_nodes_is_reported_and_kept(tmp_path):
     """The alarm names block and members; the cluster goes on, and the block stays missed."""
     configs, indexes = written(tmp_path, 3, 6)
     bad = indexes[2]

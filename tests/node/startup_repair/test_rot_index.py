@@ -219,7 +219,7 @@ def test_only_damage_that_comes_back_at_once_ends_the_process(
     assert lives + 1 == next(ends)
 
 
-def test_what_a_start_does_not_heal_ends_the_process(tmp_path):
+def test_error_that_a_restart_cannot_repair_ends_the_process(tmp_path):
     """A full or failed disk, or a fault of the program, is not a reason to go on."""
     config = cluster_folders(tmp_path, 1)[0]
     for error in (

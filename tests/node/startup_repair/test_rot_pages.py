@@ -173,7 +173,7 @@ async def test_each_has_lost_something_else(folders):
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_who_has_lost_its_promises_never_votes_again(folders):
+async def test_node_that_lost_its_durable_state_never_votes_again(folders):
     """The node does not start, and says which commands bring it back; the others go on."""
     configs, _ = folders
     flip_pages(configs[0], pages_of(configs[0], "marker"))

@@ -202,7 +202,7 @@ TWO = new_transaction_id()
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_what_cannot_be_recorded_is_refused_whole(stage, raws, problem, path, detail):
+async def test_invalid_request_is_refused_whole(stage, raws, problem, path, detail):
     """With the place of the fault; nothing of the request reaches the node."""
     refused = await refusal_of(stage, submit(1, *raws))
     assert (problem, path) == (refused.problem, refused.path)
@@ -393,7 +393,7 @@ async def test_a_message_that_breaks_the_rules_hears_why(stage, message, reason)
     assert 0 == stage.node.recorded
 
 
-async def test_what_is_no_list_of_requests_is_dropped(stage):
+async def test_message_that_is_not_a_list_of_requests_is_dropped(stage):
     """It has no number to answer to."""
     good = encode_requests([submit(1, new_raw())])
     for message in (b"", b"x", good + b"x", good[:-1], b"\x92\x01\x90"):

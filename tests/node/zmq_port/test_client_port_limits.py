@@ -64,7 +64,7 @@ async def test_connections_are_counted_and_turned_away(limits):
             await third.shake_hands()
 
 
-async def test_strangers_keep_nobody_out():
+async def test_unauthenticated_connections_do_not_lock_clients_out():
     """The oldest of those in their handshake gives way; whoever is through it never does."""
     async with with_limits(connections=3) as stage, AsyncExitStack() as stack:
         known = await stack.enter_async_context(RawClient(stage))
@@ -79,7 +79,7 @@ async def test_strangers_keep_nobody_out():
         assert await late.is_served()
 
 
-async def test_who_gives_way_is_gone_though_it_reads_nothing():
+async def test_evicted_client_is_closed_despite_unread_answers():
     """One that broke the protocol is closed once it has read its answers, if it ever does."""
     async with with_limits(connections=1) as stage, RawClient(stage) as hog:
         await hog.shake_hands()
@@ -144,7 +144,7 @@ async def test_too_much_before_a_handshake_is_dropped():
         assert 1 == stage.port.dropped["too_large"]
 
 
-async def test_what_counts_as_one_source():
+async def test_source_is_an_ipv4_address_or_an_ipv6_network():
     """An IPv4 address, mapped or not; of IPv6 a network, since each has 2^64 addresses."""
     assert source_of("192.0.2.1") == source_of("::ffff:192.0.2.1")
     assert source_of("2001:db8::1") == source_of("2001:db8::2:3")
@@ -155,7 +155,7 @@ async def test_what_counts_as_one_source():
 
 
 @pytest.mark.parametrize("sent", [b"", b"\xff", greeting()[:63], greeting(), greeting() + b"\x04"])
-async def test_who_does_not_say_who_it_is_is_dropped(sent):
+async def test_unfinished_handshake_times_out(sent):
     """However far it came, within the time for a handshake."""
     async with with_limits(handshake_s=0.05) as stage, RawClient(stage) as client:
         client.send(sent)

@@ -150,7 +150,7 @@ def test_bytes_come_in_any_portions(size):
         (greeting() + b"\x06" + b"\xff" * 8, Fault.TOO_LARGE),
     ],
 )
-def test_what_is_no_greeting_and_hello_is_dropped(data, fault):
+def test_invalid_greeting_or_hello_is_dropped(data, fault):
     """As soon as the first byte that is wrong is there, and before anything is kept for it."""
     assert fault == fault_of(new_session(), data)
 
@@ -329,7 +329,7 @@ def test_every_flipped_bit_of_a_message_is_seen():
 
 
 @pytest.mark.parametrize("body", [b"", b"\x07MESSAGE", b"\x07MESSAGE" + bytes(24), bytes(40)])
-def test_what_is_too_short_for_a_message_is_dropped(body):
+def test_frame_too_short_for_a_message_is_dropped(body):
     """Also what is no MESSAGE at all."""
     session, _ = opened()
     assert Fault.FORGED == fault_of(session, frame(body))

@@ -113,7 +113,7 @@ def test_a_damaged_client_gets_no_message_through_that_it_did_not_send(steps, cu
 
 @settings(max_examples=200, deadline=None)
 @given(contents=st.lists(st.binary(max_size=MAX_MESSAGE), max_size=6), cuts=portions)
-def test_what_a_client_sends_arrives_however_it_is_cut(contents, cuts):
+def test_messages_arrive_however_the_stream_is_split(contents, cuts):
     """All of it, in order, and nothing is left over."""
     line, client = new_line(), CurveClient(SERVER.public)
     line.session.take_output()
