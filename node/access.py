@@ -1,4 +1,4 @@
-"""Who may do what over HTTP: the clients of the access file, known by their tokens.
+"""Authorization over HTTP: the clients of the access file, their tokens and their rights.
 
 A token is 32 random bytes, so that its SHA-256, which is all that the file has of it, tells nothing
 and needs no salt. Every node has the same file, and reads it again when it changes. The commands

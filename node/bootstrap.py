@@ -1,4 +1,4 @@
-"""Who a node is, and what it was told of its cluster before its chain can tell.
+"""Loads a node's identity, and what it must know of its cluster before it has a chain.
 
 Read once at the start from the data folder: the identity, the genesis, and for a node that joins a
 running cluster `join.json`, which names members to ask for blocks. Relies on the configuration.

@@ -1,4 +1,4 @@
-"""What HTTP is served with: the clients that are let in, and the certificate that is shown.
+"""The credentials of the HTTP server: its access file and its TLS certificate.
 
 Both stand in files that are replaced while the node runs, when a client comes or goes and when a
 certificate is renewed. `refresh` reads them again where they have changed. A file that cannot be

@@ -1,4 +1,4 @@
-"""What must be true of the chain at the end, and of what answers, streams and money showed of it.
+"""Checks the final chain, and the answers, streams and balances that clients saw, against it.
 
 Relies on `case`, and on `consensus.merkle` for heads and proofs.
 """

@@ -1,4 +1,4 @@
-"""When a majority of the members could work together, and how much time the machine left to them.
+"""Computes when a majority was connected, and how much CPU time the machine left to the nodes.
 
 A fault names the nodes that were down and the ways that were closed; nothing else is asked. A
 majority is connected where enough voters are up, each reaches each other both ways, and clients

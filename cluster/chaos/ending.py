@@ -1,4 +1,4 @@
-"""What came of a run: every node's chain, and PostgreSQL against it.
+"""Collects the results of a run: reads every node's chain, and compares PostgreSQL with it.
 
 First everybody is given time to come to the same height; then the nodes stop, so that what is read
 from their disks is what a restart would find. On a cluster that goes on, where others write

@@ -1,4 +1,4 @@
-"""What every fault is given: the site, who leads there, where to write; and whom it strikes.
+"""The context of a fault (site, observer, journal), and the choice of its targets.
 
 Whom it strikes and which ways it closes is one definition, by name, for real processes and
 simulated ones, so that a scenario means the same to each. Relies on the site and its observer, but

@@ -1,4 +1,4 @@
-"""Whether a node's memory and descriptors stay flat: the trend of what was observed of each life.
+"""Checks for leaks: the trend of a node's memory and descriptors between its restarts.
 
 A life is a time in which a process was not ended. Its beginning is left out, for caches fill then.
 A trend counts where it is both larger than the limit and larger than its own uncertainty, which is

@@ -1,4 +1,4 @@
-"""Every kind of fault there is, what a scenario may say of it, and what it takes by itself.
+"""The kinds of faults, their parameters and their defaults.
 
 A kind's row is the whole of its interface: whom it strikes unless told, for how long, and the
 numbers that belong to it alone. Relies on nothing.

@@ -1,4 +1,4 @@
-"""Whether the cluster was there when it could be: commits, heals, ends of leaders, deadlines.
+"""Checks availability: gaps between commits, time to recover, failovers and deadlines.
 
 Measured for every run in seconds, and judged by the limits in its header, which are counted in the
 time that the machine left to the cluster. A commit is seen when a client hears of it. Relies on

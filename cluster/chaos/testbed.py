@@ -1,4 +1,4 @@
-"""What a fault test holds in its hands: the cluster, the nemesis that breaks it, and the history.
+"""The objects that a fault test uses: the cluster, its nemesis and its history.
 
 Every fault is begun by a call that may be awaited (it then lasts `for_s` seconds, or until it is
 healed), entered with `async with` or `with` (it lasts as long as the block), or begun with `.now()`

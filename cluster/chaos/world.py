@@ -1,4 +1,4 @@
-"""What a node under test is told of the wall clock and of its disk: a file that both sides map.
+"""Fakes the wall clock and free disk space of a node under test, through a shared mapped file.
 
 A process of its own would take these from the kernel, which tells all processes the same. `World`
 is the harness's side; `obey` the node's, called here before anything else of the node runs:

@@ -1,4 +1,4 @@
-"""The person who looks after the members of a simulated cluster, and does as such persons do.
+"""A simulated operator, who adds, removes, moves and replaces the members of a cluster.
 
 It knows which machines are to be members and looks again and again at what the leader says: asks
 that one to remove what is dead or not wanted, to add what is missing, and to move what has another

@@ -1,4 +1,4 @@
-"""What is to happen, by virtual time, and the clocks of machines that follow from it.
+"""The event queue in virtual time, and the machines' clocks that are derived from it.
 
 Events of one moment happen in the order in which they were planned, so nothing depends on how
 callables compare. Relies on nothing.

@@ -1,4 +1,4 @@
-"""The faults there are, where a crash may fall, how often each profile asks, and what a run is.
+"""The kinds of faults, the crash points, the fault rates of each profile, and a run's settings.
 
 Every seed draws its own mixture from its profile: most of the kinds are made rarer, commoner or
 left out altogether, since a run in which everything happens all the time never gets far enough

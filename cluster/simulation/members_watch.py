@@ -1,4 +1,4 @@
-"""Who the members are, worked out from the blocks alone, and what may never happen to that.
+"""Derives the membership from the blocks alone, and checks its invariants.
 
 It reads changes of the membership for itself, without `consensus.membership.history`, and knows for
 every block that anybody ever held which members were in force once it was in a log ("a server

@@ -1,4 +1,4 @@
-"""Breaks what an administrator looks after: wipes disks, wants other members, asks for transfers.
+"""Injects membership faults: wiped disks, changes of the members, and leadership transfers.
 
 As in `nemesis.py`, each kind has a random stream its own. Relies on `administrator` to do what a
 person would do about it.

@@ -1,4 +1,4 @@
-"""Looks at a machine after every event, and at messages, saves and answers, for what is unlawful.
+"""Checks the invariants after every event, on machines, messages, saves and answers.
 
 Cheap, since it compares with what it saw last: only what changed is examined, against the members
 that run and against the one committed chain, which it writes down as members first commit it. What

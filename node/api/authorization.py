@@ -1,4 +1,4 @@
-"""Looks at whose data a client may record and read, and tells a client who it is.
+"""Checks which users a client may record and read for, and tells a client its own rights.
 
 A client may be held to some users: a call either looks at whose data it takes and tells, by the
 functions here, or its route refuses such a client. Relies on `node.access` for the clients.

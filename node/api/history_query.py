@@ -1,4 +1,4 @@
-"""What a call asks of a user's history: whose, of which time and kind, and where to go on.
+"""The parameters of a history query: user, time range, kind and cursor.
 
 The path and the query are read before anything is waited for; where the blocks of a date begin is
 asked of the node then. Days are those of UTC, as the times in every answer are. A cursor says where

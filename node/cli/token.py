@@ -1,4 +1,4 @@
-"""`bitnexus token …` and `client-key new`: by what nodes know a client, over HTTP and ZeroMQ.
+"""`bitnexus token …` and `client-key new`: make clients' credentials for HTTP and ZeroMQ.
 
 The access file has the tokens' digests alone. The secret half of a key is written for its owner
 alone, and never shown. Relies on `node.access` and on libsodium.

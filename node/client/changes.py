@@ -1,4 +1,4 @@
-"""One change of the cluster's way to the node that leads, and what its fate is where that is open.
+"""Sends a change of the cluster to the leader, and reports it where the outcome is unknown.
 
 Unlike a transaction a change has no id, so it is made again only where it is certain that it was
 not made: a node was not reached, said that it does not lead, or refused for a reason that passes.

@@ -1,4 +1,4 @@
-"""Single calls that are under way at once share requests.
+"""Coalesces concurrent single calls into batch requests.
 
 A request costs an HTTP client far more than a transaction does, so while `MAX_REQUESTS` of them are
 under way whoever else calls waits for one of those to end, and then goes along with all others that

@@ -1,4 +1,4 @@
-"""One call's way through several nodes: which is tried, what is tried again, and when to give up.
+"""Retries one call across nodes: which node is next, which errors are retried, when to give up.
 
 What makes an attempt the last is for the caller to say; everything else is decided here. Where a
 node says nothing for a moment the next one is asked as well, and the first answer counts: all that

@@ -1,4 +1,4 @@
-"""The Python client's way over client ports: the same calls, retries and errors as over HTTP.
+"""The Python client's ZeroMQ transport: the same calls, retries and errors as over HTTP.
 
 A transaction's canonical bytes are made once, its id in them, so every retry sends the same bytes,
 at whichever node. Relies on `node.client.zmq_link` for the connections, and on

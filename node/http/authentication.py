@@ -1,4 +1,4 @@
-"""Tells who sent a request, and whether it is meant for this server.
+"""Authenticates a request, and checks that it is addressed to this server.
 
 The sender shows a token (RFC 6750), or gives it as the password of Basic authentication (RFC 7617),
 for which browsers ask people. Where the node has no access file everybody may do everything; then

@@ -1,4 +1,4 @@
-"""Bodies on their way to the node: few are decoded at a time, and how much others hold is guessed.
+"""Limits how many bodies are decoded at once, and estimates the transactions in those that wait.
 
 What waits here waits for its commit as well, so the node is told how many transactions that will
 be, at a guess, and counts them among those that wait.

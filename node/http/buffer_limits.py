@@ -1,4 +1,4 @@
-"""The room for large requests of all connections, and for answers that nobody reads.
+"""Limits the memory that all connections hold in large requests and unread answers.
 
 What is not yet whole, or not yet answered, is held in memory, and whoever announces much and sends
 it slowly would hold it for others in vain. So a share belongs to each source (`source_of`), and a

@@ -1,4 +1,4 @@
-"""Who may be connected where there is not room for all, so that no source keeps the others out.
+"""Limits connections and shares them among sources, so that no source locks the others out.
 
 While there is room everybody is let in, however many have one address: all clients of a reverse
 proxy do. Once there is none, whoever comes from a source that has its equal share is turned away,

@@ -1,4 +1,4 @@
-"""So many steps in each turn of the event loop, whoever takes them.
+"""Limits the number of steps in each turn of the event loop, across all tasks.
 
 Hundreds of tasks that become ready at one moment would all run in one turn of the loop, and
 heartbeats would wait for the last of them. `fair_turns` measures the time of each step and serves

@@ -1,4 +1,4 @@
-"""Who may do how much work in this turn of the event loop: a fair share for each source, by time.
+"""Shares the time of each turn of the event loop fairly among the sources of requests.
 
 A node's heartbeats share one event loop with its HTTP server. Thousands of requests that become
 ready at one moment would all run before the next heartbeat, and a source with hundreds of requests

@@ -1,4 +1,4 @@
-"""Agrees on TLS with who connects, without keeping the node from anything else.
+"""Paces TLS handshakes, so that they never starve the node's other work.
 
 A step of a handshake takes the loop a millisecond or so, some certificates several, and hundreds
 that come at one moment would keep heartbeats waiting, whoever held them back until then. So what a

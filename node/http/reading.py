@@ -1,4 +1,4 @@
-"""Which connections the loop reads from at will, and which only in their turn.
+"""Limits how many connections the event loop reads from in one turn.
 
 In one turn the loop reads from every socket that is ready, and closes those whose clients have
 gone: of thousands at one moment, heartbeats would wait for the last. So only the connections that

@@ -1,4 +1,4 @@
-"""Reads what a request begins with, and bodies in chunks. Does no I/O.
+"""Parses request lines, header fields and chunked bodies. Does no I/O.
 
 A request line and a block of header fields are read each by itself: clients send the same ones
 again and again, so that whoever keeps the results parses each of them once. A fault in

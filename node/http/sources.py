@@ -1,4 +1,4 @@
-"""Tells what a request comes from: a client that has shown a valid token, else an address.
+"""Determines the source of a request: the client of a valid token, else its address.
 
 Behind a reverse proxy all clients have the proxy's address, so whoever runs one names it
 (`trusted_proxies`). Each proxy adds the address that it was asked from at the end of

@@ -1,4 +1,4 @@
-"""Is a head that was kept long ago still one of this chain? Asked of nodes, believed of none.
+"""Checks that an old signed head belongs to this chain, by proofs from untrusted nodes.
 
 Today's head comes with a proof of the genesis transaction, which leads from the cluster id over
 every change of the members to whoever signed it. The kept head must be signed by one who was a

@@ -1,4 +1,4 @@
-"""A node's chain before the node runs: looked at, and repaired as far as the start needs it.
+"""Checks a node's chain at its start, and repairs as much as the start needs.
 
 The core cannot begin without the tips, the runs of terms, the memberships and every block that is
 not known to be committed. Where LMDB's pages are damaged, or a row that all this rests on, the

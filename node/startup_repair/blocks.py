@@ -1,4 +1,4 @@
-"""The damaged blocks that keep a node from its start: put back, or given up for committed ones.
+"""Repairs damaged blocks that prevent a start, or replaces them with committed ones.
 
 As a rule somebody has a block of the same hash. A leader's last block may be nowhere else, though:
 the leader lost power before it was sent, and another block was committed in its place. A running

@@ -1,4 +1,4 @@
-"""What PostgreSQL has of the chain, for a node whose members all lack a block.
+"""Fetches from PostgreSQL a block that no member has any more.
 
 Imported where it is asked alone: psycopg takes a sixth of the time in which a node starts.
 """

@@ -1,4 +1,4 @@
-"""The headers that a damaged store has lost: fetched by their hashes, or given up with the end.
+"""Fetches the lost headers of a damaged store by their hashes, or drops its stale tail.
 
 The invariant is that of `blocks`: a block that may be part of a commit is never thrown
 away. But a header names the one before it, so of a chain whose last header is gone only that one's

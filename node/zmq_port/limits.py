@@ -1,4 +1,4 @@
-"""What a client may ask of the client port, and why a connection is dropped that asks for more.
+"""The limits of the client port, and the reasons for which it drops a connection.
 
 Times are in seconds. Relies on nothing but the largest message; `node.zmq_port.server` keeps to it.
 """

@@ -1,4 +1,4 @@
-"""What a request over the client port says, examined as strictly as one over HTTP.
+"""Decodes requests of the client port, and validates them as strictly as those over HTTP.
 
 A transaction comes as its canonical bytes, so nothing is encoded anew: `check_transaction` refuses
 what `encode_transaction` would not have made. A batch is examined in slices, since the largest

@@ -1,4 +1,4 @@
-"""What binds the member that a chain's store belongs to: its vote, its term, and whose chain it is.
+"""Stores a member's durable state: its term, its vote, and the key that owns the chain.
 
 Rows of "meta" that stand for no block, each verified when it is read:
 

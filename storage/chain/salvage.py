@@ -1,4 +1,4 @@
-"""A chain store whose pages are damaged: found out before LMDB maps it, and built anew beside it.
+"""Detects damaged pages of a chain store before LMDB maps it, and builds a new store beside it.
 
 What LMDB's pages say of each other has no checksums. Before a store is opened its meta pages are
 compared, and with `everything` all pages are walked. Of a damaged store every page is looked at for

@@ -1,4 +1,4 @@
-"""The row that says what every write of the chain's store left behind, by the write's own number.
+"""The write marker: a row with the durable state after each write, under that write's number.
 
 A member is bound by its durable state: its hard state, and the last block that it acknowledged.
 If LMDB's pages are damaged these must be found again beyond doubt, or the member must not vote. So

@@ -1,4 +1,4 @@
-"""What is answered late finds its place in the page: parts stand in the order of the source."""
+"""Late answers do not reorder the page: its parts keep the order of the source."""
 
 from pathlib import Path
 

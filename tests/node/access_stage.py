@@ -1,4 +1,4 @@
-"""The api of a node that lets only some in, over TLS or without."""
+"""The HTTP API of a node that requires tokens, with or without TLS."""
 
 from contextlib import asynccontextmanager
 from pathlib import Path

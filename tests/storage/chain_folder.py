@@ -1,4 +1,4 @@
-"""A chain on disk for tests: fixtures, and hands that change it behind the store's back."""
+"""A chain on disk for tests: fixtures, and functions that edit it without the store."""
 
 from contextlib import closing
 

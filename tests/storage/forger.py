@@ -1,4 +1,4 @@
-"""Who can write to a chain's file and has no key: blocks that pass every check of their own."""
+"""Forges blocks in a chain's file without a key; each passes its own checks."""
 
 from contextlib import closing
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""One run: who is absent is skipped with a word, who fails is told, and the others go on."""
+"""One benchmark run: a missing store is skipped, a failing one is reported, the others go on."""
 
 import os
 from dataclasses import replace

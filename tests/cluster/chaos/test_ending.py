@@ -1,4 +1,4 @@
-"""How a run ends where something does not answer any more: it says so, and never waits for ever.
+"""The end of a run when something no longer answers: it is reported, and no wait is endless.
 
 And what journal and observer keep of what passes, by which that is told. Relies on stand-ins for
 nodes; the endings of healthy runs are seen in `test_chaos_run.py`.

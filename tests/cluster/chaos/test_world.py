@@ -1,4 +1,4 @@
-"""What one process is told of the clock and of its disk, and which ends are its own.
+"""The fake clock and disk space of a process, and which connections belong to it.
 
 Relies on processes of their own: what is told stays for a process's life.
 """

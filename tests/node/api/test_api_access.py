@@ -1,4 +1,4 @@
-"""HTTP that lets only some in: every call, by every way there is to the node."""
+"""Authentication and rights over HTTP, for every call and every way to reach the node."""
 
 import asyncio
 import json
@@ -95,7 +95,7 @@ async def test_two_tokens_are_none(http):
 
 @pytest.mark.parametrize("path", [f"{TRANSACTIONS}/alice", "/api/v1/ledger/blocks/latest"])
 async def test_revoked_client_is_refused(api, http, tmp_path, path):
-    """On the same connection, the short way and the long one; whoever was added is in.
+    """Even on a connection that is already open; a client that was added is let in.
 
     The last client too: a file without any lets nobody in.
     """
@@ -121,7 +121,7 @@ async def test_revoked_client_is_refused(api, http, tmp_path, path):
 async def test_client_revoked_during_its_upload_is_refused(
     api, tmp_path, monkeypatch, path, right, more
 ):
-    """The short way and the long one: a body may take half a minute."""
+    """A body may take half a minute, so rights are checked again once it has arrived."""
     asked = []
 
     def digest(token):

@@ -1,4 +1,4 @@
-"""Clients that are held to some users, by every way there is to the data of the others."""
+"""Clients that are restricted to some users: no call reaches the data of other users."""
 
 import asyncio
 import json

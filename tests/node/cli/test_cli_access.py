@@ -1,4 +1,4 @@
-"""Commands at nodes that let only some in: what they say, and how they end."""
+"""Commands against nodes that require tokens: their messages and exit codes."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What the Python client is given is recorded, and once; its answer is its own, and in time."""
+"""The Python client's guarantees: each transaction is recorded once, and answered in time."""
 
 import asyncio
 import math

@@ -1,4 +1,4 @@
-"""What a refusal says, and what it does not: an attempt before it may have recorded all the same.
+"""Refusals after retries: an earlier attempt may have recorded the transaction all the same.
 
 Over HTTP the nodes answer from a script; client ports are real, with nodes held in memory.
 """

@@ -1,4 +1,4 @@
-"""Single calls that share requests: who goes with whom, and that each hears its own answer."""
+"""Coalescing: which single calls share a request, and that each gets its own answer."""
 
 import asyncio
 import uuid

@@ -1,4 +1,4 @@
-"""The moments before TLS is agreed on, at which a client may say anything, or go."""
+"""Clients that send anything, or disconnect, before the TLS handshake is complete."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Many who ask for much at one moment: each turn of the loop does little, and others are served.
+"""Bursts of expensive requests: each turn of the loop stays short, and other clients are served.
 
 Work is counted, not timed: here every piece of it takes a millisecond by the clock of the turns.
 """

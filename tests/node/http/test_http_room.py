@@ -1,4 +1,4 @@
-"""The bodies of all connections over HTTP share one room, and none is held for a slow sender."""
+"""All HTTP bodies share one buffer limit, and a slow sender cannot hold on to it."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What a request comes from: a token, else an address, and whose word counts for that."""
+"""The source of a request: its token, else its address, and which proxies are trusted for that."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""TLS before those who would keep a node from its work, or do not read what they asked for."""
+"""TLS against clients that try to stall the node, or do not read their answers."""
 
 import asyncio
 import socket

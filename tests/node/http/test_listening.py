@@ -1,4 +1,4 @@
-"""Accepting clients: all who wait, and again once there is room."""
+"""Accepting connections: the whole backlog at once, and again once descriptors are free."""
 
 import asyncio
 import os

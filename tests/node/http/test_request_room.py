@@ -1,4 +1,4 @@
-"""The room for large requests: its order, each source's share, and who holds it in vain."""
+"""The buffer limit for large requests: order of waiters, each source's share, idle holders."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""When the end of a chain gives way before its node runs, and when nothing may be cut off."""
+"""When a start replaces the damaged tail of a chain, and when it must keep it."""
 
 from contextlib import closing
 

@@ -1,4 +1,4 @@
-"""When the end of a salvaged chain gives way whose header is gone, and when it stays."""
+"""When a start replaces the tail of a salvaged chain that lacks a header, and when it keeps it."""
 
 from contextlib import closing
 

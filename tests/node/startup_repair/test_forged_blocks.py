@@ -1,4 +1,4 @@
-"""A block that somebody without a key has forged in a node's files leaves it in no way."""
+"""A node never serves a block that somebody without a key has forged in its files."""
 
 import asyncio
 from contextlib import AsyncExitStack, closing

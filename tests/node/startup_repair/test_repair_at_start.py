@@ -1,4 +1,4 @@
-"""What a node does that cannot begin without a block: whom it asks, and for how long."""
+"""A node that needs a missing block to start: which peers it asks, and for how long."""
 
 import asyncio
 import os
@@ -133,9 +133,7 @@ def moved_and_damaged(base, name):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("name", "index"), [("bodies", 9), ("headers", 9), ("headers", 1)])
-async def test_join_file_counts_until_the_chain_catches_up(
-    tmp_path, monkeypatch, name, index
-):
+async def test_join_file_counts_until_the_chain_catches_up(tmp_path, monkeypatch, name, index):
     """By `node rejoin`, of itself too. Without its last header a chain tells of genesis alone."""
     config = moved_and_damaged(tmp_path, name)
     bootstrap = load_bootstrap(config)
@@ -180,9 +178,7 @@ async def test_removed_member_is_asked_until_the_removal_commits(tmp_path, monke
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_damaged", [True, False])
-async def test_forced_recovery_outdates_the_join_file(
-    tmp_path, monkeypatch, *, is_damaged
-):
+async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, is_damaged):
     """However far the others had come: its chain has gone another way, and it has moved since."""
     config = cluster_folders(tmp_path, 3)[0]
     bootstrap = load_bootstrap(config)
