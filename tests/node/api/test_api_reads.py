@@ -338,7 +338,7 @@ async def test_unknown_parameters_are_refused(stage):
 
 @pytest.mark.asyncio
 async def test_a_fault_of_our_own_in_a_read_is_answered_and_told(stage, monkeypatch):
-    """500, through Falcon as in front of it."""
+    """It is answered with 500."""
     fault = ZeroDivisionError("a secret")
 
     def fail():
