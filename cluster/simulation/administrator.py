@@ -25,8 +25,7 @@ from bitnexus.consensus.ready import Role
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.machine import Cluster, Machine
     from bitnexus.consensus.membership.changes import Membership
 
 LOOK_S: Final = 0.6
@@ -51,7 +50,7 @@ class Site:
 
 
 class Administrator:
-    def __init__(self, world: World, sites: Sequence[Site]) -> None:
+    def __init__(self, world: Cluster, sites: Sequence[Site]) -> None:
         self.sites = sites
         self.on_change: Callable[[Machine, bytes], None] = lambda _leader, _other: None
         self._queue, self._trace, self._watch = world.queue, world.trace, world.watch

@@ -23,8 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.cluster.checker.check import Operation
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.machine import Cluster, Machine
     from bitnexus.node.outcomes import Outcome
     from bitnexus.storage.index.recent import Place
 
@@ -49,7 +48,7 @@ LOCAL: Final = 0.3
 
 
 class Clients:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Cluster) -> None:
         scenario = world.scenario
         self.history: list[Operation] = []
         self.probes_open = 0

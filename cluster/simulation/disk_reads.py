@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.cluster.simulation.members_watch import Watched
 from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.node.member.block_repair import LookAgain
 from bitnexus.node.member.catchup import serve
@@ -23,9 +24,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.record import Trace
+    from bitnexus.cluster.simulation.watch import Watch
     from bitnexus.consensus.block import Block
+    from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.node.member.effects import Recorded, Serving
 
 REPAIR_US: Final = 2_000
@@ -36,11 +38,21 @@ CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
 """Every machine walks over the same few blocks again and again; a good signature stays good."""
 
 
+class Reader(Watched, Protocol):
+    """The machine whose disk is read."""
+
+    @property
+    def is_paused(self) -> bool: ...
+    def when_awake(self, action: Callable[[], object]) -> None: ...
+    def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None: ...
+
+
 class DiskReads:
     def __init__(
         self,
-        machine: Machine,
-        world: World,
+        machine: Reader,
+        watch: Watch,
+        trace: Trace,
         random: Random,
         *,
         later: Callable[[int, Callable[[], object]], None],
@@ -48,7 +60,7 @@ class DiskReads:
     ) -> None:
         """`later` does something in this life of the machine, `wake` lets it take a turn."""
         self._machine = machine
-        self._world = world
+        self._watch, self._trace = watch, trace
         self._random = random
         self._later = later
         self._wake = wake
@@ -69,7 +81,7 @@ class DiskReads:
         machine = self._machine
         machine.running.fetching.served(serving.target)
         reply = serve(machine.chain, serving, on_damage=self.damaged)
-        self._world.watch.serves(machine, reply)
+        self._watch.serves(machine, reply)
         machine.send(serving.target, Channel.BULK, reply)
 
     def read_recorded(self, recorded: Recorded) -> None:
@@ -78,7 +90,7 @@ class DiskReads:
         try:
             block = self._machine.chain.block(recorded.place.index)
         except DamagedBlockError as error:
-            self._world.trace.coverage["retries refused: DamagedBlockError"] += 1
+            self._trace.coverage["retries refused: DamagedBlockError"] += 1
             self.damaged(error)
         self._machine.when_awake(partial(recorded.settle, block))
 
@@ -100,7 +112,7 @@ class DiskReads:
     def _look_again(self, index: int) -> None:
         with suppress(DamagedBlockError, BlockNotFoundError):
             block = self._machine.chain.stored_block(index)
-            self._world.trace.coverage["damaged blocks that read well again"] += 1
+            self._trace.coverage["damaged blocks that read well again"] += 1
             self._machine.when_awake(partial(self._offer, block))
 
     def _offer(self, block: Block) -> None:
@@ -108,9 +120,9 @@ class DiskReads:
 
     def _repaired(self, block: Block) -> None:
         is_repaired = self._machine.chain.repair(block)
-        self._world.trace.coverage["blocks repaired"] += is_repaired
+        self._trace.coverage["blocks repaired"] += is_repaired
         if is_repaired:
-            self._world.watch.repaired(self._machine, block)
+            self._watch.repaired(self._machine, block)
         repair = self._machine.running.fetching.block_repair
         self._machine.when_awake(partial(repair.written, block.index, is_repaired=is_repaired))
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.simulation.disk import Disk, IndexProcess
 from bitnexus.cluster.simulation.disk_reads import DiskReads
@@ -37,12 +37,18 @@ if TYPE_CHECKING:
 
     from nacl.signing import SigningKey
 
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.events import EventQueue
+    from bitnexus.cluster.simulation.faults import Scenario
+    from bitnexus.cluster.simulation.network import Network
+    from bitnexus.cluster.simulation.record import Trace
+    from bitnexus.cluster.simulation.watch import Watch
+    from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.channel import Channel
     from bitnexus.node.member.effects import Effects
+    from bitnexus.node.member.mempool import QueueLimits
     from bitnexus.storage.errors import NoSpaceError, StorageError
 
 BUSY: Final = 0.15
@@ -60,8 +66,27 @@ DROPPED_AT_ONCE: Final = 3
 """Transactions that memory forgets in one turn, so that a flush takes many."""
 
 
+class Cluster(Protocol):
+    """The machines and what lies between them: the world without those who act on it."""
+
+    scenario: Scenario
+    queue: EventQueue
+    trace: Trace
+    genesis: Block
+    limits: QueueLimits
+    machines: list[Machine]
+    numbers: dict[MemberId, int]
+    network: Network
+    watch: Watch
+
+    def admitted(self, machine: Machine, peer: MemberId) -> None: ...
+    def send(
+        self, source: Machine, target: MemberId, address: str, channel: Channel, raw: bytes
+    ) -> None: ...
+
+
 class Machine:
-    def __init__(self, number: int, key: SigningKey, world: World, random: Random) -> None:
+    def __init__(self, number: int, key: SigningKey, world: Cluster, random: Random) -> None:
         """Down, with a chain of nothing but genesis; without a place in the cluster: `set_up`."""
         self.number = number
         self.name = f"node{number + 1}"
@@ -89,7 +114,9 @@ class Machine:
         self._answers: list[Callable[[], None]] = []
         self._is_pumping = False
         self._has_other_news = True
-        self.reads = DiskReads(self, world, random, later=self._later, wake=self._wake)
+        self.reads = DiskReads(
+            self, world.watch, world.trace, random, later=self._later, wake=self._wake
+        )
         self._furnish()
 
     # Life and death

@@ -11,7 +11,7 @@ the layout of membership transactions.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -21,11 +21,28 @@ from bitnexus.consensus.membership.members import Member, genesis_of
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from bitnexus.cluster.simulation.machine import Machine
+    from bitnexus.cluster.simulation.disk import SimulatedChain
+    from bitnexus.cluster.simulation.events import Clock
     from bitnexus.cluster.simulation.record import Trace
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.log import Log
     from bitnexus.consensus.messages import MemberId
+    from bitnexus.node.member.replica import Replica
+
+
+class Watched(Protocol):
+    """What the checks see of a machine."""
+
+    number: int
+    name: str
+    member: MemberId
+    life: int
+    clock: Clock
+    chain: SimulatedChain
+    replica: Replica | None
+
+    @property
+    def running(self) -> Replica: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +104,7 @@ class MembersWatch:
             self._forms[block.hash] = form
         return form
 
-    def look(self, machine: Machine) -> Form:
+    def look(self, machine: Watched) -> Form:
         """The members as a machine's log has them, which its own roster must say too."""
         log = machine.running.raft.log
         form = self.after(log, log.last_index)
@@ -152,7 +169,7 @@ class MembersWatch:
             ever=form.ever | keys,
         )
 
-    def _check_sealed(self, machine: Machine, form: Form) -> None:
+    def _check_sealed(self, machine: Watched, form: Form) -> None:
         """A change seen for the first time: might its leader have made it?"""
         raft = machine.running.raft
         block = raft.log.block(form.index)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.simulation.administrator import Site
     from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.script_faults import Stage
     from bitnexus.consensus.messages import MemberId
 
 MAX_MEMBERS: Final = 7
@@ -30,7 +30,7 @@ AMID_US: Final = 50_000
 class MembershipNemesis:
     """The source of all episodes of faults that have to do with members in one run."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Stage) -> None:
         scenario = world.scenario
         self._queue, self._trace, self._watch = world.queue, world.trace, world.watch
         self._administrator, self._nemesis = world.administrator, world.nemesis

@@ -20,9 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from random import Random
 
-    from bitnexus.cluster.simulation.machine import Machine
+    from bitnexus.cluster.simulation.machine import Cluster, Machine
     from bitnexus.cluster.simulation.network import Link
-    from bitnexus.cluster.simulation.world import World
 
     Strike = Callable[[Random], None]
 
@@ -41,7 +40,7 @@ GREETING_US: Final = 5_000
 
 
 class Nemesis:
-    def __init__(self, world: World, *, on_strike: Callable[[], None]) -> None:
+    def __init__(self, world: Cluster, *, on_strike: Callable[[], None]) -> None:
         self.is_over = False
         self.supervisor = Supervisor(world)
         self._scenario, self._queue, self._trace = world.scenario, world.queue, world.trace
@@ -312,7 +311,7 @@ def _names(numbers: set[int]) -> str:
 
 
 class Supervisor:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Cluster) -> None:
         """Machines tell it of each crash by `on_crash`."""
         self.mean_s = 1.0
         """How long it takes until a process runs again, on average, beyond the least."""

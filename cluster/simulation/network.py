@@ -16,7 +16,9 @@ from bitnexus.cluster.simulation.faults import Fault
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.events import EventQueue
+    from bitnexus.cluster.simulation.faults import Scenario
+    from bitnexus.cluster.simulation.record import Trace
     from bitnexus.node.member.channel import Channel
 
 MIN_DELAY_US: Final = 100
@@ -45,9 +47,15 @@ class Hindrance:
 class Network:
     """Machines are numbers here; `deliver(source, target, raw)` hands a message over."""
 
-    def __init__(self, world: World, *, deliver: Callable[[int, int, bytes], None]) -> None:
-        scenario = world.scenario
-        self._queue, self._trace = world.queue, world.trace
+    def __init__(
+        self,
+        scenario: Scenario,
+        queue: EventQueue,
+        trace: Trace,
+        *,
+        deliver: Callable[[int, int, bytes], None],
+    ) -> None:
+        self._queue, self._trace = queue, trace
         self._deliver = deliver
         self._random = scenario.stream("network")
         self._rates = scenario.rates()

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.scenario import Injection
     from bitnexus.cluster.chaos.scenario import Scenario as File
-    from bitnexus.cluster.simulation.world import World
+    from bitnexus.cluster.simulation.script_faults import Stage
 
 MOST_CLIENTS: Final = 12
 """More of them slow a run down and see nothing else."""
 
 
 class Script:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Stage) -> None:
         """Every fault of the scenario's plan is planned."""
         self._world = world
         self._undo: dict[int, Callable[[], None]] = {}

@@ -8,12 +8,13 @@ do as they are told.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.chaos.fault_context import SkippedError, pairs_of, pick
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.simulation.disk import Room
 from bitnexus.cluster.simulation.faults import BOUNDARIES, MICROS_PER_SECOND, Fault
+from bitnexus.cluster.simulation.machine import Cluster
 from bitnexus.cluster.simulation.network import Hindrance
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.ready import Role
@@ -23,9 +24,11 @@ if TYPE_CHECKING:
     from random import Random
 
     from bitnexus.cluster.chaos.scenario import Injection
+    from bitnexus.cluster.simulation.administrator import Administrator
+    from bitnexus.cluster.simulation.clients import Clients
     from bitnexus.cluster.simulation.machine import Machine
+    from bitnexus.cluster.simulation.nemesis import Nemesis
     from bitnexus.cluster.simulation.network import Link
-    from bitnexus.cluster.simulation.world import World
 
 GRACE_US: Final = 100_000
 """What a node takes to stop in order, its leadership handed over."""
@@ -36,10 +39,18 @@ RESET_US: Final = 5_000
 SHORTEST_LIFE_US: Final = 50_000
 
 
+class Stage(Cluster, Protocol):
+    """The cluster with those who act on it: all that a fault may reach."""
+
+    clients: Clients
+    nemesis: Nemesis
+    administrator: Administrator
+
+
 # Processes
 
 
-def kill(world: World, injection: Injection) -> Callable[[], None]:
+def kill(world: Stage, injection: Injection) -> Callable[[], None]:
     """All in one moment; they are down until the end."""
     victims = _victims(world, injection, injection.random)
     for victim in victims:
@@ -48,7 +59,7 @@ def kill(world: World, injection: Injection) -> Callable[[], None]:
     return partial(_release, world, victims)
 
 
-def crash_loop(world: World, injection: Injection) -> Callable[[], None]:
+def crash_loop(world: Stage, injection: Injection) -> Callable[[], None]:
     """Each time again soon after the start, and at times in the midst of recovery."""
     random = injection.random
     victims = _victims(world, injection, random)
@@ -68,7 +79,7 @@ def crash_loop(world: World, injection: Injection) -> Callable[[], None]:
     return going.clear
 
 
-def pause(world: World, injection: Injection) -> Callable[[], None]:
+def pause(world: Stage, injection: Injection) -> Callable[[], None]:
     """Nothing is done meanwhile; then everything comes at once."""
     for victim in _victims(world, injection, injection.random):
         if victim.replica is not None:
@@ -76,7 +87,7 @@ def pause(world: World, injection: Injection) -> Callable[[], None]:
     return _nothing
 
 
-def stop(world: World, injection: Injection) -> Callable[[], None]:
+def stop(world: Stage, injection: Injection) -> Callable[[], None]:
     """A leader hands over first; they are down until the end."""
     victims = _victims(world, injection, injection.random)
     for victim in victims:
@@ -84,7 +95,7 @@ def stop(world: World, injection: Injection) -> Callable[[], None]:
     return partial(_release, world, victims)
 
 
-def rolling_restart(world: World, injection: Injection) -> Callable[[], None]:
+def rolling_restart(world: Stage, injection: Injection) -> Callable[[], None]:
     """Each in turn, the next one when the one before has caught up."""
     waiting = _victims(world, injection, injection.random)
     held: list[Machine] = []
@@ -118,7 +129,7 @@ def rolling_restart(world: World, injection: Injection) -> Callable[[], None]:
     return undo
 
 
-def clock_step(world: World, injection: Injection) -> Callable[[], None]:
+def clock_step(world: Stage, injection: Injection) -> Callable[[], None]:
     step_us = int(injection.numbers["step_s"] * MICROS_PER_SECOND)
     victims = _victims(world, injection, injection.random)
 
@@ -130,7 +141,7 @@ def clock_step(world: World, injection: Injection) -> Callable[[], None]:
     return partial(step, -step_us)
 
 
-def disk_full(world: World, injection: Injection) -> Callable[[], None]:
+def disk_full(world: Stage, injection: Injection) -> Callable[[], None]:
     """There is no room until the end: for blocks, or for less than that too."""
     random = injection.random
     victims = _victims(world, injection, random)
@@ -147,13 +158,13 @@ def disk_full(world: World, injection: Injection) -> Callable[[], None]:
 # The network
 
 
-def cut(world: World, injection: Injection) -> Callable[[], None]:
+def cut(world: Stage, injection: Injection) -> Callable[[], None]:
     links = _links(world, injection)
     world.network.cut(links)
     return partial(world.network.mend, links)
 
 
-def flap(world: World, injection: Injection) -> Callable[[], None]:
+def flap(world: Stage, injection: Injection) -> Callable[[], None]:
     """Off and on, in turns of `every_s`."""
     links = _links(world, injection)
     is_cut = False
@@ -173,7 +184,7 @@ def flap(world: World, injection: Injection) -> Callable[[], None]:
     return undo
 
 
-def swizzle(world: World, injection: Injection) -> Callable[[], None]:
+def swizzle(world: Stage, injection: Injection) -> Callable[[], None]:
     """Cut off one by one, and back one by one in another order."""
     random = injection.random
     victims = _victims(world, injection, random)
@@ -207,7 +218,7 @@ def swizzle(world: World, injection: Injection) -> Callable[[], None]:
     return undo
 
 
-def hinder(world: World, injection: Injection) -> Callable[[], None]:
+def hinder(world: Stage, injection: Injection) -> Callable[[], None]:
     """Everything arrives, and late; where a link is narrow, what does not fit is dropped."""
     links = _links(world, injection)
     numbers = injection.numbers
@@ -221,7 +232,7 @@ def hinder(world: World, injection: Injection) -> Callable[[], None]:
     return partial(world.network.ease, hindrance)
 
 
-def reset_links(world: World, injection: Injection) -> Callable[[], None]:
+def reset_links(world: Stage, injection: Injection) -> Callable[[], None]:
     """What is on its way is lost, and both ends hear that the connection broke; again and again."""
     links = _links(world, injection)
 
@@ -235,7 +246,7 @@ def reset_links(world: World, injection: Injection) -> Callable[[], None]:
     return _again_and_again(world, injection, reset)
 
 
-def cut_clients(world: World, injection: Injection) -> Callable[[], None]:
+def cut_clients(world: Stage, injection: Injection) -> Callable[[], None]:
     """No answer comes from the targets, and no call reaches them unless answers alone are lost."""
     victims = _victims(world, injection, injection.random)
     count = partial(_count, world, victims, is_calls=injection.kind is FaultKind.CUT_CLIENTS)
@@ -243,7 +254,7 @@ def cut_clients(world: World, injection: Injection) -> Callable[[], None]:
     return partial(count, -1)
 
 
-def reset_clients(world: World, injection: Injection) -> Callable[[], None]:
+def reset_clients(world: Stage, injection: Injection) -> Callable[[], None]:
     """For a moment after each reset no answer arrives: it belongs to a connection that is gone."""
     victims = _victims(world, injection, injection.random)
 
@@ -258,7 +269,7 @@ def reset_clients(world: World, injection: Injection) -> Callable[[], None]:
 # Members
 
 
-def transfer(world: World, injection: Injection) -> Callable[[], None]:
+def transfer(world: Stage, injection: Injection) -> Callable[[], None]:
     """The leader is asked to hand over; that it cannot now is an answer, too."""
     leader = _leader(world)
     if leader is None:
@@ -271,7 +282,7 @@ def transfer(world: World, injection: Injection) -> Callable[[], None]:
     return _nothing
 
 
-def member_change(world: World, injection: Injection) -> Callable[[], None]:
+def member_change(world: Stage, injection: Injection) -> Callable[[], None]:
     sites = world.administrator.sites
     spare = [site for site in sites if not site.is_wanted and not site.machine.in_service]
     if not spare:
@@ -281,7 +292,7 @@ def member_change(world: World, injection: Injection) -> Callable[[], None]:
     return partial(world.administrator.retire, spare[0])
 
 
-def wipe(world: World, injection: Injection) -> Callable[[], None]:
+def wipe(world: Stage, injection: Injection) -> Callable[[], None]:
     """A disk is lost; where that would lose the quorum for good, it is not."""
     (victim, *_) = _victims(world, injection, injection.random)
     if not world.watch.members.is_survivable({victim.member}):
@@ -292,7 +303,7 @@ def wipe(world: World, injection: Injection) -> Callable[[], None]:
     return _nothing
 
 
-STRIKES: Final[Mapping[FaultKind, Callable[[World, Injection], Callable[[], None]]]] = {
+STRIKES: Final[Mapping[FaultKind, Callable[[Stage, Injection], Callable[[], None]]]] = {
     FaultKind.KILL: kill,
     FaultKind.CRASH_LOOP: crash_loop,
     FaultKind.PAUSE: pause,
@@ -325,11 +336,11 @@ ONLY_REAL: Final = frozenset(FaultKind) - STRIKES.keys()
 """PostgreSQL, which is not simulated, and two processes with one key: here it is one machine's."""
 
 
-def _names(world: World) -> tuple[str, ...]:
+def _names(world: Stage) -> tuple[str, ...]:
     return tuple(machine.name for machine in world.machines if machine.in_service)
 
 
-def _leader(world: World) -> Machine | None:
+def _leader(world: Stage) -> Machine | None:
     leaders = [
         (machine.running.raft.term, machine.number, machine)
         for machine in world.nemesis.supervisor.up()
@@ -338,12 +349,12 @@ def _leader(world: World) -> Machine | None:
     return max(leaders)[-1] if leaders else None
 
 
-def _targets(world: World, injection: Injection, random: Random) -> tuple[str, ...]:
+def _targets(world: Stage, injection: Injection, random: Random) -> tuple[str, ...]:
     leader = _leader(world)
     return pick(injection.target, _names(world), None if leader is None else leader.name, random)
 
 
-def _victims(world: World, injection: Injection, random: Random) -> list[Machine]:
+def _victims(world: Stage, injection: Injection, random: Random) -> list[Machine]:
     """Whom a fault strikes now; raises SkippedError."""
     names = _targets(world, injection, random)
     _note(world, injection, ", ".join(names))
@@ -351,7 +362,7 @@ def _victims(world: World, injection: Injection, random: Random) -> list[Machine
     return [by_name[name] for name in names]
 
 
-def _links(world: World, injection: Injection) -> list[Link]:
+def _links(world: Stage, injection: Injection) -> list[Link]:
     """The links between nodes that a fault closes now; raises SkippedError."""
     random = injection.random
     names = _targets(world, injection, random)
@@ -361,7 +372,7 @@ def _links(world: World, injection: Injection) -> list[Link]:
     return [(numbers[one], numbers[other]) for one, other in pairs]
 
 
-def _note(world: World, injection: Injection, text: str) -> None:
+def _note(world: Stage, injection: Injection, text: str) -> None:
     world.trace.fault(world.queue.now_us, injection.kind, text)
 
 
@@ -378,12 +389,12 @@ def _crash(victim: Machine, why: str) -> None:
         victim.crash(why)
 
 
-def _release(world: World, victims: list[Machine]) -> None:
+def _release(world: Stage, victims: list[Machine]) -> None:
     for victim in victims:
         world.nemesis.supervisor.release(victim)
 
 
-def _stop(world: World, victim: Machine) -> None:
+def _stop(world: Stage, victim: Machine) -> None:
     world.nemesis.supervisor.hold(victim)
     if victim is _leader(world):
         _transfer_leadership(world, victim, None)
@@ -396,7 +407,7 @@ def _stop(world: World, victim: Machine) -> None:
     world.queue.after(GRACE_US, end)
 
 
-def _transfer_leadership(world: World, leader: Machine, target: bytes | None) -> None:
+def _transfer_leadership(world: Stage, leader: Machine, target: bytes | None) -> None:
     def ask(machine: Machine) -> None:
         machine.advance()
         try:
@@ -407,7 +418,7 @@ def _transfer_leadership(world: World, leader: Machine, target: bytes | None) ->
     leader.call(ask)
 
 
-def _tell(world: World, one: Machine, other: Machine) -> None:
+def _tell(world: Stage, one: Machine, other: Machine) -> None:
     """One end of a connection hears that it broke, and soon that there is a new one."""
     if one.replica is None or other.member not in one.peers:
         return
@@ -421,7 +432,7 @@ def _tell_back(one: Machine, other: Machine, life: int) -> None:
         one.hint_reachable(other.member)
 
 
-def _count(world: World, victims: list[Machine], by: int, *, is_calls: bool) -> None:
+def _count(world: Stage, victims: list[Machine], by: int, *, is_calls: bool) -> None:
     """More or fewer faults close the way of calls and answers, or that of answers alone."""
     clients = world.clients
     for victim in victims:
@@ -431,7 +442,7 @@ def _count(world: World, victims: list[Machine], by: int, *, is_calls: bool) -> 
 
 
 def _again_and_again(
-    world: World, injection: Injection, act: Callable[[], None]
+    world: Stage, injection: Injection, act: Callable[[], None]
 ) -> Callable[[], None]:
     """Do that now and every `every_s`, until the end."""
     every_us = int(injection.numbers["every_s"] * MICROS_PER_SECOND)

@@ -38,9 +38,9 @@ from bitnexus.storage.index.recent import Place, ids_of, user_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from bitnexus.cluster.simulation.machine import Machine
+    from bitnexus.cluster.simulation.events import EventQueue
+    from bitnexus.cluster.simulation.members_watch import Watched
     from bitnexus.cluster.simulation.record import Trace
-    from bitnexus.cluster.simulation.world import World
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import AnyMessage, BlocksReply, MemberId
     from bitnexus.consensus.raft import Raft
@@ -63,13 +63,14 @@ class Page(NamedTuple):
 class Watch:
     """All checks of one run, and the committed chain as it came about."""
 
-    def __init__(self, world: World) -> None:
-        genesis, trace = world.genesis, world.trace
+    def __init__(
+        self, genesis: Block, machines: Sequence[Watched], queue: EventQueue, trace: Trace
+    ) -> None:
         self.committed = [genesis]
-        self.on_elected: Callable[[Machine], None] = lambda _machine: None
+        self.on_elected: Callable[[Watched], None] = lambda _machine: None
         self.places: dict[bytes, Place] = {}
         self._histories: dict[bytes, list[Place]] = {}
-        self._machines, self._trace, self._queue = world.machines, trace, world.queue
+        self._machines, self._trace, self._queue = machines, trace, queue
         self.members = MembersWatch(genesis=genesis, committed=self.committed, trace=trace)
         self._committed_voters = self.members.present.voters
         self.contacts = Contacts(trace)
@@ -86,7 +87,7 @@ class Watch:
 
     # What a machine is
 
-    def started(self, machine: Machine) -> None:
+    def started(self, machine: Watched) -> None:
         """A machine booted: what it is now is what it will be compared with."""
         raft = machine.running.raft
         self._before[machine.number] = Snapshot.of(raft)
@@ -95,7 +96,7 @@ class Watch:
         self.contacts.forget(machine)
         self._trace.coverage["restarts"] += machine.life > 1
 
-    def crashed(self, machine: Machine) -> None:
+    def crashed(self, machine: Watched) -> None:
         """A machine is gone; its durable state is on its disk."""
         raft = machine.running.raft
         self.members.look(machine)
@@ -104,13 +105,13 @@ class Watch:
         if raft.role is Role.LEADER:
             self._trace.coverage["leaders crashed"] += 1
 
-    def wiped(self, machine: Machine) -> None:
+    def wiped(self, machine: Watched) -> None:
         """A disk is empty: nobody may ever speak under its key again."""
         self.members.dead.add(machine.member)
         self._highest.pop(machine.number, None)
         self._seen.pop(machine.number, None)
 
-    def look(self, machine: Machine) -> None:
+    def look(self, machine: Watched) -> None:
         raft = machine.running.raft
         assert raft.alarm is None, f"{machine.name} raised an alarm: {raft.alarm}"
         check_state(raft)
@@ -138,7 +139,7 @@ class Watch:
         if last is None or last[4] != seen[4]:
             self._forms[machine.number] = self.members.look(machine)
 
-    def does_nothing(self, machine: Machine, effects: Effects, applied_index: int) -> None:
+    def does_nothing(self, machine: Watched, effects: Effects, applied_index: int) -> None:
         """A node's loop would have left that pump out: it may tell of a commit, and do no more."""
         others = [
             one.message
@@ -150,19 +151,19 @@ class Watch:
         applied = machine.running.applied_index
         assert applied == applied_index, f"{machine.name} does not await others to apply {applied}"
 
-    def _compare(self, machine: Machine, raft: Raft) -> None:
+    def _compare(self, machine: Watched, raft: Raft) -> None:
         check_cluster((raft,), self._leaders)
         for other in self._machines:
             if other is not machine and other.replica is not None:
                 check_cluster((raft, other.replica.raft), self._leaders)
 
-    def _check_counted(self, machine: Machine, raft: Raft) -> None:
+    def _check_counted(self, machine: Watched, raft: Raft) -> None:
         index = raft.log.commit_index
         assert raft.log.term_at(index) == raft.term, (
             f"{machine.name} committed block {index} of an older term by counting (paper §5.4.2)"
         )
 
-    def _write_down(self, machine: Machine) -> None:
+    def _write_down(self, machine: Watched) -> None:
         """What a member says is committed is what everyone said, and lies on a majority's disks."""
         log = machine.running.raft.log
         commit_index = log.commit_index
@@ -212,7 +213,7 @@ class Watch:
         } | self.members.dead
         return len(holders & voters) - majority_of(len(voters))
 
-    def _check_complete(self, machine: Machine, raft: Raft) -> None:
+    def _check_complete(self, machine: Watched, raft: Raft) -> None:
         """What earlier terms committed is in a new leader's log: Leader Completeness (§5.4)."""
         for block in reversed(self.committed):
             if block.term < raft.term:
@@ -222,7 +223,7 @@ class Watch:
                 )
                 return
 
-    def _check_handover(self, machine: Machine, raft: Raft, before: Snapshot) -> None:
+    def _check_handover(self, machine: Watched, raft: Raft, before: Snapshot) -> None:
         """Nothing is sealed while the leadership is on its way (dissertation §3.10)."""
         transfer = None if raft.leadership is None else raft.leadership.transfer
         last = self._transfers.get(machine.number)
@@ -232,7 +233,7 @@ class Watch:
             )
         self._transfers[machine.number] = transfer
 
-    def _check_role(self, machine: Machine, raft: Raft, before: Snapshot) -> None:
+    def _check_role(self, machine: Watched, raft: Raft, before: Snapshot) -> None:
         coverage = self._trace.coverage
         if raft.role is Role.LEADER:
             coverage["leaders elected"] += 1
@@ -264,7 +265,7 @@ class Watch:
 
     # What leaves a machine
 
-    def leaves(self, machine: Machine, target: MemberId, message: AnyMessage) -> None:
+    def leaves(self, machine: Watched, target: MemberId, message: AnyMessage) -> None:
         """The state behind a message must be durable when the message leaves (paper, figure 2)."""
         assert machine.member not in self.members.dead, (
             f"{machine.name} speaks under the key of a wiped disk"
@@ -296,7 +297,7 @@ class Watch:
                 highest = self._highest.get(machine.number, 0)
                 assert saved <= highest, f"{machine.name} claims unsaved blocks"
 
-    def _check_acknowledged(self, machine: Machine, reply: AppendReply) -> None:
+    def _check_acknowledged(self, machine: Watched, reply: AppendReply) -> None:
         """What is acknowledged is the block on the disk.
 
         A reply that was let out under an earlier term is of that leader's block, which may have
@@ -309,7 +310,7 @@ class Watch:
             is_held = durable.term <= reply.term
         assert is_held, f"{machine.name} acknowledged what is not on its disk"
 
-    def _check_candidate(self, machine: Machine, term: int, candidate: MemberId) -> None:
+    def _check_candidate(self, machine: Watched, term: int, candidate: MemberId) -> None:
         """A vote is for a log at least as up to date as the voter's own (paper §5.4.1).
 
         A candidate's log does not change before it is elected, nor its voter's.
@@ -324,13 +325,13 @@ class Watch:
                         f"{machine.name} voted for {other.name}, whose log is behind its own"
                     )
 
-    def _check_vote(self, machine: Machine, term: int, candidate: MemberId) -> None:
+    def _check_vote(self, machine: Watched, term: int, candidate: MemberId) -> None:
         held = machine.chain.hard_state
         assert held.term > term or held.vote == candidate, f"{machine.name} voted unsaved"
         first = self._votes.setdefault((term, machine.member), candidate)
         assert first == candidate, f"{machine.name} voted twice in term {term}"
 
-    def serves(self, machine: Machine, reply: BlocksReply) -> None:
+    def serves(self, machine: Watched, reply: BlocksReply) -> None:
         """What one member fetches from another is committed, for it is taken without a quorum."""
         end = reply.first + len(reply.blocks)
         assert end <= len(self.committed), f"{machine.name} serves blocks that are not committed"
@@ -340,7 +341,7 @@ class Watch:
         by = "leaders" if is_leader else "followers"
         self._trace.coverage[f"fetches served by {by}"] += bool(reply.blocks)
 
-    def repaired(self, machine: Machine, block: Block) -> None:
+    def repaired(self, machine: Watched, block: Block) -> None:
         """What is put back on a disk is what was committed there, and can be read again."""
         right = block.index < len(self.committed) and self.committed[block.index] == block
         assert right, f"{machine.name} repairs block {block.index} with another"
@@ -348,7 +349,7 @@ class Watch:
 
     # What reaches a disk
 
-    def saving(self, machine: Machine, save: Save) -> None:
+    def saving(self, machine: Watched, save: Save) -> None:
         """Every block is sound in itself and where it goes, checked here and not by the core."""
         if save.truncate_from is not None:
             kept = self._acknowledged.get((save.hard_state.term, machine.member), 0)
@@ -370,7 +371,7 @@ class Watch:
             assert known.signature == block.signature, f"{machine.name} saves another signature"
             parent = machine.running.raft.log.tip_at(block.index)
 
-    def saved(self, machine: Machine, save: Save) -> None:
+    def saved(self, machine: Watched, save: Save) -> None:
         """What a majority holds is not lost by a truncation."""
         highest = self._highest.get(machine.number, 0)
         self._highest[machine.number] = max(highest, machine.chain.last_index)
@@ -381,7 +382,7 @@ class Watch:
 
     # What clients hear
 
-    def acknowledged(self, machine: Machine, raw: bytes, receipt: Receipt) -> None:
+    def acknowledged(self, machine: Watched, raw: bytes, receipt: Receipt) -> None:
         """A receipt names a committed block, in which these very bytes stand at that place.
 
         And the node that gives it has applied it: it answers for what is on its own disk.
@@ -395,7 +396,7 @@ class Watch:
         applied_index = machine.running.applied_index
         assert receipt.index <= applied_index, f"{machine.name} acknowledged before it applied"
 
-    def may_read(self, machine: Machine, index: int, known: int) -> None:
+    def may_read(self, machine: Watched, index: int, known: int) -> None:
         """A read sees everything that anybody knew to be committed when it reached the node.
 
         So it covers every receipt and every row that was told before it began (real-time order).
@@ -404,7 +405,7 @@ class Watch:
         assert index >= known, f"a stale read at {machine.name}: {index}, {known} was committed"
         assert applied_index >= index, f"a stale read at {machine.name}: {index} is not applied"
 
-    def page_read(self, machine: Machine, page: Page, rows: Sequence[tuple[Place, bytes]]) -> None:
+    def page_read(self, machine: Watched, page: Page, rows: Sequence[tuple[Place, bytes]]) -> None:
         """A page is the committed rows of its user through what the node has applied, and no other.
 
         Contents, completeness and order at once. What is applied covers the read's own index.
@@ -427,7 +428,7 @@ class Watch:
                 f"{machine.name} served other content than was committed in block {index}"
             )
 
-    def looked_up(self, machine: Machine, transaction_id: bytes, place: Place | None) -> None:
+    def looked_up(self, machine: Watched, transaction_id: bytes, place: Place | None) -> None:
         """An id is found where it is committed, once that is applied, and nowhere else."""
         self._write_down(machine)
         known = self.places.get(transaction_id)
@@ -437,7 +438,7 @@ class Watch:
             f"{machine.name} finds id {transaction_id.hex()} at {place}, not at {known}"
         )
 
-    def refused_as_conflict(self, machine: Machine, transaction_id: bytes, raw: bytes) -> None:
+    def refused_as_conflict(self, machine: Watched, transaction_id: bytes, raw: bytes) -> None:
         """A conflict is told only of an id that is committed with other content."""
         self._write_down(machine)
         assert transaction_id in self.places, "a conflict with an id that is not committed"
@@ -469,16 +470,16 @@ class Contacts:
         self._heard: dict[int, tuple[MemberId, int, int]] = {}
         self._turned_away: dict[int, int] = {}
 
-    def forget(self, machine: Machine) -> None:
+    def forget(self, machine: Watched) -> None:
         self._heard.pop(machine.number, None)
         self._turned_away.pop(machine.number, None)
 
-    def lost(self, machine: Machine, peer: MemberId) -> None:
+    def lost(self, machine: Watched, peer: MemberId) -> None:
         """A machine's connection to its leader broke: it need not trust that one any longer."""
         if self._heard.get(machine.number, (None,))[0] == peer:
             del self._heard[machine.number]
 
-    def heard(self, machine: Machine, source: MemberId, message: AnyMessage, term: int) -> None:
+    def heard(self, machine: Watched, source: MemberId, message: AnyMessage, term: int) -> None:
         raft = machine.running.raft
         if isinstance(message, PreVoteRequest | VoteRequest):
             self._check_removed(machine, source, term)
@@ -492,7 +493,7 @@ class Contacts:
                     raft.term == term < message.term and self._trusts(machine, term)
                 )
 
-    def _check_removed(self, machine: Machine, source: MemberId, term: int) -> None:
+    def _check_removed(self, machine: Watched, source: MemberId, term: int) -> None:
         """Who is removed, as far as this machine knows for sure, asks for votes in vain."""
         raft = machine.running.raft
         roster = raft.log.roster
@@ -506,12 +507,12 @@ class Contacts:
         self._turned_away[machine.number] = turned_away
         self._trace.coverage["removed members turned away"] += 1
 
-    def _check_trust(self, machine: Machine, term: int) -> None:
+    def _check_trust(self, machine: Watched, term: int) -> None:
         raft = machine.running.raft
         if self._trusts(machine, term):
             assert raft.term == term, f"{machine.name} deposes a leader that it hears"
 
-    def _trusts(self, machine: Machine, term: int) -> bool:
+    def _trusts(self, machine: Watched, term: int) -> bool:
         """Whether the leader of `term` was heard within the minimum election timeout.
 
         Who has asked for pre-votes itself since has given its leader up.

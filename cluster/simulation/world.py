@@ -36,6 +36,7 @@ from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
     from bitnexus.cluster.simulation.faults import Scenario
+    from bitnexus.cluster.simulation.members_watch import Watched
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.member.channel import Channel
@@ -94,7 +95,7 @@ def simulate(scenario: Scenario, *, readable: bool = False) -> Result:
 
 class World:
     def __init__(self, scenario: Scenario, *, readable: bool) -> None:
-        """Each part is handed the world, of which it uses what was made before it."""
+        """A part that is handed the world uses of it what was made before it."""
         self.scenario = scenario
         self.queue = EventQueue()
         self.trace = Trace(columns=self._columns if readable else None)
@@ -102,8 +103,8 @@ class World:
         self.machines: list[Machine] = []
         self.numbers: dict[MemberId, int] = {}
         """Which machine has, or had, a key."""
-        self.network = Network(self, deliver=self._deliver)
-        self.watch = Watch(self)
+        self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
+        self.watch = Watch(self.genesis, self.machines, self.queue, self.trace)
         # Sometimes so small that clients see it full.
         choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE)
         self.limits = scenario.stream("world").choice(choices)
@@ -168,7 +169,8 @@ class World:
             sites.append(Site(machine, member, is_wanted=is_member))
         return sites
 
-    def _elected(self, machine: Machine) -> None:
+    def _elected(self, leader: Watched) -> None:
+        machine = self.machines[leader.number]
         self.nemesis.elected(machine)
         if self._has_administrator:
             self.administrator.elected(machine)

@@ -197,10 +197,9 @@ class _World:
         self.queue = EventQueue()
         self.trace = Trace()
         self.watch = Watch(lambda: self.queue.now_us)
-        as_ours = self  # as much of it as these two use
-        self.network = Network(as_ours, deliver=self._deliver)
+        self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.machines = [RaftosMachine(number, self, folder) for number in range(scenario.nodes)]
-        self.nemesis = Nemesis(as_ours, on_strike=lambda: None)
+        self.nemesis = Nemesis(self, on_strike=lambda: None)  # it uses no more than is here
         self.history = History(lambda: self.queue.now_us)
         self._errors = Counter()
 
