@@ -99,7 +99,7 @@ def enter() -> None:
 
 
 class Cables:
-    """The namespaces of nodes, and which ways between them are cut. As `proxy.Links` to faults."""
+    """The namespaces of nodes, and which ways between them are cut."""
 
     def __init__(self) -> None:
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
@@ -141,7 +141,7 @@ class Cables:
     def watched_host(self, name: str) -> str:
         return self.host(name, _WATCH)
 
-    # As `proxy.Links`
+    # As `site.Ways`
 
     def put(self, fault: int, pairs: Iterable[Pair], condition: Condition) -> None:
         """Cut these ways; whatever is swallowed is lost all the same."""

@@ -40,8 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
-    from bitnexus.cluster.chaos.netns import Cables
-    from bitnexus.cluster.chaos.proxy import Link
+    from bitnexus.cluster.chaos.proxy import Condition, Link
     from bitnexus.cluster.local.folder import ClusterFolder
     from bitnexus.consensus.membership.members import Genesis, Member
 
@@ -125,6 +124,14 @@ class Process(Protocol):
         """Kill it without waiting."""
 
 
+class Ways(Protocol):
+    """What faults do to the ways between nodes, be these proxies or cables."""
+
+    def put(self, fault: int, pairs: Iterable[tuple[str, str]], condition: Condition) -> None: ...
+    def lift(self, fault: int, pairs: Iterable[tuple[str, str]] | None = None) -> None: ...
+    def reset(self, pairs: Iterable[tuple[str, str]]) -> None: ...
+
+
 class Site:
     """Starts, breaks and stops the processes of one data folder."""
 
@@ -140,7 +147,7 @@ class Site:
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
         """Say what happens to the processes, one line each, to `report`."""
         self.options = options
-        self.links: Links | Cables = Links(Random(f"{options.seed}/links"))
+        self.links: Ways = Links(Random(f"{options.seed}/links"))
         self.nodes: dict[str, SiteNode] = {}
         self.strangers: dict[str, SupervisedProcess] = {}
         """Processes that are no members and run beside them for a while."""
