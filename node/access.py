@@ -36,7 +36,7 @@ from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.config import ConfigError, dump_toml, error_in, read_toml
 from bitnexus.node.files.staged import sync_folder, write_whole
 from bitnexus.node.files.text import utf8_chunks
-from bitnexus.node.rights import Right
+from bitnexus.node.rights import ALL_RIGHTS, Right
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -87,6 +87,10 @@ class Client(NamedTuple):
     def may(self) -> frozenset[Right]:
         """Its rights as the access file has them."""
         return self.rights | self.rights_for_users
+
+
+ANYBODY: Final = Client("anybody", ALL_RIGHTS)
+"""Who asks a node that lets everybody in."""
 
 
 class NoClientError(ConfigError):

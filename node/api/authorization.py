@@ -12,20 +12,18 @@ from typing import TYPE_CHECKING, Annotated, Final
 from msgspec import Meta
 
 from bitnexus.consensus.block import decode_transaction
-from bitnexus.node.access import Client, Users
+from bitnexus.node.access import ANYBODY, Client, Users
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.shapes import Shape
 from bitnexus.node.outcomes import ReceiptStatus, TransactionState
-from bitnexus.node.rights import ALL_RIGHTS, Right
+from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, Asked
     from bitnexus.node.api.transaction_decoder import Submission
     from bitnexus.node.runtime.node import Node
 
-ANYBODY: Final = Client("anybody", ALL_RIGHTS)
-"""Who asks a node that lets everybody in."""
 STRANGER: Final = Client("a stranger", frozenset(), Users(frozenset(), ()))
 """Who shows no token that is known."""
 _SLICE_TRANSACTIONS: Final = 256

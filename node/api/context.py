@@ -11,11 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeAlias
 
-import msgspec
-
-from bitnexus.node.access import Client
-from bitnexus.node.api.authorization import ANYBODY
-from bitnexus.node.api.query import Query
+from bitnexus.node.api.asked import Asked
 from bitnexus.node.api.reply import Reply, StreamReply
 from bitnexus.node.http.body_turns import Bodies
 from bitnexus.node.http.counted_turns import Turns
@@ -26,9 +22,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.explorer import Explorer
     from bitnexus.node.runtime.node import Node
 
-
-def _keep() -> None:
-    """Close no connection: there is none."""
+__all__ = ["ApiContext", "Asked", "Handler"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,28 +45,6 @@ class ApiContext:
     """Large answers to reads that are made at a time."""
     barriers: FairSlots = field(default_factory=lambda: FairSlots(64))
     """Reads for such answers that wait for the leader at a time: all go on at one moment."""
-
-
-class Asked(msgspec.Struct, frozen=True):
-    """What was asked: the parts of the path by name, decoded, the query, and the body of a change.
-
-    The rest says who asked, and how: a handler may need it for the answer.
-    """
-
-    path: Mapping[str, str]
-    query: Query
-    body: bytes = b""
-    client: Client = ANYBODY
-    source: str = ""
-    """What counts as one client where there is less room than is asked for."""
-    method: str = "GET"
-    target: bytes = b"/"
-    """Path and query as they were sent."""
-    headers: tuple[tuple[bytes, bytes], ...] = ()
-    """By names in lower case."""
-    scheme: str = "http"
-    cut: Callable[[], None] = _keep
-    """Closes the connection at once."""
 
 
 Handler: TypeAlias = Callable[[ApiContext, Asked], Reply | Awaitable[Reply | StreamReply]]

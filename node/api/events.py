@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.api.answers import block_detail, block_summary
 from bitnexus.node.api.problems import (
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.asked import Asked
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
     from bitnexus.node.runtime.status import AppliedBlocks
@@ -314,7 +314,15 @@ def _encode(blocks: Sequence[Block], is_full: bool) -> list[bytes]:  # noqa: FBT
     return [b"id: %d\ndata: %b\n\n" % (one.index, encode_json(shape(one))) for one in blocks]
 
 
-async def follow_blocks(api: ApiContext, asked: Asked) -> StreamReply:
+class HasEvents(Protocol):
+    """What the handler uses of the API."""
+
+    @property
+    def events(self) -> EventFeed:
+        """The streams of the node."""
+
+
+async def follow_blocks(api: HasEvents, asked: Asked) -> StreamReply:
     """Answer with the blocks from where the client wants them, until the node stops."""
     feed = api.events
     first = asked.query.optional_whole("from")

@@ -18,13 +18,13 @@ from dataclasses import dataclass
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.api.problems import ProblemError, ProblemKind, make_problem
 from bitnexus.node.api.reply import Reply
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.asked import Asked
 
 WEB_FOLDER: Final = Path(__file__).resolve().parent.parent / "web"
 
@@ -69,6 +69,14 @@ class Explorer:
     files: dict[str, Reply]
 
 
+class HasExplorer(Protocol):
+    """What the handlers use of the API."""
+
+    @property
+    def explorer(self) -> Explorer:
+        """The page and its files."""
+
+
 def load_explorer(folder: Path = WEB_FOLDER) -> Explorer:
     """Read the page and its files, and give the files the names that they are served by."""
     paths = [folder / _PAGE, *(path for path in sorted(folder.rglob("*")) if path.suffix in _TYPES)]
@@ -111,12 +119,12 @@ def make_checker(folder: Path = WEB_FOLDER) -> bytes:
     return page.replace('content="POLICY"', f'content="{policy}"').encode()
 
 
-def read_page(api: ApiContext, _asked: Asked) -> Reply:
+def read_page(api: HasExplorer, _asked: Asked) -> Reply:
     """Answer with the explorer's page."""
     return api.explorer.page
 
 
-def read_file(api: ApiContext, asked: Asked) -> Reply:
+def read_file(api: HasExplorer, asked: Asked) -> Reply:
     """Answer with a file of the page; raises ProblemError where there is none."""
     name = asked.path["name"]
     reply = api.explorer.files.get(name)
@@ -125,7 +133,7 @@ def read_file(api: ApiContext, asked: Asked) -> Reply:
     return reply
 
 
-def read_checker(_api: ApiContext, _asked: Asked) -> Reply:
+def read_checker(_api: HasExplorer, _asked: Asked) -> Reply:
     """Answer with the checker, to be saved and not to be opened where it came from."""
     headers = (
         (b"content-disposition", f'attachment; filename="{CHECKER_FILE}"'.encode()),

@@ -12,8 +12,8 @@ import binascii
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.access import digest_of
-from bitnexus.node.api.authorization import ANYBODY, STRANGER
+from bitnexus.node.access import ANYBODY, digest_of
+from bitnexus.node.api.authorization import STRANGER
 from bitnexus.node.api.headers import HOST
 from bitnexus.node.api.problems import ProblemKind, fault_error, make_problem, problem_reply
 from bitnexus.node.config import is_loopback

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 import structlog
 
-from bitnexus.node.access import Client
-from bitnexus.node.api.authorization import ANYBODY, STRANGER, require_user
+from bitnexus.node.access import ANYBODY, Client
+from bitnexus.node.api.authorization import STRANGER, require_user
 from bitnexus.node.api.context import ApiContext, Asked
 from bitnexus.node.api.events import DEFAULT_STREAMS, EventFeed
 from bitnexus.node.api.explorer import load_explorer
