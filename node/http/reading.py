@@ -15,12 +15,11 @@ import select
 from collections import OrderedDict
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.http.fair_turns import TURN_S
 
 if TYPE_CHECKING:
-    from bitnexus.node.http.connection import Connection
     from bitnexus.node.http.fair_turns import FairTurns
 
 AT_WILL: Final = 256
@@ -32,31 +31,41 @@ assert AT_WILL > 2 * TURN_S / READ_S, "whoever has its turn is read from before 
 _HAS_EPOLL: Final = hasattr(select, "epoll")
 
 
+class Readable(Protocol):
+    """A connection, as far as it is read from."""
+
+    transport: asyncio.Transport
+    wire: asyncio.Transport | None
+    source: str
+    is_paused: bool
+    gone: asyncio.Future[None]
+
+
 class Reading:
     """Reads from the connections of one server."""
 
     def __init__(self, fair: FairTurns) -> None:
         self._fair = fair
-        self._at_will: OrderedDict[Connection, None] = OrderedDict()
+        self._at_will: OrderedDict[Readable, None] = OrderedDict()
         """Who was heard the longest ago comes first."""
-        self._watched: dict[int, Connection] = {}
-        self._descriptors: dict[Connection, int] = {}
+        self._watched: dict[int, Readable] = {}
+        self._descriptors: dict[Readable, int] = {}
         """Of those that are watched, or were: to watch one again takes less."""
         self._epoll: select.epoll | None = None
 
-    def join(self, connection: Connection) -> None:
+    def join(self, connection: Readable) -> None:
         """Leave a connection to the loop, and watch another one if those are too many."""
         self._at_will[connection] = None
         if len(self._at_will) > AT_WILL and _HAS_EPOLL:
             longest_silent, _ = self._at_will.popitem(last=False)
             self._watch(longest_silent)
 
-    def join_again(self, connection: Connection) -> None:
+    def join_again(self, connection: Readable) -> None:
         """Read on from a connection that was watched, or had left."""
         (connection.wire or connection.transport).resume_reading()
         self.join(connection)
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: Readable) -> None:
         """Forget a connection that is over, or is not to be read from for now."""
         self._at_will.pop(connection, None)
         descriptor = self._descriptors.pop(connection, None)
@@ -75,7 +84,7 @@ class Reading:
             self._watched.clear()
             self._descriptors.clear()
 
-    def _watch(self, connection: Connection) -> None:
+    def _watch(self, connection: Readable) -> None:
         wire = connection.wire or connection.transport
         if wire.is_closing():
             return
@@ -103,6 +112,6 @@ class Reading:
             connection = self._watched[descriptor]
             self._fair.run(connection.source, partial(self._read, connection), more_s=READ_S)
 
-    def _read(self, connection: Connection) -> None:
+    def _read(self, connection: Readable) -> None:
         if not connection.is_paused and not connection.gone.done():
             self.join_again(connection)

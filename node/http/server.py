@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.access import Client
     from bitnexus.node.credentials import Credentials
+    from bitnexus.node.http.service import Served
     from bitnexus.node.runtime.node import Node
 
 STOP_TIMEOUT_S: Final = 5.0
@@ -96,7 +97,7 @@ class HttpServer:
         )
 
     @property
-    def connections(self) -> set[Connection]:
+    def connections(self) -> set[Served]:
         """Those that are there now."""
         return self.service.connections
 
@@ -133,7 +134,7 @@ class HttpServer:
         await acceptor.wait_closed()
         self.service.api.events.stop()
         connections = list(self.connections)
-        answers = [one for one in map(Connection.stop, connections) if one is not None]
+        answers = [answer for one in connections if (answer := one.stop()) is not None]
         if answers:
             await asyncio.wait(answers, timeout=STOP_TIMEOUT_S)
             for connection in connections:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 import structlog
@@ -50,6 +50,7 @@ from bitnexus.node.http.work import (
     STOPPING_CHANGE,
     STOPPING_SUBMIT,
     Batches,
+    Caller,
     ReceiptBatch,
     Single,
     SubmitBatch,
@@ -61,7 +62,6 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.routes import Route
     from bitnexus.node.http.authentication import Authentication
-    from bitnexus.node.http.connection import Connection
     from bitnexus.node.runtime.node import Node
 
 API_VERSION: Final = "1.0.0"
@@ -107,6 +107,30 @@ class Head(msgspec.Struct, frozen=True):
     """As it came."""
 
 
+class Served(Caller, Protocol):
+    """A connection, as far as the service keeps it and the server ends it."""
+
+    unread_since: float | None
+    gone: asyncio.Future[None]
+
+    @property
+    def unsent_bytes(self) -> int:
+        """What waits for the client."""
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether no request is under way."""
+
+    def look(self, now: float) -> None:
+        """End what has taken too long."""
+
+    def stop(self) -> asyncio.Future[None] | None:
+        """Close after the answer under way; return what is done once that is given."""
+
+    def answer_stopping(self) -> None:
+        """Answer what is still under way."""
+
+
 class Service:
     """Answers the requests to one node."""
 
@@ -128,8 +152,8 @@ class Service:
         """
         feed = EventFeed(node.applied_blocks, max_streams=max_streams)
         self.api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
-        self.connections: set[Connection] = set()
-        self.admitted: ConnectionLimit[Connection] = ConnectionLimit(max_connections)
+        self.connections: set[Served] = set()
+        self.admitted: ConnectionLimit[Served] = ConnectionLimit(max_connections)
         self.room = Room(ROOM_BYTES, share_bytes=ROOM_SHARE_BYTES)
         self.reading = Reading(self.api.fair)
         self.responses = Responses()
@@ -175,7 +199,7 @@ class Service:
         if head.call.route is SUBMIT_ROUTE and not is_short and self.api.node.is_full:
             raise ProblemError(full_problem())
 
-    def carry_out(self, connection: Connection, head: Head, body: bytes) -> None:
+    def carry_out(self, connection: Caller, head: Head, body: bytes) -> None:
         """Answer a request that is whole and not refused."""
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
@@ -203,7 +227,7 @@ class Service:
         asked = self._ask(connection, head, body)
         Single(self, connection, asked.source, stopping=stopping).begin(route.handler, asked)
 
-    def refuse(self, connection: Connection, head: Head, reply: Reply) -> None:
+    def refuse(self, connection: Caller, head: Head, reply: Reply) -> None:
         """Answer a request that is not carried out, which takes its turn as well."""
         source = self._source(connection, head.sender)
         Single(self, connection, source).answer_soon(reply)
@@ -226,7 +250,7 @@ class Service:
         if self._on_fault is not None:
             self._on_fault(fault)
 
-    def _source(self, connection: Connection, sender: Sender) -> str:
+    def _source(self, connection: Caller, sender: Sender) -> str:
         """Return what a request comes from: a client that showed its token, else an address."""
         if sender.name is None and not connection.is_proxy:
             return connection.source
@@ -268,7 +292,7 @@ class Service:
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
         return Sender(fields, client, self._authentication.host_refusal(fields), name, has_key)
 
-    def _ask(self, connection: Connection, head: Head, body: bytes) -> Asked:
+    def _ask(self, connection: Caller, head: Head, body: bytes) -> Asked:
         """Return a request as its handler sees it."""
         call, sender = head.call, head.sender
         line, headers = call.line, sender.fields.headers

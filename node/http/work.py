@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from functools import lru_cache, partial
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from bitnexus.node.api.context import Asked
 from bitnexus.node.api.problems import (
@@ -40,13 +40,11 @@ from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.runtime.failure_guard import Guard
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
-    from bitnexus.node.api.context import Handler
+    from bitnexus.node.api.context import ApiContext, Handler
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.shapes import Problem
-    from bitnexus.node.http.connection import Connection
-    from bitnexus.node.http.service import Service
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.node.outcomes import Outcome
 
@@ -80,21 +78,52 @@ _waits = lru_cache(iscoroutinefunction)
 """Whether a handler is a coroutine function."""
 
 
+class Caller(Protocol):
+    """A connection, as far as its requests are carried out and answered."""
+
+    transport: asyncio.Transport
+    host: str
+    source: str
+    is_proxy: bool
+    work: Work | None
+
+    def answer(self, reply: Reply) -> None:
+        """Answer the request under way."""
+
+    def answer_fault(self, reply: Reply) -> None:
+        """Answer that we are at fault."""
+
+    async def answer_stream(self, reply: StreamReply) -> None:
+        """Answer with what is made meanwhile."""
+
+
+class Owner(Protocol):
+    """The service, as far as its work uses it."""
+
+    api: ApiContext
+
+    def start(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
+        """Do something in a task."""
+
+    def report(self, fault: Exception) -> None:
+        """Log a fault of our own."""
+
+
 class Work(ABC):
     """What some connections wait for."""
 
     stopping: Problem = STOPPING
     """What they hear when the server stops."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Owner) -> None:
         self._service = service
-        self._connections: list[Connection] = []
+        self._connections: list[Caller] = []
 
     @abstractmethod
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: Caller) -> None:
         """Take note that one of them has gone without an answer."""
 
-    def answer(self, connections: Sequence[Connection | None], replies: Sequence[Reply]) -> None:
+    def answer(self, connections: Sequence[Caller | None], replies: Sequence[Reply]) -> None:
         """Give each its own answer, if it still waits."""
         for connection, reply in zip(connections, replies, strict=True):
             if connection is not None and connection.work is self:
@@ -104,7 +133,7 @@ class Work(ABC):
         """Give all who wait the same answer."""
         self.answer(self._connections, [reply] * len(self._connections))
 
-    def fail(self, connections: Sequence[Connection | None], fault: Exception) -> None:
+    def fail(self, connections: Sequence[Caller | None], fault: Exception) -> None:
         """Log a fault of our own and answer 500: a request must never stop the node."""
         self._service.report(fault)
         for connection in connections:
@@ -115,7 +144,7 @@ class Work(ABC):
 class Batch(Work):
     """Requests of one kind that arrived in one turn; each is told by some bytes."""
 
-    def __init__(self, service: Service, query: Query) -> None:
+    def __init__(self, service: Owner, query: Query) -> None:
         """All of them have this query."""
         super().__init__(service)
         self._query = query
@@ -127,7 +156,7 @@ class Batch(Work):
         """Whether the next one must join another."""
         return len(self._items) >= MAX_REQUESTS or self._size_bytes >= MAX_BYTES
 
-    def join(self, connection: Connection, item: bytes) -> None:
+    def join(self, connection: Caller, item: bytes) -> None:
         """Take one more, before it begins."""
         self._connections.append(connection)
         self._items.append(item)
@@ -138,7 +167,7 @@ class Batch(Work):
     def begin(self) -> None:
         """Carry out what is asked for, or start to; nobody joins any more."""
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: Caller) -> None:
         """Forget it, and what it asked for: others may wait for long."""
         slot = self._connections.index(connection)
         del self._connections[slot], self._items[slot]
@@ -149,10 +178,10 @@ class SubmitBatch(Batch):
 
     stopping = STOPPING_SUBMIT
 
-    def __init__(self, service: Service, query: Query) -> None:
+    def __init__(self, service: Owner, query: Query) -> None:
         super().__init__(service, query)
         self._call: Submission | None = None
-        self._callers: list[Connection | None] = []
+        self._callers: list[Caller | None] = []
         """By the slots of the call; None for who has heard, or has gone: others may wait long."""
 
     def begin(self) -> None:
@@ -181,7 +210,7 @@ class SubmitBatch(Batch):
             except HANDLED_ERRORS as error:
                 self.answer_all(error_reply(error))
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: Caller) -> None:
         """Offer its transaction no longer, or not at all."""
         if self._call is None:
             super().leave(connection)
@@ -192,7 +221,7 @@ class SubmitBatch(Batch):
 
     def _part_from_others(self) -> list[bytes]:
         """Carry out what is not plain, be it a list or at fault, by itself; return the others."""
-        stay: list[Connection] = []
+        stay: list[Caller] = []
         transactions: list[bytes] = []
         for connection, body in zip(self._connections, self._items, strict=True):
             plain = read_plain_singles([body], new_transaction_ids)
@@ -227,7 +256,7 @@ class ReceiptBatch(Batch):
         if self._connections:
             self._task = asyncio.get_running_loop().create_task(self._read())
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: Caller) -> None:
         """Read no longer once nobody waits."""
         super().leave(connection)
         if not self._connections and self._task is not None:
@@ -262,8 +291,8 @@ class Single(Work):
 
     def __init__(
         self,
-        service: Service,
-        connection: Connection,
+        service: Owner,
+        connection: Caller,
         source: str,
         *,
         stopping: Problem = STOPPING,
@@ -294,7 +323,7 @@ class Single(Work):
         begin = partial(self._start_task, answer)
         self._service.api.fair.run(self._source, begin, more_s=FIRST_STEP_S)
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: Caller) -> None:
         """Go on only with a change of the cluster, which may be half made."""
         self._connections.remove(connection)
         if self._task is not None and self.stopping is not STOPPING_CHANGE:
@@ -332,7 +361,7 @@ class Single(Work):
 class Batches:
     """Gathers the requests of one turn of the loop, and begins what a turn has time for."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Owner) -> None:
         self._service = service
         self._waiting: deque[tuple[int, Batch]] = deque()
         """Those that have not begun, in their order, with the ids of their queries."""
@@ -340,7 +369,7 @@ class Batches:
         """The last of each query that has not begun."""
         self._is_due = False
 
-    def join(self, kind: type[Batch], connection: Connection, query: Query, item: bytes) -> None:
+    def join(self, kind: type[Batch], connection: Caller, query: Query, item: bytes) -> None:
         """Let a connection wait together with those that ask for the same, told by their query."""
         batch = self._joinable.get(id(query))
         if batch is None or batch.is_full:
