@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from bitnexus.storage.index.recent import Place
-
 
 class StorageError(Exception):
     """Base of every error of the storage layer."""
@@ -128,10 +126,13 @@ class ChainMistakenError(StorageError):
 class DuplicateTransactionError(ChainMistakenError):
     """One transaction id stands at two places of the chain, which the leader must never seal."""
 
-    def __init__(self, transaction_id: bytes, *, first: Place, second: Place) -> None:
+    def __init__(
+        self, transaction_id: bytes, *, first: tuple[int, int], second: tuple[int, int]
+    ) -> None:
+        """A place is a block's index and a position in that block."""
         super().__init__(
-            f"transaction {transaction_id.hex()} is at block {first.index} position"
-            f" {first.position} and at block {second.index} position {second.position}"
+            f"transaction {transaction_id.hex()} is at block {first[0]} position"
+            f" {first[1]} and at block {second[0]} position {second[1]}"
         )
         self.transaction_id = transaction_id
         self.first = first

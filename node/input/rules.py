@@ -7,7 +7,7 @@ only where its id is unknown to the whole cluster. Relies on a node's linearizab
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from bitnexus.node.outcomes import TransactionState
 
@@ -15,7 +15,17 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.node.api.problems import ProblemError
-    from bitnexus.node.runtime.node import Node
+    from bitnexus.node.outcomes import ReceiptStatus
+
+
+class Reader(Protocol):
+    """What the rules ask of a node."""
+
+    async def receipt_status(self, transaction_id: bytes) -> ReceiptStatus:
+        """Return what the node knows of a transaction."""
+
+    async def read_barrier(self, *, timeout_s: float) -> int:
+        """Wait until all that is committed now is applied."""
 
 
 class Doubt(NamedTuple):
@@ -25,14 +35,14 @@ class Doubt(NamedTuple):
     error: ProblemError
 
 
-async def settle_doubts(node: Node, doubts: Iterable[Doubt], *, timeout_s: float) -> None:
+async def settle_doubts(node: Reader, doubts: Iterable[Doubt], *, timeout_s: float) -> None:
     """Raise the ProblemError of the first transaction that is new; all of them break a rule."""
     for doubt in doubts:
         if await is_new(node, doubt.transaction_id, timeout_s=timeout_s):
             raise doubt.error
 
 
-async def is_new(node: Node, transaction_id: bytes, *, timeout_s: float) -> bool:
+async def is_new(node: Reader, transaction_id: bytes, *, timeout_s: float) -> bool:
     """Whether no transaction with this id is recorded or under way."""
     status = await node.receipt_status(transaction_id)
     if status.state is TransactionState.UNKNOWN:
