@@ -28,6 +28,10 @@ LAYERS: Final = ("consensus", "storage", "node", "cluster", "tools")
 PACKAGE: Final = "bitnexus"
 """What the layers are imported from; only `tools` is not installed."""
 
+TYPE_CIRCLE: Final = ("bitnexus.node.zmq_port.connection", "bitnexus.node.zmq_port.server")
+"""The first may import the second for the type checker. A connection uses nearly all of its port,
+and the port nearly all of a connection: a Protocol would be a copy of either class."""
+
 MAX_FUNCTION_LINES: Final = 60
 
 IMPURE_MODULES: Final = frozenset(
@@ -148,14 +152,16 @@ def old_names(source: Source) -> list[str]:
 
 
 def import_circles(sources: Iterable[Source]) -> list[str]:
-    """No module imports itself round a corner; imports for the type checker alone do not count."""
+    """No module imports itself round a corner, not even for the type checker alone."""
     by_module = {source.module: source for source in sources if source.layer in LAYERS}
     graph = {
         module: {
             target
-            for each in imports_of(source, nodes_at_import(source.tree))
+            for with_types in (False, True)
+            for each in imports_of(source, nodes_at_import(source.tree, with_types=with_types))
             for target in [imported_module(each, by_module)]
             if target is not None and target != module
+            if not (with_types and (module, target) == TYPE_CIRCLE)
         }
         for module, source in by_module.items()
     }
@@ -173,15 +179,19 @@ def imported_module(each: Import, known: dict[str, Source]) -> str | None:
     return each.module if each.module in known else None
 
 
-def nodes_at_import(node: ast.AST) -> Iterator[ast.AST]:
-    """The nodes that run when a module is imported."""
+def nodes_at_import(node: ast.AST, *, with_types: bool = False) -> Iterator[ast.AST]:
+    """The nodes that run when a module is imported; `with_types` adds the type checker's."""
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
             continue
-        if isinstance(child, ast.If) and "TYPE_CHECKING" in ast.unparse(child.test):
+        if (
+            not with_types
+            and isinstance(child, ast.If)
+            and "TYPE_CHECKING" in ast.unparse(child.test)
+        ):
             continue
         yield child
-        yield from nodes_at_import(child)
+        yield from nodes_at_import(child, with_types=with_types)
 
 
 def pure_core(source: Source) -> list[str]:

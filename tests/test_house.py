@@ -260,16 +260,23 @@ def test_a_missing_docstring_is_seen() -> None:
     assert house_rules.opening_docstring(Source("node/__init__.py", "")) != []
 
 
-def test_a_planted_circle_is_seen() -> None:
-    """A circle is named in full; an import for the type checker closes none."""
+@pytest.mark.parametrize("guard", ["", "if TYPE_CHECKING:\n    "], ids=["run time", "type only"])
+def test_a_planted_circle_is_seen(guard: str) -> None:
+    """A circle is named in full, also where an import for the type checker closes it."""
     first = Source("node/a.py", "from bitnexus.node import b")
     assert [] == house_rules.import_circles([first, Source("node/b.py", "import bitnexus.node")])
-    typed = Source("node/b.py", "if TYPE_CHECKING:\n    from bitnexus.node import a")
-    assert [] == house_rules.import_circles([first, typed])
 
-    (breach,) = house_rules.import_circles([first, Source("node/b.py", "import bitnexus.node.a")])
+    second = Source("node/b.py", f"{guard}import bitnexus.node.a")
+    (breach,) = house_rules.import_circles([first, second])
     assert "node.a" in breach
     assert "node.b" in breach
+
+
+def test_the_allowed_circle_is_for_the_type_checker_alone() -> None:
+    server = Source("node/zmq_port/server.py", "from . import connection")
+    typed = Source("node/zmq_port/connection.py", "if TYPE_CHECKING:\n    from . import server")
+    assert [] == house_rules.import_circles([server, typed])
+    assert [] != house_rules.import_circles([server, Source(typed.path, "from . import server")])
 
 
 def test_a_planted_mark_is_seen() -> None:
