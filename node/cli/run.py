@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import uvloop
 
+from bitnexus.node.allocator import keep_freed_memory
 from bitnexus.node.cli.errors import (
     CommandError,
     ExitCode,
@@ -71,6 +72,7 @@ def run_node(data_dir: Path) -> None:
     config = load_config(data_dir)
     _configure_log()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    keep_freed_memory()
     gc.freeze()
     gc.set_threshold(*COLLECTOR_THRESHOLDS)
     uvloop.run(_serve(config, Credentials(config)))

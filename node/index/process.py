@@ -23,6 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.allocator import keep_freed_memory
 from bitnexus.node.config import CHAIN_FOLDER, INDEX_FOLDER
 from bitnexus.node.index.batches import NameMaker, SummedChain, apply_through, check_index
 from bitnexus.node.index.scrub_clock import (
@@ -192,6 +193,7 @@ def _say(text: str) -> None:
 
 
 if __name__ == "__main__":
+    keep_freed_memory()
     sys.exit(
         main(
             Path(sys.argv[1]),
