@@ -4,7 +4,7 @@
  * `consensus/transaction.py` describes. `consensus/fast_codec.py` calls this by ctypes, and does the
  * same with msgspec where it is missing. Whatever is not found plain here is checked there again, so
  * a `yes` must be right, and a `no` may be wrong. Nothing is read beyond the end that was given.
- * For the index, `storage/index/records.py` has the beginnings of canonical ones read.
+ * For `storage/index/`, the transactions of blocks are read where they stand in their bodies.
  */
 
 #include <stddef.h>
@@ -200,22 +200,68 @@ static uint32_t crc32_of(const Text *text)
     return ~sum;
 }
 
-/* The beginnings of transactions that are canonical: the id of each, the borders of its user's id,
- * and the sum of its kind. Returns how many were read, up to the first that is none. */
-size_t ledger_read_heads(const uint8_t *bytes, const uint32_t *sizes, size_t count,
-                         uint8_t (*ids)[ID], uint32_t (*borders)[2], uint32_t *kinds)
+/* How many transactions a block's body says that it has: it is an array of them. */
+static int read_count(Reader *body, uint64_t *count)
 {
-    const uint8_t *next = bytes;
+    if (!read_number(body, 1, 0x90, count))
+        return 0;
+    if (*count == 0xdc)
+        return read_number(body, 2, 16, count);
+    *count -= 0x90;
+    return *count < 16;
+}
+
+/* The next transaction of a body, where it stands as `bin` with a length of 1, 2 or 4 bytes. */
+static int read_transaction(Reader *body, Reader *transaction)
+{
+    uint64_t mark, size;
+    if (!read_number(body, 1, 0xc4, &mark) || mark > 0xc6 ||
+        !read_number(body, (size_t)1 << (mark - 0xc4), 0, &size) || size > left(body))
+        return 0;
+    *transaction = (Reader){body->at, body->at + size};
+    body->at += size;
+    return 1;
+}
+
+/* Where each transaction of a body begins, with its length before it, and where the last one ends.
+ * Returns whether the body is `count` transactions and nothing else. */
+int ledger_find_starts(const uint8_t *bytes, size_t size, size_t count, uint32_t *starts)
+{
+    Reader body = {bytes, bytes + size}, transaction;
+    uint64_t told;
+    if (!read_count(&body, &told) || told != count)
+        return 0;
     for (size_t i = 0; i < count; i++) {
-        Reader reader = {next, next + sizes[i]};
-        Text user, kind;
-        if (!read_head(&reader, &user, &kind))
-            return i;
-        memcpy(ids[i], next + 3, ID);
-        borders[i][0] = (uint32_t)(user.bytes - bytes);
-        borders[i][1] = borders[i][0] + (uint32_t)user.size;
-        kinds[i] = crc32_of(&kind);
-        next = reader.end;
+        starts[i] = (uint32_t)(body.at - bytes);
+        if (!read_transaction(&body, &transaction))
+            return 0;
     }
-    return count;
+    starts[count] = (uint32_t)size;
+    return !left(&body);
+}
+
+/* The beginnings of the transactions of bodies that follow each other: the id of each, the borders
+ * of its user's id, and the sum of its kind. Returns whether they are `count` canonical ones. */
+int ledger_read_heads(const uint8_t *bytes, size_t size, size_t count, uint8_t (*ids)[ID],
+                      uint32_t (*borders)[2], uint32_t *kinds)
+{
+    Reader bodies = {bytes, bytes + size}, transaction;
+    Text user, kind;
+    size_t i = 0;
+    for (uint64_t more; left(&bodies);) {
+        if (!read_count(&bodies, &more) || more > count - i)
+            return 0;
+        for (; more; more--, i++) {
+            if (!read_transaction(&bodies, &transaction))
+                return 0;
+            const uint8_t *start = transaction.at;
+            if (!read_head(&transaction, &user, &kind))
+                return 0;
+            memcpy(ids[i], start + 3, ID);
+            borders[i][0] = (uint32_t)(user.bytes - bytes);
+            borders[i][1] = borders[i][0] + (uint32_t)user.size;
+            kinds[i] = crc32_of(&kind);
+        }
+    }
+    return i == count;
 }

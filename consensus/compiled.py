@@ -1,8 +1,8 @@
 """The compiled part: hashes many messages at once, and checks or reads many transactions.
 
 It is built with the package where there is a C compiler. Each function has a twin in Python that
-says the same, in `consensus.hashing`, `consensus.fast_codec` and `storage.index.records`, and is
-used where the compiled part is missing. Other threads run while it works. Relies on ctypes, so that
+says the same, in `consensus.hashing`, `consensus.fast_codec` and `storage.index`, and is used
+where the compiled part is missing. Other threads run while it works. Relies on ctypes, so that
 one file serves all versions of Python.
 """
 
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16
+_NUMBER_BYTES: Final = 4
 
 
 def _load() -> ctypes.CDLL | None:
@@ -26,16 +27,17 @@ def _load() -> ctypes.CDLL | None:
     if spec is None or spec.origin is None:
         return None
     messages = (ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t)
+    bodies = (ctypes.c_char_p, ctypes.c_size_t, ctypes.c_size_t)
     try:
         library = ctypes.CDLL(spec.origin)
         library.ledger_hash_leaves.argtypes = (*messages, ctypes.c_int, ctypes.c_char_p)
         library.ledger_find_users.argtypes = (*messages, ctypes.c_char_p)
-        library.ledger_read_heads.argtypes = (*messages, *(ctypes.c_char_p,) * 3)
+        library.ledger_find_starts.argtypes = (*bodies, ctypes.c_char_p)
+        library.ledger_read_heads.argtypes = (*bodies, *(ctypes.c_char_p,) * 3)
         library.ledger_hash_slices.argtypes = (*messages, ctypes.c_char_p)
     except (OSError, AttributeError):  # built for another system, or from other sources
         return None
     library.ledger_find_users.restype = ctypes.c_size_t
-    library.ledger_read_heads.restype = ctypes.c_size_t
     return library
 
 
@@ -47,7 +49,7 @@ class Users(NamedTuple):
     """The users of some transactions."""
 
     joined: bytes
-    """The transactions behind each other."""
+    """The transactions, or the bodies with them, behind each other."""
     borders: bytes
     """Two numbers for each: where its user's id begins in there, and where it ends."""
 
@@ -86,13 +88,19 @@ def find_users(library: ctypes.CDLL, transactions: Sequence[bytes]) -> Users | N
     return Users(joined, borders.raw) if count == len(transactions) else None
 
 
-def read_heads(library: ctypes.CDLL, transactions: Sequence[bytes]) -> Heads | None:
-    """Read the beginnings of canonical transactions; None where one is not canonical."""
-    count = len(transactions)
-    joined, sizes = b"".join(transactions), array("I", map(len, transactions)).tobytes()
+def find_starts(library: ctypes.CDLL, body: bytes, count: int) -> Sequence[int] | None:
+    """Find where a body's transactions begin, and where it ends; None unless it has `count`."""
+    starts = ctypes.create_string_buffer(_NUMBER_BYTES * (count + 1))
+    is_found = library.ledger_find_starts(body, len(body), count, starts)
+    return array("I", starts.raw) if is_found else None
+
+
+def read_heads(library: ctypes.CDLL, bodies: Sequence[bytes], count: int) -> Heads | None:
+    """Read the transactions' beginnings in bodies; None unless they are `count` canonical ones."""
+    joined = b"".join(bodies)
     ids = ctypes.create_string_buffer(_ID_BYTES * count)
-    borders, kinds = (ctypes.create_string_buffer(size * len(sizes)) for size in (2, 1))
-    if library.ledger_read_heads(joined, sizes, count, ids, borders, kinds) != count:
+    borders, kinds = (ctypes.create_string_buffer(each * _NUMBER_BYTES * count) for each in (2, 1))
+    if not library.ledger_read_heads(joined, len(joined), count, ids, borders, kinds):
         return None
     hashes = ctypes.create_string_buffer(_HASH_BYTES * count)
     if not library.ledger_hash_slices(joined, borders, count, hashes):

@@ -22,7 +22,7 @@ from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.rows import StoredParts, header_record
 from bitnexus.storage.errors import DamagedBlockError, NoSpaceError
-from bitnexus.storage.index.recent import Place, ids_of, user_of
+from bitnexus.storage.index.recent import Place, id_of, user_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.ready import Save
     from bitnexus.storage.chain.memory import PendingSave
+    from bitnexus.storage.chain.rows import StoredBody
 
 SAVE_US: Final = 400
 SLOW_SAVE_US: Final = 150_000
@@ -203,18 +204,18 @@ class SimulatedIndex:
         self._places: dict[bytes, Place] = {}
         self._histories: dict[bytes, list[Place]] = {}
 
-    def apply(self, blocks: Sequence[Block]) -> None:
+    def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
         """Take the blocks after `applied_index`; raises NoSpaceError, as the shipped store."""
         if self._disk.room >= Room.NONE_FOR_INDEX:
             raise self._disk.no_space()
         for block in blocks:
             assert block.index == self.applied_index + 1, "the index has no gaps"
-            for position, transaction_id in enumerate(ids_of(block)):
+            for position, raw in enumerate(block.transactions):
+                transaction_id = id_of(raw)
                 assert transaction_id not in self._places, "an id has one place"
                 place = Place(block.index, position)
                 self._places[transaction_id] = place
-                user = user_of(block.transactions[position])
-                self._histories.setdefault(user, []).append(place)
+                self._histories.setdefault(user_of(raw), []).append(place)
             self.applied_index = block.index
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:

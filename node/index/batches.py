@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.storage.chain.rows import count_of
 from bitnexus.storage.errors import (
     DamagedBlockError,
     DuplicateTransactionError,
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
+    from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.chain.store import ChainStore
     from bitnexus.storage.index.store import IndexStore
 
@@ -32,7 +34,7 @@ BATCH_BYTES: Final = 64 << 20
 class BlockSource(Protocol):
     """Where blocks are read."""
 
-    def block(self, index: int) -> Block:
+    def block(self, index: int) -> Block | StoredBody:
         """Return the verified block at `index`."""
 
 
@@ -43,7 +45,7 @@ class IndexWriter(Protocol):
     def applied_index(self) -> int:
         """The index of the last block applied."""
 
-    def apply(self, blocks: Sequence[Block]) -> None:
+    def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
         """Index the blocks that follow the last one applied, durably."""
 
 
@@ -55,10 +57,13 @@ class SummedChain:
         self._chain = chain
         self._first = first
         self._sums = sums
+        self._bodies = chain.stored_bodies(first, sums)
 
-    def block(self, index: int) -> Block:
+    def block(self, index: int) -> Block | StoredBody:
         """The block at `index`, verified in the cheapest way there is."""
         place = index - self._first
+        if place < len(self._bodies):
+            return self._bodies[place]
         if place < len(self._sums):
             return self._chain.stored_block(index, body_sum=self._sums[place])
         return self._chain.block(index)
@@ -164,9 +169,9 @@ def _find_doubled(
     return None
 
 
-def _next_blocks(chain: BlockSource, first: int, target: int) -> list[Block]:
+def _next_blocks(chain: BlockSource, first: int, target: int) -> list[Block | StoredBody]:
     """Read blocks for one commit: up to `target`, or until there are transactions enough."""
-    blocks: list[Block] = []
+    blocks: list[Block | StoredBody] = []
     transactions = size_bytes = 0
     for number in range(first, target + 1):
         if transactions >= BATCH_TRANSACTIONS or size_bytes >= BATCH_BYTES:
@@ -177,7 +182,7 @@ def _next_blocks(chain: BlockSource, first: int, target: int) -> list[Block]:
             if blocks:
                 break  # what comes before it can be answered
             raise
-        transactions += len(block.transactions)
+        transactions += count_of(block)
         size_bytes += block.size_bytes
         blocks.append(block)
     return blocks

@@ -52,6 +52,9 @@ PAUSE_S: Final = 0.2
 BUSY_PAUSE_S: Final = 1.0
 """The time between two flushes while blocks keep coming: the more transactions one takes, the less
 each costs, half as much for 16,000 as for 4,000."""
+ENOUGH_TRANSACTIONS: Final = 24_000
+"""With so many waiting a flush begins at once. More would be hardly cheaper, and from 32,768 on
+the node's loop reads their users itself (`storage.index.recent`)."""
 _QUIET_S: Final = 0.05
 """No block for so long: nothing is gained by waiting for more."""
 RETRY_S: Final = 1.0
@@ -113,6 +116,7 @@ class Indexer:
         self._applied: int | None = None
         self._wanted = -1
         self._asked: int | None = None
+        self._unasked_transactions = 0
         self._hurry = -1
         self._pause: asyncio.TimerHandle | None = None
         self._is_closing = False
@@ -178,6 +182,9 @@ class Indexer:
 
         Never waits; many requests become few flushes.
         """
+        for added in range(max(self._wanted + 1, index - MAX_SUMS), index + 1):
+            if (block := self.block_in_memory(added)) is not None:
+                self._unasked_transactions += len(block.transactions)
         self._wanted = max(self._wanted, index)
         self._ask()
 
@@ -289,12 +296,13 @@ class Indexer:
         """Ask for what is wanted, unless a flush is running or the pause after one is."""
         if self._asked is not None or self._wanted <= self.applied_index:
             return
-        if self._pause is not None and self.applied_index >= self._hurry:
+        has_enough = self._unasked_transactions >= ENOUGH_TRANSACTIONS and not self._obstacle
+        if self._pause is not None and self.applied_index >= self._hurry and not has_enough:
             return
         assert self._process is not None, "the child has been started"
         assert self._process.stdin is not None, "its standard input is a pipe"
         self._cancel_pause()
-        self._asked = self._wanted
+        self._asked, self._unasked_transactions = self._wanted, 0
         # One short line is in the pipe at a time, so that writing it never has to wait.
         self._process.stdin.write(b"apply %d %b\n" % (self._asked, self._sums()))
 

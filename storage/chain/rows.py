@@ -18,7 +18,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from hashlib import sha256
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
@@ -59,6 +59,7 @@ class _HeaderRecord(msgspec.Struct, array_like=True, frozen=True, forbid_unknown
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _RECORD_DECODER: Final = msgspec.msgpack.Decoder(_HeaderRecord)
 _HEADER_DECODER: Final = msgspec.msgpack.Decoder(Header)
+_BODY_DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,11 +84,44 @@ class StoredParts:
         stored = verified_header(self.index, self.record)
         try:
             block = block_from_parts(stored.header_bytes, stored.signature, self.body)
-            if body_sum is None or body_sum != sum_of(self.body, body_sum >> 8 * SUM_BYTES):
+            if body_sum is None or not has_sum(self.body, body_sum):
                 check_content(block)
         except InvalidBlockError as error:
             raise DamagedBlockError(self.index, str(error)) from error
         return block
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBody:
+    """A verified block whose body is not decoded: an index reads the transactions in place."""
+
+    index: int
+    hash: bytes
+    timestamp_us: int
+    body: bytes
+    size_bytes: int
+    transaction_count: int
+
+    @classmethod
+    def of(cls, stored: StoredHeader, parts: StoredParts) -> Self:
+        """Put a verified header and its body together."""
+        time_us, count = stored.header.timestamp_us, stored.header.transaction_count
+        return cls(parts.index, stored.hash, time_us, parts.body, parts.size_bytes, count)
+
+    @property
+    def transactions(self) -> tuple[bytes, ...]:
+        """Its transactions, decoded at each call."""
+        return _BODY_DECODER.decode(self.body)
+
+
+def count_of(block: Block | StoredBody) -> int:
+    """Return how many transactions a block has, without decoding any."""
+    return block.transaction_count if isinstance(block, StoredBody) else len(block.transactions)
+
+
+def has_sum(body: bytes, body_sum: int) -> bool:
+    """Whether `body_sum` is the `sum_of` this body, under the key that it begins with."""
+    return body_sum == sum_of(body, body_sum >> 8 * SUM_BYTES)
 
 
 def sum_of(body: bytes, key: int = 0) -> int:

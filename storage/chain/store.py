@@ -36,10 +36,12 @@ from bitnexus.storage.chain.rows import (
     LAYOUT,
     NUMBER,
     RESTORED_KEY,
+    StoredBody,
     StoredParts,
     append_block,
     create_chain,
     cut_blocks,
+    has_sum,
     number,
     put_again,
     tip_after_header,
@@ -392,6 +394,32 @@ class ChainStore:
             self._check_in_chain(index, block.hash)
         return block
 
+    def stored_bodies(self, first: int, body_sums: Sequence[int]) -> list[StoredBody]:
+        """Return the blocks from `first` on whose bodies have these sums, without decoding them.
+
+        Each header names the one before it, and the newest block proves the last. Where anything
+        does not fit none is returned: `stored_block` tells what is wrong.
+        """
+        self._keep_up(first + len(body_sums) - 1)
+
+        def work(txn: Transaction) -> list[StoredBody]:
+            found: list[StoredBody] = []
+            last: StoredHeader | None = None
+            for index, body_sum in enumerate(body_sums, first):
+                parts = self._read_parts(txn, index)
+                if parts is None or not has_sum(parts.body, body_sum):
+                    return []
+                last = verified_header(index, parts.record)
+                if found and last.header.previous_hash != found[-1].hash:
+                    return []
+                found.append(StoredBody.of(last, parts))
+            return found if last and self._proofs.proves(txn, self._head(txn), last) else []
+
+        try:
+            return self._environment.read(work)
+        except DamagedBlockError:
+            return []
+
     def stored_row(self, place: Place, table: bytes) -> StoredRow | None:
         """Return one transaction of a block of which the index has a table of pieces.
 
@@ -627,7 +655,8 @@ class ChainStore:
             self._environment.check_room(needed_bytes + half_bytes, may_use_reserve=True)
 
         def work(txn: Transaction) -> Tip:
-            cut_blocks(txn, self._databases, keep=parent.index, last_index=last_index)
+            if parent.index < last_index:
+                cut_blocks(txn, self._databases, keep=parent.index, last_index=last_index)
             tip = parent
             for block in blocks:
                 append_block(txn, self._databases, tip, block)

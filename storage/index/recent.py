@@ -334,9 +334,9 @@ class Lookup:
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
         """Return the place of each id, None where it is not in the chain."""
         places = self._recent.places(ids)
-        missing = [slot for slot, place in enumerate(places) if place is None]
-        if len(missing) == len(ids):
+        if not any(places):
             return self._store.places(ids)
+        missing = [slot for slot, place in enumerate(places) if place is None]
         if missing:
             found = self._store.places([ids[slot] for slot in missing])
             for slot, place in zip(missing, found, strict=True):

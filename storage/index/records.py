@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.compiled import LIBRARY, read_heads
 from bitnexus.consensus.hashing import HASH_BYTES
+from bitnexus.storage.chain.rows import count_of
 from bitnexus.storage.index.recent import (
     POSITION_BITS,
     TAG_BITS,
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.compiled import Heads as CompiledHeads
     from bitnexus.consensus.compiled import Users
+    from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.sorted_runs.columns import Columns
 
 FEW: Final = 500
@@ -63,14 +65,21 @@ class Heads(NamedTuple):
     names: set[str]
 
 
-def records_of(blocks: Sequence[Block]) -> Records:
+def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
     """Return the records of all transactions of some blocks."""
-    transactions = [raw for block in blocks for raw in block.transactions]
+    counts = np.array(list(map(count_of, blocks)), np.int64)
+    count = int(counts.sum())
     heads = None
-    if LIBRARY is not None and len(transactions) > FEW:
-        heads = read_heads(LIBRARY, transactions)
-    read = read_in_python(transactions) if heads is None else read_columns(heads)
-    places = np.concatenate([_places_of(block) for block in blocks])
+    if LIBRARY is not None and count > FEW:
+        heads = read_heads(LIBRARY, [block.body for block in blocks], count)
+    if heads is None:
+        read = read_in_python([raw for block in blocks for raw in block.transactions])
+    else:
+        read = read_columns(heads)
+    # A place is the number of the transaction among all of these, and what its block adds to that.
+    firsts = np.array([block.index for block in blocks], np.int64) << POSITION_BITS
+    added = np.repeat(firsts - (counts.cumsum() - counts), counts)
+    places = (np.arange(count) + added).astype(np.uint64)
     return Records(
         read.ids,
         np.vstack((read.id_keys, places)),
@@ -119,12 +128,6 @@ def _names_of(users: Users, user_keys: Columns) -> set[str]:
     firsts = np.concatenate((ordered[:1], ordered[1:][is_other]))
     starts, ends = np.frombuffer(users.borders, np.uint32).reshape(-1, 2)[firsts].T.tolist()
     return {users.joined[at:end].decode() for at, end in zip(starts, ends, strict=True)}
-
-
-def _places_of(block: Block) -> NDArray[np.uint64]:
-    """Return the places of a block's transactions, as the numbers that they are stored as."""
-    first = block.index << POSITION_BITS
-    return np.arange(first, first + len(block.transactions), dtype=np.uint64)
 
 
 @lru_cache(maxsize=_KNOWN_USERS)

@@ -30,16 +30,22 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from bitnexus.consensus.block import HASH_BYTES
-from bitnexus.storage.chain.rows import NUMBER
+from bitnexus.consensus.compiled import LIBRARY, find_starts
+from bitnexus.storage.chain.rows import NUMBER, count_of
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY, SUM_BYTES, keyed_sum
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from bitnexus.consensus.block import Block
+    from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.index.recent import Place
     from bitnexus.storage.lmdb.environment import BufferTransaction, Environment
 
 PIECE_BYTES: Final = 4096
 
+_FEW: Final = 16
+"""So many transactions are measured sooner in Python."""
 _POSITION_BYTES: Final = 2
 _OFFSET_BYTES: Final = 4
 _NUMBERS_BYTES: Final = _POSITION_BYTES + _OFFSET_BYTES
@@ -76,20 +82,19 @@ class _Piece(NamedTuple):
     sum: bytes
 
 
-def row_offsets_of(block: Block, key: bytes = NO_KEY) -> bytes | None:
+def row_offsets_of(block: Block | StoredBody, key: bytes = NO_KEY) -> bytes | None:
     """Return the table of a block behind its key, None where it has no transactions."""
-    body = block.body
-    if not block.transactions:
+    body, transactions = block.body, count_of(block)
+    if not transactions:
         return None
-    sizes = [
-        len(raw) + (2 if len(raw) < _BIN_8 else 3 if len(raw) < _BIN_16 else 5)
-        for raw in block.transactions
-    ]
-    starts = list(accumulate(sizes, initial=1 if len(sizes) < _FIXED_ARRAY else _ARRAY_16.size))
+    starts = None
+    if LIBRARY is not None and transactions > _FEW:
+        starts = find_starts(LIBRARY, body, transactions)
+    starts = starts or starts_in_python(block.transactions)
     assert starts[-1] == len(body), "a body is its transactions"
     firsts = [0]
     while starts[firsts[-1]] < len(body):
-        firsts.append(min(bisect_left(starts, starts[firsts[-1]] + PIECE_BYTES), len(sizes)))
+        firsts.append(min(bisect_left(starts, starts[firsts[-1]] + PIECE_BYTES), len(starts) - 1))
     offsets = [starts[first] for first in firsts]
     index, end = block.index, _END.pack(block.hash, block.timestamp_us)
     sums = [
@@ -100,6 +105,15 @@ def row_offsets_of(block: Block, key: bytes = NO_KEY) -> bytes | None:
     ]
     count = len(firsts)
     return key + pack(f">{count}H{count}I", *firsts, *offsets) + b"".join(sums) + end
+
+
+def starts_in_python(transactions: Sequence[bytes]) -> list[int]:
+    """Return where these transactions begin in their body, and where it ends."""
+    sizes = [
+        len(raw) + (2 if len(raw) < _BIN_8 else 3 if len(raw) < _BIN_16 else 5)
+        for raw in transactions
+    ]
+    return list(accumulate(sizes, initial=1 if len(sizes) < _FIXED_ARRAY else _ARRAY_16.size))
 
 
 def read_row(environment: Environment, place: Place, table: bytes) -> StoredRow | None:

@@ -76,9 +76,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.consensus.block import Block
+    from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.lmdb.environment import Databases, Transaction
     from bitnexus.storage.lmdb.readers import Reader
     from bitnexus.storage.sorted_runs.columns import Columns
+
 DEFAULT_MAP_BYTES: Final = 64 * MIB
 DEFAULT_RESERVE_BYTES: Final = 32 * MIB
 """Less than the chain's, so that what was committed can still be indexed as the disk fills up."""
@@ -218,7 +220,7 @@ class IndexStore:
         for table in (self._ids, self._users):
             table.least_reach = max(table.least_reach, reach)
 
-    def apply(self, blocks: Sequence[Block]) -> None:
+    def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
         """Index the blocks that follow the last one applied, in one durable transaction.
 
         The list of users is left for `apply_names` where it was left before, or `lists_users` is
@@ -254,7 +256,7 @@ class IndexStore:
         """The last block whose users are in the list of users; -1 before genesis."""
         return self._look(self._environment.read, self._names.manifest).blocks - 1
 
-    def apply_names(self, blocks: Sequence[Block]) -> None:
+    def apply_names(self, blocks: Sequence[Block | StoredBody]) -> None:
         """Add the users of the applied blocks that follow `named_index`; raises as `apply`."""
         assert blocks[0].index == self.named_index + 1, "blocks are applied in order"
         assert blocks[-1].index <= self.applied_index, "ids come first"
@@ -350,6 +352,8 @@ class IndexStore:
 
     def _find_places(self, ids: Sequence[bytes]) -> list[Place | None]:
         found = self._look(self._environment.read_buffers, lambda txn: self._ids.find(txn, ids))
+        if not found:
+            return [None] * len(ids)
         return [_place(found[one]) if one in found else None for one in ids]
 
     def history(
@@ -427,7 +431,10 @@ class IndexStore:
         return self._keys
 
     def _write(
-        self, blocks: Sequence[Block], records: tuple[Columns, Columns], names: set[str]
+        self,
+        blocks: Sequence[Block | StoredBody],
+        records: tuple[Columns, Columns],
+        names: set[str],
     ) -> None:
         last = blocks[-1]
         key = self._proven_keys().row_offsets

@@ -7,9 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.consensus.compiled import LIBRARY, read_heads
+from bitnexus.consensus.compiled import LIBRARY, find_starts, read_heads
+from bitnexus.consensus.payload import ENCODER
 from bitnexus.storage.index import records
 from bitnexus.storage.index.records import FEW, read_columns, read_in_python, records_of
+from bitnexus.storage.index.row_offsets import starts_in_python
 from tests.storage.builders import Author, make_transaction
 
 # Texts around each length from which msgpack writes their size in another way.
@@ -23,8 +25,11 @@ transactions = st.builds(
     transaction_id=st.binary(min_size=16, max_size=16),
     user_id=users,
     kind=texts.filter(lambda text: len(text.encode()) <= 64),
-    payload=st.just({"amount": 1}),
+    payload=st.sampled_from([{"amount": 1}, "m" * 300]),
 )
+
+
+compiled_only = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python reads")
 
 
 def comparable(heads):
@@ -38,17 +43,37 @@ def comparable(heads):
     )
 
 
-@pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python reads")
-@given(st.lists(transactions, min_size=1, max_size=40))
-def test_both_ways_read_the_same(some):
-    compiled = read_columns(read_heads(LIBRARY, some))
+@compiled_only
+@given(st.lists(st.lists(transactions, max_size=20), min_size=1, max_size=4).filter(any))
+def test_both_ways_read_the_same(blocks):
+    some = [raw for block in blocks for raw in block]
+    compiled = read_columns(read_heads(LIBRARY, list(map(ENCODER.encode, blocks)), len(some)))
     assert comparable(read_in_python(some)) == comparable(compiled)
 
 
-@pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python reads")
+@compiled_only
+@given(st.lists(st.sampled_from([0, 1, 90, 255, 256, 65_535, 65_536]), max_size=20))
+def test_both_ways_find_the_same_starts(sizes):
+    some = list(map(bytes, sizes))
+    assert starts_in_python(some) == list(find_starts(LIBRARY, ENCODER.encode(some), len(some)))
+
+
+@compiled_only
 @pytest.mark.parametrize("raw", [b"", b"\x94", SOUND[:22], bytes(60)])
 def test_the_compiled_part_reads_nothing_that_is_no_transaction(raw):
-    assert read_heads(LIBRARY, [SOUND, raw]) is None
+    assert read_heads(LIBRARY, [ENCODER.encode([SOUND, raw])], 2) is None
+
+
+@compiled_only
+@pytest.mark.parametrize("count", [2, 17])
+def test_the_compiled_part_refuses_a_body_of_another_length_or_count(count):
+    """It would write beyond what it was given."""
+    body = ENCODER.encode([SOUND] * count)
+    wrong = [(body[:end], count) for end in range(len(body))]
+    wrong += [(body + b"\0", count), (body, count - 1), (body, count + 1)]
+    for raw, told in wrong:
+        assert find_starts(LIBRARY, raw, told) is None
+        assert read_heads(LIBRARY, [raw], told) is None
 
 
 def test_places_follow_the_blocks(monkeypatch):

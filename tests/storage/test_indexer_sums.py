@@ -1,12 +1,16 @@
 """The index process compares bodies with the sums that its node tells, and hashes the others."""
 
+import asyncio
 from contextlib import closing
+from operator import attrgetter
 
+import msgspec
 import pytest
 
-from bitnexus.consensus.block import transaction_id
+from bitnexus.consensus.block import assemble_block, transaction_id
+from bitnexus.node.index import process_handle
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
-from bitnexus.storage.chain.rows import NUMBER, sum_of
+from bitnexus.storage.chain.rows import NUMBER, count_of, header_record, sum_of
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from tests.storage.test_indexer import chain
@@ -53,3 +57,57 @@ async def test_a_body_with_its_sum_is_indexed_without_being_hashed(tmp_path, cha
         IndexStore.open(tmp_path / "index", cluster_id=author.genesis.hash, readonly=True)
     ) as index:
         assert [Place(1, 1)] == index.places([transaction_id(block.transactions[1])])
+
+
+def three_blocks(chain, author):
+    """Saved after genesis, with the sums of their bodies."""
+    blocks = [author.seal_for(user) for user in ("alice", "bob", "carol")]
+    chain.save(hard_state=None, truncate_from=None, blocks=blocks)
+    return blocks, [sum_of(block.body, 77) for block in blocks]
+
+
+def test_bodies_with_their_sums_are_read_together(chain, author):
+    blocks, sums = three_blocks(chain, author)
+    fields = attrgetter("index", "hash", "timestamp_us", "size_bytes", "transactions")
+    bodies = chain.stored_bodies(1, sums)
+    assert list(map(fields, blocks)) == list(map(fields, bodies))
+    assert [1, 1, 1] == list(map(count_of, bodies))
+    assert [] == chain.stored_bodies(1, [])
+    assert [] == chain.stored_bodies(1, [*sums, sums[0]]), "the chain does not reach so far"
+    assert [] == chain.stored_bodies(1, [sums[0], sums[1] ^ 1, sums[2]])
+
+
+@pytest.mark.parametrize("index", [1, 2, 3])
+@pytest.mark.parametrize("has_digest", [True, False])
+def test_no_body_is_read_with_a_header_that_the_chain_does_not_name(
+    chain, author, index, has_digest
+):
+    """The index would tell that header's hash and time with each row."""
+    blocks, sums = three_blocks(chain, author)
+    block = blocks[index - 1]
+    header = msgspec.structs.replace(block.header, timestamp_us=block.timestamp_us + 1)
+    record = header_record(assemble_block(header, block.signature, block.transactions))
+    stored = record if has_digest else record[:-1] + bytes([record[-1] ^ 1])
+    chain._environment.write(
+        lambda txn: txn.put(NUMBER.pack(index), stored, db=chain._databases["headers"]),
+        needed_bytes=0,
+        may_use_reserve=True,
+    )
+    assert [] == chain.stored_bodies(1, sums)
+
+
+@pytest.mark.asyncio
+async def test_enough_transactions_end_the_pause_between_flushes(
+    tmp_path, chain, author, monkeypatch
+):
+    monkeypatch.setattr(process_handle, "ENOUGH_TRANSACTIONS", 3)
+    blocks, _ = three_blocks(chain, author)
+    applied = asyncio.Queue()
+    indexer = Indexer(on_applied=applied.put_nowait, on_failure=applied.put_nowait, pause_s=3_600)
+    indexer.block_in_memory = dict(enumerate([author.genesis, *blocks])).get
+    await indexer.start(tmp_path)
+    await indexer.catch_up(0)
+    for index in (1, 2, 3):
+        indexer.request(index)
+    assert [-1, 0, 3] == [await applied.get() for _ in range(3)]
+    await indexer.close()
