@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from bitnexus.storage.lmdb.readers import Reader
 
-    OpenDatabase = Callable[[str], lmdb._Database]  # noqa: SLF001  # as below
+    OpenDatabase = Callable[[str], lmdb._Database]  # noqa: SLF001  # its only name in the stubs
     Transaction = lmdb.Transaction[bytes]
     BufferTransaction = lmdb.Transaction[memoryview]
     Databases = Mapping[str, lmdb._Database]  # noqa: SLF001  # the stubs have no other name for it
@@ -351,8 +351,9 @@ class Environment:
         The file itself grows with what is written. To fill it with zeros beforehand makes a commit
         3 to 8 % faster, and a submit 1 to 2 %.
         """
-        present_bytes = map_bytes = self.map_bytes
-        while self._used_bytes() + needed_bytes > map_bytes * 9 // 10:
+        info = self._lmdb.info()
+        present_bytes = map_bytes = info["map_size"]
+        while (info["last_pgno"] + 1) * self._page_bytes + needed_bytes > map_bytes * 9 // 10:
             map_bytes *= 2
         if map_bytes != present_bytes:
             self._resize(map_bytes)

@@ -64,8 +64,10 @@ def joined(parts: Sequence[Columns]) -> Columns:
 def in_order(records: Columns) -> Columns:
     """Sort records by their keys; those of one key stay in the order in which they are given."""
     high, low, _ = records
-    # Runs that are sorted already are only merged by this.
-    ordered = records.take(np.argsort(high, kind="stable"), axis=1)
+    ordered = records
+    if (high[1:] < high[:-1]).any():
+        # Runs that are sorted already are only merged by this.
+        ordered = records.take(np.argsort(high, kind="stable"), axis=1)
     high_after, low_after, _ = ordered
     is_tie = high_after[1:] == high_after[:-1]
     if (is_tie & (low_after[1:] < low_after[:-1])).any():
@@ -76,9 +78,12 @@ def in_order(records: Columns) -> Columns:
 
 def count_through(records: Columns, border: Columns) -> int:
     """Count the records, which are in order, that are no greater than the one in `border`."""
-    (high, low, place), ((last_high,), (last_low,), (last_place,)) = records, border
-    is_within = (low < last_low) | ((low == last_low) & (place <= last_place))
-    return int(np.count_nonzero((high < last_high) | ((high == last_high) & is_within)))
+    start, end = 0, len(records[0])
+    for row, last in zip(records, border[:, 0], strict=True):
+        ties = row[start:end]  # equal to the border so far, and so in order by this row
+        end = start + int(ties.searchsorted(last, "right"))
+        start += int(ties.searchsorted(last, "left"))
+    return end
 
 
 def find_doubled(records: Columns) -> int | None:

@@ -56,7 +56,7 @@ transactions, and would else have a run for each of them."""
 
 _MERGED_PER_RECORD: Final = 4
 _MERGED_AT_LEAST: Final = 4_000
-_SOURCE_CHUNKS: Final = 16
+_SOURCE_CHUNKS: Final = 48
 _DELETED_CHUNKS: Final = 1_000
 
 _CHUNK_BYTES: Final = CHUNK_RECORDS * RECORD_BYTES

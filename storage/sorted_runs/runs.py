@@ -60,6 +60,8 @@ REACH_KEY: Final = b"applied"
 FILTER_MEMORY_BYTES: Final = 64 * MIB
 """Filters of 32 million records. What does not fit is read and compared again each time."""
 
+_PROBED_KEYS: Final = 16
+"""To sieve so many takes longer than to look whether a run has any key between them."""
 _REACH_BYTES: Final = 8
 _FILTERS: Final = "-filters"
 _LAST_PLACE: Final = b"\xff" * (RECORD_BYTES - KEY_BYTES)
@@ -159,7 +161,7 @@ class RunReader:
         found: dict[bytes, bytes] = {}
         if not keys:
             return found
-        sieve, least, greatest = make_sieve(keys), min(keys), max(keys)
+        sieve, least, greatest = None, min(keys), max(keys)
         with txn.cursor(self.chunks) as cursor:
             for run in reversed(self.manifest(txn).runs):
                 if max_level is not None and run.level > max_level:
@@ -168,6 +170,10 @@ class RunReader:
                     break
                 if run.last[:KEY_BYTES] < least or greatest < run.first[:KEY_BYTES]:
                     continue  # so it is with ids in the order of time
+                if sieve is None:
+                    if len(keys) >= _PROBED_KEYS and self._next_key(cursor, run, least) > greatest:
+                        continue  # a few other ids, such as that of genesis, widen a run
+                    sieve = make_sieve(keys)
                 part_of = partial(self._filter_part, txn, run)
                 is_filtered = run.filter_sums and self.sum_key is not None
                 for key in sieve(count_cells(run.records), part_of) if is_filtered else keys:
@@ -257,6 +263,13 @@ class RunReader:
         chunk = self._chunk_for(cursor, run, key)
         at = _position(chunk, key)
         return None if at < 0 else chunk[at + KEY_BYTES : at + RECORD_BYTES]
+
+    def _next_key(self, cursor: _Cursor, run: Run, key: bytes) -> bytes:
+        """Return the least key of a run that is not below `key`; the run must have one."""
+        chunk = self._chunk_for(cursor, run, key)
+        starts = range(RECORD_BYTES, len(chunk), RECORD_BYTES)
+        at = starts[bisect_left(starts, key, key=partial(_record, chunk))]
+        return chunk[at : at + KEY_BYTES]
 
     def _find_missing(self, cursor: _Cursor, run: Run, wanted: bytes) -> bytes | None:
         """Return the first of some records, which are in order, that is not in one run."""

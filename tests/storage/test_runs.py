@@ -1,6 +1,7 @@
 """Sorted runs against a dict: merges, interruptions, small commits, and what a commit costs."""
 
 from contextlib import closing
+from itertools import product
 from random import Random
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 import bitnexus.storage.sorted_runs.filters
 import bitnexus.storage.sorted_runs.merging
 from bitnexus.storage.lmdb.environment import Environment, Layout, create_environment
-from bitnexus.storage.sorted_runs.columns import columns_of
+from bitnexus.storage.sorted_runs.columns import columns_of, count_through
 from bitnexus.storage.sorted_runs.merging import MERGED_RUNS, SMALL_RUN, RunWriter
 from bitnexus.storage.sorted_runs.runs import (
     CHUNK_RECORDS,
@@ -124,6 +125,32 @@ def test_keys_in_order_are_found_in_the_runs_that_may_hold_them(table, monkeypat
         assert {key: place(7)} == table.find([key])
     assert {} == table.find([number.to_bytes(16, "big") for number in range(1, 2_000, 2)])
     assert {} == table.find([])
+
+
+def test_many_keys_are_sieved_only_where_a_run_has_a_key_between_them(table, monkeypatch):
+    """One id out of order, as that of genesis is, makes a run reach beyond all ids to come."""
+    sieved = []
+    make_sieve = bitnexus.storage.sorted_runs.runs.make_sieve
+    monkeypatch.setattr(
+        "bitnexus.storage.sorted_runs.runs.make_sieve",
+        lambda keys: sieved.append(keys) or make_sieve(keys),
+    )
+    held = {number.to_bytes(16, "big") for number in (*range(0, 40_000, 100), 1 << 127)}
+    table.add([key + place(7) for key in held])
+    for first in [first + step for first in range(0, 40_200, 100) for step in (0, 1, 80, 81)]:
+        keys = [number.to_bytes(16, "big") for number in range(first, first + 20)]
+        sieved.clear()
+        assert held & set(keys) == table.find(keys).keys()
+        assert bool(held & set(keys)) == bool(sieved)
+
+
+def test_records_are_counted_through_any_border():
+    values = (1, 3, (1 << 64) - 2)
+    rows = [b"".join(map(place, row)) for row in product(values, repeat=3)]
+    for border in product((0, 2, (1 << 64) - 1, *values), repeat=3):
+        raw = b"".join(map(place, border))
+        expected = sum(row <= raw for row in rows)
+        assert expected == count_through(columns_of(b"".join(rows)), columns_of(raw))
 
 
 def test_bytes_across_two_records_are_no_key(table):
