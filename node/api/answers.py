@@ -9,6 +9,8 @@ from __future__ import annotations
 import dataclasses
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
@@ -17,7 +19,7 @@ from msgspec import UNSET
 from bitnexus.consensus.block import Header, decode_transaction
 from bitnexus.node import VERSION
 from bitnexus.node.api import shapes
-from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.input.uuid7 import uuid_text, uuid_texts
 from bitnexus.node.outcomes import MemberStatus
 
 if TYPE_CHECKING:
@@ -66,31 +68,29 @@ def receipt_answer(receipt: Receipt | Recorded) -> shapes.Receipt:
 
 def receipt_bodies(receipts: Sequence[Receipt]) -> list[bytes]:
     """Return the answers to single submits that are recorded, as `shapes.Receipt` is encoded."""
-    return [text.encode("ascii") for text in _receipt_texts(receipts)]
+    return "".join(_receipt_parts(receipts, after="\n")).encode("ascii").splitlines()
 
 
 def receipts_body(receipts: Sequence[Receipt]) -> bytes:
     """Return the answer to a batch that is recorded, as `shapes.BatchAnswer` is encoded."""
-    return f'{{"receipts":[{",".join(_receipt_texts(receipts))}]}}'.encode("ascii")
+    parts = ['{"receipts":[', *_receipt_parts(receipts, after=",")]
+    parts[-1] = parts[-1].removesuffix(",") + "]}"
+    return "".join(parts).encode("ascii")
 
 
-def _receipt_texts(receipts: Sequence[Receipt]) -> list[str]:
-    """Return each receipt as JSON; most differ from the one before in their id and place alone."""
-    texts: list[str] = []
-    last_hash = b""
-    middle = end = ""
-    for receipt in receipts:
-        if receipt.block_hash != last_hash:
-            last_hash = receipt.block_hash
-            middle = f'","index":{receipt.index},"position":'
-            time = time_text(receipt.timestamp_us)
-            end = f',"block_hash":"{hash_text(last_hash)}","timestamp":"{time}"}}'
-        text = receipt.id.hex()
-        texts.append(
-            f'{{"id":"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}'
-            f"{middle}{receipt.position}{end}"
-        )
-    return texts
+def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
+    """Return the JSON of receipts in parts: those of one block share all but id and position."""
+    parts: list[str] = []
+    for block_hash, group in groupby(receipts, attrgetter("block_hash")):
+        run = list(group)
+        middle = f'","index":{run[0].index},"position":'
+        time = time_text(run[0].timestamp_us)
+        end = f',"block_hash":"{hash_text(block_hash)}","timestamp":"{time}"}}{after}'
+        own = ['{"id":"', "", middle, "", end] * len(run)
+        own[1::5] = uuid_texts([receipt.id for receipt in run])
+        own[3::5] = [f"{receipt.position}" for receipt in run]
+        parts += own
+    return parts
 
 
 def lookup_answer(status: ReceiptStatus) -> shapes.ReceiptLookup:

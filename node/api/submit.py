@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeGuard
 
 from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body
 from bitnexus.node.api.authorization import require_users
@@ -111,10 +111,13 @@ def options_of(query: Query) -> tuple[Wait, float]:
 
 def single_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
     """Return the answer to each of some submits of one transaction."""
-    receipts = [outcome for outcome in outcomes if isinstance(outcome, NodeReceipt)]
-    if len(receipts) == len(outcomes):
-        return [Reply(_CREATED, body) for body in receipt_bodies(receipts)]
+    if _are_receipts(outcomes):
+        return [Reply(_CREATED, body) for body in receipt_bodies(outcomes)]
     return [_single_reply(outcome) for outcome in outcomes]
+
+
+def _are_receipts(outcomes: Sequence[Outcome]) -> TypeGuard[Sequence[NodeReceipt]]:
+    return set(map(type, outcomes)) <= {NodeReceipt}
 
 
 def _single_reply(outcome: Outcome) -> Reply:
@@ -129,9 +132,8 @@ def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
 
     Where all are refused for one reason the answer is that problem, with the problem of each.
     """
-    receipts = [outcome for outcome in outcomes if isinstance(outcome, NodeReceipt)]
-    if len(receipts) == len(outcomes):
-        return Reply(_CREATED, receipts_body(receipts))
+    if _are_receipts(outcomes):
+        return Reply(_CREATED, receipts_body(outcomes))
     answers = [_outcome_answer(outcome) for outcome in outcomes]
     refusals = [outcome for outcome in outcomes if isinstance(outcome, Refusal)]
     if not refusals:

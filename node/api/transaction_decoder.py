@@ -1,7 +1,7 @@
 """Turns the body of a submit request into canonical transactions, or refuses all of it.
 
 Strict JSON (RFC 8259) by msgspec, which is native: NaN, duplicate keys, integers beyond 64 bits
-and halves of surrogate pairs are refused, never mended. A batch is first split into its
+and halves of surrogate pairs are refused, never corrected. A batch is first split into its
 transactions and then decoded in slices, so that a large one does not hold the loop. Some rules
 hold for new transactions alone: a `Doubt` tells of one that breaks them and may be a retry. Relies
 on `consensus.block` for the bytes and their limits, on `exact_numbers` and `user_names` for the
@@ -235,6 +235,11 @@ def count_quotes(text: bytes) -> int:
     return text.count(b'"')
 
 
+def _may_have_nul(text: bytes) -> bool:
+    """Whether a JSON text has a NUL's escape; to look for one byte takes a tenth of the time."""
+    return b"\\" in text and _NUL_ESCAPE in text
+
+
 def _read_single(
     head: _Either, body: bytes, new_ids: Callable[[int], list[bytes]], doubts: list[Doubt]
 ) -> bytes:
@@ -255,7 +260,7 @@ def read_plain_singles(
 ) -> list[bytes] | None:
     """Read bodies of one plain transaction each, in a third of the time; None where one is not."""
     text = b"".join(bodies)
-    if _NUL_ESCAPE in text:
+    if _may_have_nul(text):
         return None
     try:
         news = [_PLAIN_SINGLE_DECODER.decode(body) for body in bodies]
@@ -320,7 +325,7 @@ def _read_plain(
 ) -> _PlainSlice | None:
     """Decode and encode a slice in a few calls; None where one of it is not plain, or at fault."""
     text = b"[" + b",".join(texts) + b"]"
-    if _NUL_ESCAPE in text:
+    if _may_have_nul(text):
         return None
     try:
         news = _PLAIN_DECODER.decode(text)

@@ -8,6 +8,7 @@ again. Relies on canonical bytes: equal content is equal bytes.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import repeat
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.block import transaction_ids
@@ -301,7 +302,7 @@ class PendingSubmissions:
             end = position + next(place for place, (one, other) in enumerate(pairs) if one != other)
             del own_ids[end - position :]
         raws = block.transactions[position:end]
-        owners = [self._entries.get(one) for one in own_ids]
+        owners = list(map(self._entries.get, own_ids))
         own_raws = tuple(submission.transactions[slot : slot + len(raws)])
         if owners.count(submission) < len(owners) or raws != own_raws:
             for place, one in enumerate(own_ids, position):
@@ -313,11 +314,9 @@ class PendingSubmissions:
             for one in own_ids:
                 self._forwards.pop(one, None)
         self.size_bytes -= sum(map(len, raws))
-        index, block_hash, timestamp_us = block.index, block.hash, block.timestamp_us
-        receipts = [
-            Receipt(one, index, place, block_hash, timestamp_us)
-            for place, one in enumerate(own_ids, position)
-        ]
+        places = repeat(block.index), range(position, end)
+        of_block = repeat(block.hash), repeat(block.timestamp_us)
+        receipts = list(map(Receipt, own_ids, *places, *of_block))
         submission.settle_run(slot, receipts)
         return len(receipts)
 

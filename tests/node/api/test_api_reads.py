@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from bitnexus.consensus.block import Header, encode_transaction
 from bitnexus.node import VERSION
-from bitnexus.node.api.answers import receipt_answer, receipts_body, time_text
+from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body, time_text
 from bitnexus.node.api.context import Asked
 from bitnexus.node.api.history_query import CursorError, decode_cursor, encode_cursor
 from bitnexus.node.api.query import parse_query
@@ -383,6 +383,7 @@ def test_receipts_are_written_as_they_are_encoded(blocks, rows):
         receipts.append(Receipt(identifier, index, position, block_hash, timestamp_us))
     answer = BatchAnswer(receipts=[receipt_answer(one) for one in receipts])
     assert encode_json(answer) == receipts_body(receipts)
+    assert list(map(encode_json, answer.receipts)) == receipt_bodies(receipts)
 
 
 BLOCKS = "/api/v1/ledger/blocks/"

@@ -4,10 +4,11 @@ import os
 import uuid
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bitnexus.node.input.uuid7 import Uuid7Source, new_transaction_id, uuid7, uuid_text
+from bitnexus.node.input.uuid7 import Uuid7Source, new_transaction_id, uuid7, uuid_text, uuid_texts
 
 RFC_MS = 0x017F22E279B0
 RFC_EXAMPLE = uuid.UUID("017f22e2-79b0-7cc3-98c4-dc0c0c07398f")
@@ -79,6 +80,12 @@ def test_entropy_is_never_used_twice():
 def test_uuid_text_is_what_uuid_says(raw):
     """The quick text form is the standard one."""
     assert str(uuid.UUID(bytes=raw)) == uuid_text(raw)
+
+
+@pytest.mark.parametrize("count", [0, 1, 7, 8, 9, 2_000])
+def test_uuid_texts_are_what_uuid_says(count):
+    ids = [uuid.uuid5(uuid.NAMESPACE_OID, str(number)) for number in range(count)]
+    assert list(map(str, ids)) == uuid_texts([one.bytes for one in ids])
 
 
 def test_new_transaction_ids_differ():
