@@ -93,7 +93,7 @@ class Front:
         self._calls = Calls(offer=self._offer, expire=self._members.leader.expire)
         self._offered: list[Submission] = []
         self.is_full = False
-        self.arriving = 0
+        self.arriving = self.decoding = 0
         self.applied_blocks = None  # nobody follows them
 
     def begin_submit(

@@ -38,17 +38,21 @@ class Bodies:
 
         Sources have it in turn. Until then it counts among what is to come. While it is decoded it
         does not: a large one takes long, and a node with nothing else to answer meanwhile would be
-        taken for slow.
+        taken for slow. The leader, which may wait for it to fill a block, is told of it all along.
         """
         guess = int(size_bytes / self._each_bytes)
         guess = max(1, min(guess, MAX_BATCH_TRANSACTIONS))
-        async with AsyncExitStack() as reading:
-            node.arriving += guess
-            try:
-                await reading.enter_async_context(self._reading.take(source))
-            finally:
-                node.arriving -= guess
-            yield
+        node.decoding += guess
+        try:
+            async with AsyncExitStack() as reading:
+                node.arriving += guess
+                try:
+                    await reading.enter_async_context(self._reading.take(source))
+                finally:
+                    node.arriving -= guess
+                yield
+        finally:
+            node.decoding -= guess
 
     def note_read(self, size_bytes: int, transactions: int) -> None:
         """Learn from a body how many transactions are in so many bytes."""

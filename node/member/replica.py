@@ -110,6 +110,8 @@ class Replica:
         self._pace = Pace()
         self.seal_us = NEVER_US
         """When the next pump is to seal what gathers, if no event brings one sooner."""
+        self.decoding = 0
+        """How many transactions of clients are about to be submitted, at a guess; see `Pace`."""
         self._leadership: Leadership | None = None
         self._leader: MemberId | None = None
         self._leader_term = 0
@@ -453,6 +455,7 @@ class Replica:
                     queued=len(self._mempool),
                     on_their_way=len(self._tail),
                     under_way=log.last_index - log.commit_index + self.raft.has_committed,
+                    decoding=self.decoding,
                 )
                 if due_us > self._now_us:
                     self.seal_us = due_us

@@ -6,7 +6,7 @@ block that is not committed yet. While many do, one block is under way at a time
 committed the leader waits for the clients that have their answers, since most send again at once,
 but no longer than that block took. Where they do not come in time, since they have other work or
 are far away, it waits ever more rarely. 64 clients then have half as many blocks, and a transaction
-takes a quarter less processor time.
+takes a quarter less processor time. A batch waits for the next one where that is being decoded.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ ENOUGH: Final = 32
 """Once all but one in so many of those answered have sent again, the rest is not waited for."""
 CROWD: Final = 500
 """More transactions in a block are those of batches, whose few senders nobody should wait for."""
+FILL_US: Final = 80_000
+"""Until so long after the last block a batch waits for others that are being decoded."""
 MOST_SKIPPED: Final = 64
 """So many blocks are at most not waited after, before it is tried again."""
 
@@ -71,12 +73,17 @@ class Pace:
             return  # they may still come
         self._expected = self._due_back = 0
 
-    def due_us(self, now_us: int, *, queued: int, on_their_way: int, under_way: int) -> int:
+    def due_us(
+        self, now_us: int, *, queued: int, on_their_way: int, under_way: int, decoding: int = 0
+    ) -> int:
         """When a block that is not full is to be sealed, unless something happens before.
 
         `queued` transactions are not sealed; `on_their_way` are, and not applied. `under_way` tells
-        how many blocks are to be committed, or to be applied at once.
+        how many blocks are to be committed, or to be applied at once. `decoding` transactions
+        were received, and are about to be queued.
         """
+        if queued > CROWD and decoding > CROWD:
+            return max(now_us, self._sealed_us + FILL_US)
         due_back = self._due_back if now_us < self._gather_until_us else 0
         if queued + on_their_way + due_back < MANY_WAITING:
             return now_us

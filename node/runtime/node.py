@@ -90,7 +90,8 @@ class Node:
         """Nothing is opened before `start`; `beside` is called while the index process starts."""
         self.config = config
         self.failed: BaseException | None = None
-        self.arriving = 0  # transactions that faces have received and not read; they keep this up
+        self.arriving = 0  # transactions whose bodies wait to be decoded; the HTTP server counts
+        self.decoding = 0  # those, and the ones that are being decoded
         self.credentials_alarm: str | None = None  # the HTTP server keeps it up
         self._ended = asyncio.Event()
         self._beside = beside
@@ -330,7 +331,7 @@ class Node:
             watch=self._watch,
         )
 
-    # What the faces and the checkpointer look at
+    # What the APIs and the checkpointer look at
 
     @property
     def commit_index(self) -> int:
@@ -453,6 +454,7 @@ class Node:
             admission=Admission(
                 wait_us=config.queue_wait_ms * MICROS_PER_MILLI, arriving=lambda: self.arriving
             ),
+            decoding=lambda: self.decoding,
         )
         opened.push_async_callback(self._loop.close)
         self._calls = Calls(offer=self._loop.submit, expire=self._replica.expire)

@@ -99,7 +99,7 @@ class FakeNode:
         self.obstacle = None
         self.commit_ahead = 0
         self.is_full = False
-        self.arriving = 0
+        self.arriving = self.decoding = 0
         self.credentials_alarm = None
         self.failed = None
         self.metrics = {"transactions_applied_total": 7, "queue": 3}

@@ -252,7 +252,7 @@ async def test_departed_client_takes_no_counted_turn():
 class Node:
     """What an API tells of transactions to come."""
 
-    arriving = 0
+    arriving = decoding = 0
     credentials_alarm = None
 
 
@@ -271,7 +271,7 @@ async def announced(turns, sizes_bytes):
     arriving = node.arriving
     gate.set()
     await asyncio.gather(*tasks)
-    assert 0 == node.arriving
+    assert 0 == node.arriving == node.decoding
     return arriving
 
 
@@ -297,7 +297,7 @@ async def test_queued_body_of_a_departed_client_is_withdrawn():
     await asyncio.sleep(0)
     tasks[READING].cancel()
     await asyncio.sleep(0)
-    assert 1 == node.arriving
+    assert (1, READING + 1) == (node.arriving, node.decoding)
     gate.set()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert 0 == node.arriving
+    assert 0 == node.arriving == node.decoding

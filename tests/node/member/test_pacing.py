@@ -6,6 +6,7 @@ from bitnexus.node.member.sealing_pace import (
     APART_US,
     CROWD,
     ENOUGH,
+    FILL_US,
     GATHER_US,
     MANY_WAITING,
     MOST_SKIPPED,
@@ -44,6 +45,23 @@ def test_a_crowd_has_one_block_under_way(queued, on_their_way):
     assert due_us == NOW_US + APART_US
     late_us = NOW_US + APART_US + 7
     assert late_us == pace.due_us(late_us, queued=queued, on_their_way=on_their_way, under_way=1)
+
+
+@pytest.mark.parametrize(
+    ("queued", "decoding", "since_us", "waits"),
+    [
+        (CROWD + 1, CROWD + 1, FILL_US - 1, True),
+        (CROWD + 1, CROWD + 1, FILL_US + 1, False),
+        (CROWD + 1, CROWD, 1, False),
+        (CROWD, CROWD + 1, 1, False),
+    ],
+)
+def test_a_batch_waits_for_one_that_is_being_decoded(queued, decoding, since_us, waits):
+    """But not for long, and neither a small call for a batch nor a batch for a small call."""
+    pace = Pace()
+    pace.sealed(NOW_US - since_us)
+    due_us = pace.due_us(NOW_US, queued=queued, on_their_way=0, under_way=0, decoding=decoding)
+    assert due_us == NOW_US + waits
 
 
 def test_the_first_to_come_back_waits_for_the_others():

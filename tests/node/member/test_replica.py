@@ -90,6 +90,18 @@ def test_same_id_with_other_content_is_refused_and_not_recorded(network, leader)
     assert transaction(1, "first") == network.chain_of(leader)[-1].transactions[0]
 
 
+def test_a_batch_shares_its_block_with_one_that_was_being_decoded(network, leader):
+    network.submit(leader, transaction(0))
+    network.settle()
+    leader.decoding = 600
+    network.submit(leader, *map(transaction, range(1, 601)))
+    network.settle()
+    leader.decoding = 0
+    network.submit(leader, *map(transaction, range(601, 1_201)))
+    network.run_for(100_000)
+    assert 1_200 == len(network.chain_of(leader)[-1].transactions)
+
+
 def test_conflict_with_an_unsettled_transaction_waits_for_its_fate(network, leader):
     """While the first content is uncommitted nobody is refused; afterwards one of them is."""
     network.held = lambda message: isinstance(message, AppendReply)
