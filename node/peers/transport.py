@@ -54,6 +54,9 @@ _MAX_FRAME_BYTES: Final = CLUSTER_ID_BYTES + MAX_PAYLOAD_BYTES + _CURVE_OVERHEAD
 _RECEIVE_HIGH_WATER_MARK: Final = 64
 """Messages held for each connection before TCP pushes back on the peer."""
 _BACKLOG: Final = 512
+_EVENTS: Final = int(zmq.EVENTS)
+_POLLIN: Final = int(zmq.POLLIN)
+"""As a plain number: `&` of an enum's flags runs in Python."""
 _REFUSALS: Final = zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
 
 
@@ -329,7 +332,7 @@ class Transport:
         self.counters.refused_handshakes += 1
 
     def _receive(self, pull: zmq.Socket[bytes]) -> bool:
-        """Take one message in. A peer's fault is dropped and counted. False when there is none."""
+        """Take one message in; a peer's fault is dropped and counted. False when none is left."""
         try:
             frame = pull.recv(zmq.DONTWAIT, copy=False)
         except zmq.Again:
@@ -346,7 +349,8 @@ class Transport:
             self.counters.wrong_cluster += 1
         else:
             self._deliver(member, raw[CLUSTER_ID_BYTES:])
-        return True
+        # Mostly there is no other, and to ask is quicker than the exception that would say so.
+        return not pull.closed and bool(int(pull.getsockopt(_EVENTS)) & _POLLIN)
 
     def _deliver(self, member: MemberId, payload: bytes) -> None:
         self.counters.received += 1

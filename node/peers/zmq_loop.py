@@ -66,7 +66,7 @@ class Reader:
     def __init__(
         self, hub: SocketHub, socket: zmq.Socket[bytes], read_one: Callable[[], bool]
     ) -> None:
-        """Start reading. `read_one` takes one message in, or returns False when there is none."""
+        """Start reading. `read_one` takes one message in; False says that none is left."""
         self._loop = hub.loop
         self._guard = hub.guard
         self._read_one = read_one

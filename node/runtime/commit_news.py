@@ -57,15 +57,18 @@ class CommitNews:
                 loop = asyncio.get_running_loop()
                 self._timer = loop.call_later(HOLD_S, self._let_go)
             return True
-        if isinstance(message, Append | Heartbeat):
-            self._held.pop(target, None)
+        if isinstance(message, Append | Heartbeat) and target in self._held:
+            del self._held[target]
+            if not self._held:
+                self.close()
         return False
 
     def close(self) -> None:
-        """Tells nothing more."""
+        """Tells nothing of what is held, and does not wake up for it."""
         self._held.clear()
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
 
     def _may_wait(self, target: MemberId, message: Heartbeat) -> bool:
         if message.round != NO_REPLY or message.fetch_through:

@@ -1,7 +1,7 @@
-"""Deadlines for many items: all that end at the same moment share one timer.
+"""Deadlines for many items, with one timer for the earliest.
 
-To start and stop a timer for each call takes longer than to note its deadline. Relies on the
-asyncio loop for the time.
+Nearly all end long before their deadline. A timer for each would have to be stopped, or would wake
+the loop for nothing. Relies on the asyncio loop for the time.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ class Deadlines(Generic[Item]):
         self._grain_of: dict[Item, int] = {}
         self._due: dict[int, dict[Item, None]] = {}
         """What ends in each grain of time, in the order of its beginning."""
+        self._timer: tuple[int, asyncio.TimerHandle] | None = None
+        """With its grain, before which nothing ends."""
 
     def __iter__(self) -> Iterator[Item]:
         """All that is under way."""
@@ -37,24 +39,34 @@ class Deadlines(Generic[Item]):
 
     def add(self, item: Item, timeout_s: float) -> None:
         """Begins to wait for the end of something."""
-        loop = asyncio.get_running_loop()
-        grain = int((loop.time() + min(timeout_s, LONGEST_S)) / GRAIN_S) + 1
-        due = self._due.get(grain)
-        if due is None:
-            due = self._due[grain] = {}
-            loop.call_at(grain * GRAIN_S, self._end_grain, grain)
-        due[item] = None
+        grain = int((asyncio.get_running_loop().time() + min(timeout_s, LONGEST_S)) / GRAIN_S) + 1
+        self._due.setdefault(grain, {})[item] = None
         self._grain_of[item] = grain
+        if self._timer is None or grain < self._timer[0]:
+            self._wake_at(grain)
 
     def discard(self, item: Item) -> None:
         """It has ended by itself; harmless where it is not under way."""
         grain = self._grain_of.pop(item, None)
-        due = None if grain is None else self._due.get(grain)
-        if due is not None:
-            del due[item]
+        if grain is not None and item in self._due.get(grain, ()):
+            del self._due[grain][item]
+            if not self._due[grain]:
+                del self._due[grain]
 
-    def _end_grain(self, grain: int) -> None:
+    def _wake_at(self, grain: int) -> None:
+        if self._timer is not None:
+            self._timer[1].cancel()
+        timer = asyncio.get_running_loop().call_at(grain * GRAIN_S, self._end_due, grain)
+        self._timer = grain, timer
+
+    def _end_due(self, grain: int) -> None:
         """Ends what is due; one caller's fault is told of once all have heard."""
+        through = max(grain, int(asyncio.get_running_loop().time() / GRAIN_S))
+        grains = sorted(one for one in self._due if one <= through)
+        due = [item for one in grains for item in self._due.pop(one)]
+        self._timer = None
+        if self._due:
+            self._wake_at(min(self._due))
         with ExitStack() as ending:
-            for item in reversed(self._due.pop(grain)):
+            for item in reversed(due):
                 ending.callback(self._end, item)

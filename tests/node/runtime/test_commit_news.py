@@ -50,7 +50,16 @@ async def test_an_append_tells_the_same():
     assert not desk.news.holds(ANNE, APPEND)
     assert desk.news.holds(BERT, news(7))
     assert not desk.news.holds(BERT, news(7, contact_round=3))
+    assert desk.news._timer is None, "it would wake the loop for nothing"
     assert [] == await desk.wait()
+
+
+async def test_an_append_to_one_follower_leaves_the_news_for_the_other():
+    desk = Desk()
+    assert desk.news.holds(ANNE, news(7))
+    assert desk.news.holds(BERT, news(7))
+    assert not desk.news.holds(ANNE, APPEND)
+    assert [(BERT, news(7))] == await desk.wait()
 
 
 @pytest.mark.parametrize("asking", [Forward(1, (b"",)), ReadRequest(1, 1)])

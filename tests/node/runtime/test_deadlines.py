@@ -1,0 +1,62 @@
+"""Deadlines end each item in its time, with one timer, and keep nothing of what has ended."""
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+
+from bitnexus.node.runtime.deadlines import GRAIN_S, Deadlines
+
+
+class Loop:
+    """A clock that the test moves, and the timers that it has not reached."""
+
+    def __init__(self):
+        self.now_s = 100.0
+        self.timers = []
+        self.wakes = 0
+
+    def time(self):
+        return self.now_s
+
+    def call_at(self, when_s, *call):
+        timer = (when_s, *call)
+        self.timers.append(timer)
+        return Mock(cancel=lambda: self.timers.remove(timer))
+
+    def pass_time(self, seconds):
+        self.now_s += seconds
+        while self.timers and self.timers[0][0] <= self.now_s:
+            _, function, *arguments = self.timers.pop(0)
+            self.wakes += 1
+            function(*arguments)
+        assert len(self.timers) <= 1
+
+
+@pytest.fixture
+def loop(monkeypatch):
+    made = Loop()
+    monkeypatch.setattr(asyncio, "get_running_loop", lambda: made)
+    return made
+
+
+def test_items_end_in_the_order_of_their_deadlines(loop):
+    ended = []
+    deadlines = Deadlines(ended.append)
+    for timeout_s in (5, 1, 3, 2, 4):
+        deadlines.add(timeout_s, timeout_s)
+    deadlines.discard(2)
+    for seconds, expected in ((0.9, []), (0.2, [1]), (1, [1]), (2, [1, 3, 4]), (1, [1, 3, 4, 5])):
+        loop.pass_time(seconds)
+        assert expected == ended
+    assert [] == loop.timers
+
+
+def test_items_that_end_by_themselves_wake_the_loop_once_in_a_timeout(loop):
+    deadlines = Deadlines(pytest.fail)
+    for item in range(2_500):
+        deadlines.add(item, 10)
+        loop.pass_time(GRAIN_S)
+        deadlines.discard(item)
+    assert loop.wakes == 2
+    assert ([], {}) == (list(deadlines), deadlines._due)
