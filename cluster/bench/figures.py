@@ -38,6 +38,7 @@ class Workload(StrEnum):
     HISTORY = "user history page"
     FAILOVER = "failover, default timeouts"
     FAILOVER_TUNED = "failover, tuned timeouts"
+    IDLE = "idle servers"
     MEMORY = "memory of a node"
     CATCH_UP = "catch-up of an empty node"
     VERIFY = "verify the chain"
@@ -66,6 +67,7 @@ class Measure(StrEnum):
     PER_S = "per s"
     MB_PER_S = "MB/s"
     CPU_MS_PER_1000 = "CPU of all servers, ms per 1,000"
+    CORE_PERCENT = "CPU of all servers, % of a core"
     MIB = "MiB"
 
     @property

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
     Shape = TypeVar("Shape")
 
+IDLE_LOADS: Final = 4
+"""Idle servers are watched for as long as so many loads take: the kernel counts in 10 ms."""
 _PROC: Final = Path("/proc")
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _TIMES: Final = slice(11, 15)
@@ -45,6 +47,14 @@ def cpu_s(pids: Iterable[int]) -> float:
         with suppress(FileNotFoundError, ProcessLookupError):
             ticks += parse_cpu_ticks((_PROC / str(pid) / "stat").read_text(encoding="utf-8"))
     return ticks / _TICKS_PER_S
+
+
+async def idle_percent(pids: Sequence[int], load_s: float) -> float:
+    """The share of one core that processes use while nobody asks them for anything."""
+    seconds = IDLE_LOADS * load_s
+    before_s = cpu_s(pids)
+    await asyncio.sleep(seconds)
+    return 100 * (cpu_s(pids) - before_s) / seconds
 
 
 def own_memory_mib(pids: Iterable[int]) -> float:

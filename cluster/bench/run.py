@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bench.failover import measure_failovers
-from bitnexus.cluster.bench.figures import BenchError, Result, Subject, Workload
+from bitnexus.cluster.bench.figures import BenchError, Measure, Result, Subject, Workload
 from bitnexus.cluster.bench.growth import measure_archive, measure_catch_up, measure_memory
 from bitnexus.cluster.bench.limits import measure_limits
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
 from bitnexus.cluster.bench.machine import look_at_commit, look_at_machine, look_at_versions
 from bitnexus.cluster.bench.overload import measure_overload
 from bitnexus.cluster.bench.plan import LEDGER, Book
+from bitnexus.cluster.bench.processes import idle_percent
 from bitnexus.cluster.bench.stage import options_for, running
 from bitnexus.cluster.bench.wrk import find_wrk
 from bitnexus.cluster.errors import ClusterError
@@ -53,6 +54,7 @@ _ON_CLUSTERS_OF_THEIR_OWN: Final = (
 )
 """Those that share a ledger stand together."""
 _ON_THREE_NODES: Final = (
+    {Workload.IDLE},
     {Workload.MEMORY},
     *(
         {load, Workload.STALL} if load is Workload.BATCHED else {load}
@@ -61,7 +63,7 @@ _ON_THREE_NODES: Final = (
     ),
     {Workload.OVERLOAD},
 )
-"""In this order in one cluster, memory while it is young; those of one load stand together."""
+"""In this order in one cluster, the first two while it is young; those of a load stand together."""
 _EXPECTED: Final = (BenchError, ClusterError, LedgerClientError, OSError, TimeoutError)
 
 
@@ -131,6 +133,10 @@ async def _measure_three(folder: Path, plan: Plan, book: Book, wrk: Wrk | None) 
 
 
 async def _measure_stage(stage: Stage, plan: Plan, book: Book, wrk: Wrk | None) -> None:
+    for workload in book.wanted(plan, (Workload.IDLE,)):
+        await stage.rest()
+        used = await idle_percent(stage.all_processes(), plan.seconds)
+        book.add(LEDGER, workload, {Measure.CORE_PERCENT: used})
     await measure_memory(stage, plan, book)
     await measure_loads(stage, plan, book, wrk)
     await measure_overload(stage, plan, book)

@@ -73,6 +73,12 @@ def test_the_result_is_shown_kept_and_drawn(monkeypatch, capsys, tmp_path):
     assert [[LEDGER, *(peer.name for peer in command.PEERS)]] == measuring.names
 
 
+def test_workloads_are_chosen_by_their_names(monkeypatch):
+    chosen = ("--workload", "idle servers", "--workload", "batched submits")
+    (plan,) = run(monkeypatch, RESULT, *chosen)[1].plans
+    assert {Workload.IDLE, Workload.BATCHED} == plan.workloads
+
+
 def test_everybody_may_open_enough_files(monkeypatch):
     """Servers inherit the limit, and refuse connections where it is low."""
     limits = []

@@ -1,6 +1,7 @@
 """`python -m tools.bench`: this ledger, its peers and the machine's limits, measured in one run.
 
-    python -m tools.bench [--quick] [--only SUBJECT]... [--output FILE.json] [--pictures FOLDER]
+    python -m tools.bench [--quick] [--only SUBJECT]... [--workload NAME]...
+                          [--output FILE.json] [--pictures FOLDER]
 
 Prints every figure, and the ratios of this ledger's to its peers'; `bitnexus bench show FILE.json`
 does so again. What is not installed is skipped with the line that installs it. A whole run
@@ -15,7 +16,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bench.figures import BenchError, write_result
+from bitnexus.cluster.bench.figures import BenchError, Workload, write_result
 from bitnexus.cluster.bench.plan import LEDGER, make_plan
 from bitnexus.cluster.bench.report import print_result, write_pictures
 from bitnexus.cluster.local.process import raise_file_limit
@@ -51,12 +52,24 @@ def main() -> int:
     )
     parser.add_argument("--quick", action="store_true", help="short loads: to see that all runs")
     parser.add_argument("--only", action="append", default=[], help="part of a subject's name")
+    parser.add_argument(
+        "--workload",
+        action="append",
+        choices=[workload.value for workload in Workload],
+        metavar="NAME",
+        help="a workload, by its name in the table",
+    )
     parser.add_argument("--seconds", type=float, help="length of each load")
     parser.add_argument("--rounds", type=int, help="rounds of which the median counts")
     parser.add_argument("--output", type=Path, help="keep the result in this JSON file")
     parser.add_argument("--pictures", type=Path, help="draw the ratios into this folder")
     arguments = parser.parse_args()
-    plan = make_plan(quick=arguments.quick, seconds=arguments.seconds, rounds=arguments.rounds)
+    plan = make_plan(
+        quick=arguments.quick,
+        seconds=arguments.seconds,
+        rounds=arguments.rounds,
+        only=list(map(Workload, arguments.workload or ())),
+    )
     raise_file_limit()  # servers inherit it, and take as many clients as it allows
     try:
         with_ledger, peers = choose(arguments.only)

@@ -196,7 +196,7 @@ class WithStandbys(Postgres):
     is_durable = True
     standbys = ("node2", "node3")
     workloads = (*Postgres.workloads, Workload.LOCAL_READ_64)
-    notes = {**Postgres.notes, Workload.LOCAL_READ_64: "from a standby"}  # noqa: RUF012 - as above
+    notes = {**Postgres.notes, Workload.LOCAL_READ_64: "from a standby"}  # noqa: RUF012 - never changed
 
 
 async def copy_rows(connection: psycopg.AsyncConnection[tuple[object, ...]]) -> None:

@@ -82,9 +82,9 @@ async def run_all(
 async def take_turn(peer: type[Store], plan: Plan, book: Book, *, is_last: bool) -> bool:
     """Start a peer and measure it; False where it does not start.
 
-    Memory, while it is young, and failovers are measured in the last round alone.
+    Idleness and memory, while it is young, and failovers are measured in the last round alone.
     """
-    once = ((Workload.MEMORY,), peer.failovers) if is_last else ((), ())
+    once = ((Workload.IDLE, Workload.MEMORY), peer.failovers) if is_last else ((), ())
     book.report(f"{peer.name}: is started")
     with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
         is_started = False

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, Protocol, Self
 
 from bitnexus.cluster.bench.failover import TUNED_ELECTION_MS, TUNED_HEARTBEAT_MS
 from bitnexus.cluster.bench.figures import BenchError, Measure, Subject, Workload
-from bitnexus.cluster.bench.processes import cpu_s, own_memory_mib, with_children
+from bitnexus.cluster.bench.processes import cpu_s, idle_percent, own_memory_mib, with_children
 from bitnexus.cluster.bench.stage import BATCH, transaction
 
 if TYPE_CHECKING:
@@ -141,6 +141,8 @@ class Store(ABC):
 
 async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, str]:
     """One workload on a store that runs: the values, and on which terms. Raises BenchError."""
+    if workload is Workload.IDLE:
+        return {Measure.CORE_PERCENT: await idle_percent(store.processes(), plan.seconds)}, ""
     if workload is Workload.MEMORY:
         note = await store.fill(plan.transactions)
         return {Measure.MIB: own_memory_mib(store.processes(store.leader))}, note

@@ -72,6 +72,7 @@ def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
 async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
     workloads = frozenset(
         {
+            Workload.IDLE,
             Workload.MEMORY,
             Workload.SEQUENTIAL_FOLLOWER,
             Workload.CLIENT_64,

@@ -18,6 +18,7 @@ from bitnexus.cluster.bench.machine import find_file_system, look_at_machine, lo
 from bitnexus.cluster.bench.plan import LEDGER, Book, Plan
 from bitnexus.cluster.bench.processes import (
     cpu_s,
+    idle_percent,
     own_memory_mib,
     parse_anonymous_kib,
     parse_cpu_ticks,
@@ -150,6 +151,13 @@ def test_processor_time_is_read_behind_any_name() -> None:
 def test_memory_is_what_a_process_has_for_itself() -> None:
     assert 512 == parse_anonymous_kib("VmRSS:\t  9000 kB\nRssAnon:\t     512 kB\nRssFile:\t 1 kB")
     assert 0 == parse_anonymous_kib("Name:\tgone\nState:\tZ (zombie)\n")
+
+
+@pytest.mark.asyncio
+async def test_idle_time_is_a_share_of_one_core(monkeypatch):
+    readings = iter((7.0, 7.002))
+    monkeypatch.setattr("bitnexus.cluster.bench.processes.cpu_s", lambda _pids: next(readings))
+    assert pytest.approx(5.0) == await idle_percent([1], 0.01)
 
 
 def test_this_process_is_measured() -> None:
