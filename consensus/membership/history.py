@@ -86,7 +86,7 @@ class Roster:
 
         A leader that removes itself leads until that is committed, and a removed member whose
         removal is not committed may still be elected (dissertation §4.2.2), as may a learner: see
-        `Elector._may_campaign`. The membership before the last one is as far as that goes: a
+        `Raft._may_campaign`. The membership before the last one is as far as that goes: a
         further change waits for the last one's commit.
         """
         position = self._position(index - 1)
