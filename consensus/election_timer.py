@@ -49,7 +49,7 @@ class ElectionTimer:
         return now_us - self.heard_us < self._config.election_min_us
 
     def begin_anew(self, now_us: int) -> None:
-        """This member's own reign ended: until now there was a leader, though none was heard."""
+        """This member stepped down: until now there was a leader, though none was heard."""
         self._begun_us = now_us
 
     def lost_for_us(self, now_us: int) -> int:

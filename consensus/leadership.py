@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
 
-    FollowersMail = AppendReply | AppendRejection | HeartbeatReply | ReadRequest
+    FollowerMessage = AppendReply | AppendRejection | HeartbeatReply | ReadRequest
 
 MAX_APPEND_BYTES: Final = 2 << 20
 """Blocks of one append, in bytes, so that a frame stays well below the peers' 4 MiB."""
@@ -93,7 +93,7 @@ class Transfer:
 
 
 class Leadership:
-    """One reign: from election to stepping down."""
+    """The state of a leader, from its election until it steps down."""
 
     def __init__(
         self, *, term: int, member: MemberId, log: Log, config: RaftConfig, now_us: int
@@ -269,7 +269,7 @@ class Leadership:
             if member in voters
         )
 
-    def step(self, source: MemberId, message: FollowersMail, now_us: int) -> None:
+    def step(self, source: MemberId, message: FollowerMessage, now_us: int) -> None:
         """Takes what one of the followers tells or asks."""
         self.followers[source].has_answered = True
         match message:

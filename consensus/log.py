@@ -2,7 +2,7 @@
 
 The durable chain lies behind `ChainView`; the log adds the blocks that are not saved yet and keeps
 a window of recent ones in memory, so that replication rarely reads the disk. Terms are kept as runs
-(one for each reign), which makes skipping whole terms a binary search.
+(one for each leader), which makes skipping whole terms a binary search.
 
 Invariants: `applied <= min(commit, saved)`, `commit <= last`, `saved <= last`; blocks at or below
 `commit_index` are never truncated; blocks above it are all in memory.

@@ -3,6 +3,7 @@
 A payload is what JSON can say and PostgreSQL can keep: maps with text keys, lists, text without
 NUL, integers of 64 bits, finite floats, true, false and null, nested at most 32 deep. Both ways in
 are here: Python values to be encoded, and bytes from elsewhere to be checked. Relies on msgspec.
+The JSON of a request or a batch is decoded in `node.api.transaction_decoder`.
 """
 
 from __future__ import annotations

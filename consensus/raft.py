@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from bitnexus.consensus.block import Block, Sealer
-    from bitnexus.consensus.leadership import FollowersMail, RaftConfig
+    from bitnexus.consensus.leadership import FollowerMessage, RaftConfig
     from bitnexus.consensus.log import ChainView
     from bitnexus.consensus.membership.changes import Change
     from bitnexus.consensus.messages import MemberId, RaftMessage
@@ -108,7 +108,7 @@ class Raft:
         assert self.log.last_term <= self.term, "a term is saved before its blocks"
         self.fetch_through = 0
         """The highest index that a leader asked this member to fetch by itself."""
-        self._intake = AppendHandler(self.log, cluster_id, dropped=self.dropped)
+        self._append_handler = AppendHandler(self.log, cluster_id, dropped=self.dropped)
         self.leadership: Leadership | None = None
         self._send_after_save = SendAfterSave(hard_state)
         self._election_timer = ElectionTimer(config, random)
@@ -209,7 +209,7 @@ class Raft:
         Raises:
             ChangeError: this member does not lead, or the change must not be made now, or ever.
         """
-        leadership = self._reign()
+        leadership = self._require_leadership()
         leadership.plan(change, self._now_us)
         change_id = self.random.randbytes(TRANSACTION_ID_BYTES)
         before = self.log.roster.latest
@@ -226,9 +226,9 @@ class Raft:
         Raises:
             ChangeError: this member does not lead, or the target cannot.
         """
-        return self._reign().transfer_leadership(target, self._now_us)
+        return self._require_leadership().transfer_leadership(target, self._now_us)
 
-    def _reign(self) -> Leadership:
+    def _require_leadership(self) -> Leadership:
         if self.leadership is None:
             raise ChangeError(ChangeRefusal.NOT_LEADER, "this node does not lead")
         return self.leadership
@@ -300,7 +300,7 @@ class Raft:
             return
         tip = self.log.last_tip
         try:
-            last_index = self._intake.take_committed(first, blocks)
+            last_index = self._append_handler.take_committed(first, blocks)
         except ContradictionError as error:
             self.raise_alarm(str(error))
             return
@@ -348,7 +348,7 @@ class Raft:
         self._send_after_save.saved(save)
         self.log.mark_saved(save.blocks)
         self._advance_commit()
-        self._release_promises()
+        self._release_messages()
 
     def note_room(self, *, is_disk_full: bool) -> None:
         """The disk was looked at: whether users' transactions must not be taken any more.
@@ -408,7 +408,7 @@ class Raft:
             case ReadReply():
                 self._on_read_reply(message)
             case AppendReply() | AppendRejection() | HeartbeatReply() | ReadRequest():
-                self._on_followers_mail(source, message)
+                self._on_follower_message(source, message)
             case _:
                 assert_never(message)
 
@@ -660,7 +660,7 @@ class Raft:
         if not self._follow(source):
             return
         try:
-            reply = self._intake.take(append)
+            reply = self._append_handler.take(append)
         except ContradictionError as error:
             self.raise_alarm(str(error))
             return
@@ -683,7 +683,7 @@ class Raft:
 
     # Leaders
 
-    def _on_followers_mail(self, source: MemberId, message: FollowersMail) -> None:
+    def _on_follower_message(self, source: MemberId, message: FollowerMessage) -> None:
         """Takes a follower's message to its leader; ignores it if this member leads no longer."""
         if self.leadership is not None and source in self.leadership.followers:
             if isinstance(message, HeartbeatReply):
@@ -749,9 +749,9 @@ class Raft:
     def _send(self, target: MemberId, message: RaftMessage, match_index: int = 0) -> None:
         """Sends now, or once the term, the vote and the blocks through `match_index` are saved."""
         self._send_after_save.add(Outgoing(target, message), match_index)
-        self._release_promises()
+        self._release_messages()
 
-    def _release_promises(self) -> None:
+    def _release_messages(self) -> None:
         saved_index = self.log.saved_index
         for outgoing in self._send_after_save.release(self.term, self.vote, saved_index):
             if outgoing.target != self.member:

@@ -1,7 +1,8 @@
 """The linearizable reads that a follower has asked its leader for (ReadIndex, dissertation §6.4).
 
 Relies on nothing. The tokens sent to the leader are counted from a new base at each start, so that
-a late reply to a read from before a restart answers no read from after it.
+a late reply to a read from before a restart answers no read from after it. The leader confirms
+reads in `consensus.leadership`, and `node.member.reads` answers the clients.
 """
 
 from __future__ import annotations

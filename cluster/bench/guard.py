@@ -204,7 +204,7 @@ class NothingIndexed:
 
 
 @dataclass(slots=True)
-class Seat:
+class Host:
     """One member, its chain, and the save that it has under way."""
 
     replica: Replica
@@ -233,7 +233,7 @@ class Members:
             for number, key in enumerate(keys, start=1)
         )
         genesis = genesis_block(Genesis(name="bench", created_us=_START_US, members=members))
-        self._seats = {bytes(key.verify_key): _seat(key, genesis, random) for key in keys}
+        self._hosts = {bytes(key.verify_key): _host(key, genesis, random) for key in keys}
         self._wire: deque[tuple[MemberId, MemberId, bytes]] = deque()
         self._saving: deque[MemberId] = deque()
         self._now_us = 0
@@ -248,23 +248,23 @@ class Members:
         while self._wire or self._saving:
             if self._wire:
                 source, member, raw = self._wire.popleft()
-                self._seats[member].replica.receive(source, decode_message(raw))
+                self._hosts[member].replica.receive(source, decode_message(raw))
             else:
                 member = self._saving.popleft()
-                _finish_save(self._seats[member])
-            if not self._seats[member].replica.awaits_others:
+                _finish_save(self._hosts[member])
+            if not self._hosts[member].replica.awaits_others:
                 self._pump(member)
 
     def forget_applied(self) -> None:
         """Let the index answer for all that is applied, as a node does when it is flushed."""
-        for seat in self._seats.values():
-            seat.replica.flushed(seat.replica.applied_index)
+        for host in self._hosts.values():
+            host.replica.flushed(host.replica.applied_index)
 
     def _elect(self) -> Replica:
         for _ in range(_ELECTION_TICKS):
             self._now_us += _TICK_US
-            for seat in self._seats.values():
-                self.leader = seat.replica
+            for host in self._hosts.values():
+                self.leader = host.replica
                 self.leader.tick(self._now_us, _START_US + self._now_us)
                 self.settle()
                 if self.leader.raft.leadership is not None and self.leader.applied_index > 0:
@@ -273,20 +273,20 @@ class Members:
 
     def _pump(self, member: MemberId) -> None:
         """Let a member go on."""
-        seat = self._seats[member]
+        host = self._hosts[member]
         has_more = True
         while has_more:
-            effects = seat.replica.pump()
+            effects = host.replica.pump()
             has_more = effects.more
             for target, _, message in effects.envelopes:
                 self._wire.append((member, target, encode_message(message)))
             if effects.save is not None:
-                assert seat.save is None, "one save is in flight"
-                seat.save = effects.save
+                assert host.save is None, "one save is in flight"
+                host.save = effects.save
                 self._saving.append(member)
 
 
-def _seat(key: SigningKey, genesis: Block, random: Random) -> Seat:
+def _host(key: SigningKey, genesis: Block, random: Random) -> Host:
     chain = MemoryChain(genesis)
     recent = RecentIndex()
     raft = Raft(
@@ -302,16 +302,16 @@ def _seat(key: SigningKey, genesis: Block, random: Random) -> Seat:
     lookup = Lookup(NothingIndexed(), recent)
     replica = Replica(raft=raft, recent=recent, lookup=lookup, limits=QueueLimits())
     replica.tick(0, _START_US)
-    return Seat(replica, chain)
+    return Host(replica, chain)
 
 
-def _finish_save(seat: Seat) -> None:
-    save, seat.save = seat.save, None
+def _finish_save(host: Host) -> None:
+    save, host.save = host.save, None
     assert save is not None, "it was begun"
-    seat.chain.save(
+    host.chain.save(
         hard_state=save.hard_state, truncate_from=save.truncate_from, blocks=save.blocks
     )
-    seat.replica.saved(save)
+    host.replica.saved(save)
 
 
 def measure_ratio(rounds: int = ROUNDS) -> float:

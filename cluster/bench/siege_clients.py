@@ -105,10 +105,10 @@ class _Load:
 
     async def run(self) -> Report:
         """Connect, ask at one moment, and go on for as long as the order says."""
-        gate = asyncio.Semaphore(_AT_ONCE)
+        limit = asyncio.Semaphore(_AT_ONCE)
         async with asyncio.timeout(_CONNECT_TIMEOUT_S), asyncio.TaskGroup() as group:
             connecting = [
-                group.create_task(self._connect(number, gate))
+                group.create_task(self._connect(number, limit))
                 for number in range(self.order.clients)
             ]
         clients = [one.result() for one in connecting]
@@ -125,12 +125,12 @@ class _Load:
             client.transport.abort()
         return Report(answers=dict(self.answers), closed=self.closed, slowest_s=self.slowest_s)
 
-    async def _connect(self, number: int, gate: asyncio.Semaphore) -> _Client:
+    async def _connect(self, number: int, limit: asyncio.Semaphore) -> _Client:
         place = urlsplit(self.order.url)
         assert place.hostname is not None
         assert place.port is not None
         source = f"127.0.0.{2 + number % min(self.order.sources, _MOST_SOURCES)}"
-        async with gate:
+        async with limit:
             _, client = await self.loop.create_connection(
                 lambda: _Client(self),
                 place.hostname,

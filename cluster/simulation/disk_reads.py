@@ -97,7 +97,7 @@ class DiskReads:
     def damaged(self, error: DamagedBlockError) -> None:
         """A read has found a damaged block: it is given to nobody, and asked of the others."""
         replica = self._machine.replica  # one that came upon another meanwhile may be down
-        if replica is not None and replica.fetching.block_repair.note(error.index, error.what):
+        if replica is not None and replica.block_repair.note(error.index, error.what):
             self._machine.chain.quarantine(error.index)
             self._wake()
 
@@ -116,14 +116,14 @@ class DiskReads:
             self._machine.when_awake(partial(self._offer, block))
 
     def _offer(self, block: Block) -> None:
-        self._machine.running.fetching.block_repair.offer(block)
+        self._machine.running.block_repair.offer(block)
 
     def _repaired(self, block: Block) -> None:
         is_repaired = self._machine.chain.repair(block)
         self._trace.coverage["blocks repaired"] += is_repaired
         if is_repaired:
             self._watch.repaired(self._machine, block)
-        repair = self._machine.running.fetching.block_repair
+        repair = self._machine.running.block_repair
         self._machine.when_awake(partial(repair.written, block.index, is_repaired=is_repaired))
 
     def _scrub(self, scrubber: Scrubber) -> None:

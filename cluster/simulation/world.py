@@ -251,8 +251,7 @@ class World:
         return {
             machine.name: damaged
             for machine in self._members()
-            if machine.replica is not None
-            and (damaged := machine.replica.fetching.block_repair.damaged)
+            if machine.replica is not None and (damaged := machine.replica.block_repair.damaged)
         }
 
     def _heads(self) -> set[tuple[int, bytes]]:

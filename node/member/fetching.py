@@ -184,7 +184,7 @@ class Fetching:
         """The connection to `peer` broke."""
         self._catch_up.unreachable(peer)
 
-    def mend(self, now_us: int) -> tuple[Block | LookAgain, ...]:
+    def take_repairs(self, now_us: int) -> tuple[Block | LookAgain, ...]:
         """Requests damaged blocks; returns the blocks to put back, and those to read again."""
         if self.block_repair.is_idle:
             return ()

@@ -123,6 +123,7 @@ class Replica:
         self._recorded: list[Recorded] = []
         self._barriers = Barriers(timeout_us=raft.config.election_min_us)
         self.fetching = Fetching(raft, seeds or {}, seeds_index)
+        self.block_repair = self.fetching.block_repair
         self._changes = OpenChanges()
 
     @property
@@ -202,7 +203,7 @@ class Replica:
             self.raft.step(source, message)
         except DamagedBlockError as error:
             self.dropped["stands on a damaged block"] += 1
-            self.fetching.block_repair.note(error.index, error.what)
+            self.block_repair.note(error.index, error.what)
 
     def submit(self, *submissions: Submission) -> None:
         """Takes clients' transactions; canonical bytes, none of a reserved kind.
@@ -350,7 +351,7 @@ class Replica:
         # While the index is behind, nothing is fetched.
         if self._recent.transactions < RECENT_TRANSACTIONS:
             has_more = self.fetching.go_on(self._now_us) or has_more
-        repairs = self.fetching.mend(self._now_us)
+        repairs = self.fetching.take_repairs(self._now_us)
         ready = self.raft.ready()
         for block in ready.committed:
             self._apply(block)

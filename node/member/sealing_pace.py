@@ -23,8 +23,9 @@ GATHER_US: Final = 20_000
 """For so long at most clients are waited for, however long their block took."""
 ENOUGH: Final = 32
 """Once all but one in so many of those answered have sent again, the rest is not waited for."""
-CROWD: Final = 500
+LARGE_BATCH: Final = 500
 """More transactions in a block are those of batches, whose few senders nobody should wait for."""
+CROWD: Final = LARGE_BATCH  # its former name
 FILL_US: Final = 80_000
 """Until so long after the last block a batch waits for others that are being decoded."""
 MOST_SKIPPED: Final = 64
@@ -47,7 +48,7 @@ class Pace:
         """A block was applied, so as many clients, here and elsewhere, may send again."""
         if now_us >= self._gather_until_us:
             self._expected = self._due_back = 0
-        if count > CROWD:
+        if count > LARGE_BATCH:
             return
         if self._to_skip:
             self._to_skip -= 1
@@ -82,7 +83,7 @@ class Pace:
         how many blocks are to be committed, or to be applied at once. `decoding` transactions
         were received, and are about to be queued.
         """
-        if queued > CROWD and decoding > CROWD:
+        if queued > LARGE_BATCH and decoding > LARGE_BATCH:
             return max(now_us, self._sealed_us + FILL_US)
         due_back = self._due_back if now_us < self._gather_until_us else 0
         if queued + on_their_way + due_back < MANY_WAITING:

@@ -32,7 +32,7 @@ from bitnexus.node.identity import curve_public_z85
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.link import HANDSHAKE_MS, Link, LinkSettings
 from bitnexus.node.peers.resolver import Resolver, Route, look_up
-from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapGate, user_id
+from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub, cause_of
 from bitnexus.node.runtime.failure_guard import FailureGuard
 
@@ -184,7 +184,7 @@ class Transport:
         self._on_connect = on_connect
         self._look_up = look_up
         self._guard = FailureGuard(on_failure)
-        self._gate = ZapGate()
+        self._authenticator = ZapAuthenticator()
         self._addresses: dict[MemberId, str] = {}
         self._former_addresses: Mapping[MemberId, Collection[str]] = {}
         self._members: dict[str, MemberId] = {}  # by User-Id
@@ -234,7 +234,7 @@ class Transport:
         of the `unusable`, no more. Raises `IdentityError` for an id that is no Ed25519 key.
         """
         assert self._identity.public_key not in peers, "a member is no peer of itself"
-        self._gate.admit_only(peers)
+        self._authenticator.admit_only(peers)
         self._members = {user_id(member): member for member in peers}
         self._addresses, self._former_addresses = dict(peers), former
         if self._hub is not None:
@@ -249,7 +249,7 @@ class Transport:
             hub = SocketHub(asyncio.get_running_loop(), self._guard)
             self._hub = hub
             self._resolver = Resolver(hub, self._look_up)
-            self._open_gate(hub)
+            self._open_zap(hub)
             self._open_pull(hub, host, port, ipv6=family == socket.AF_INET6)
             self._connect(hub)
             undo.pop_all()
@@ -289,21 +289,21 @@ class Transport:
             self.counters.dropped_disconnected += 1
         return False
 
-    def _open_gate(self, hub: SocketHub) -> None:
-        gate = hub.socket(zmq.REP)
-        self._sockets.callback(gate.close)
-        gate.bind(ZAP_ENDPOINT)
-        self._sockets.callback(Reader(hub, gate, partial(self._answer_gate, gate)).close)
+    def _open_zap(self, hub: SocketHub) -> None:
+        zap = hub.socket(zmq.REP)
+        self._sockets.callback(zap.close)
+        zap.bind(ZAP_ENDPOINT)
+        self._sockets.callback(Reader(hub, zap, partial(self._answer_zap, zap)).close)
 
-    def _answer_gate(self, gate: zmq.Socket[bytes]) -> bool:
+    def _answer_zap(self, zap: zmq.Socket[bytes]) -> bool:
         try:
-            request = gate.recv_multipart(zmq.DONTWAIT)
+            request = zap.recv_multipart(zmq.DONTWAIT)
         except zmq.Again:
             return False
-        answer = self._gate.answer(request)
+        answer = self._authenticator.answer(request)
         if not answer.admitted:
             self.counters.refused_keys += 1
-        gate.send_multipart(answer, zmq.DONTWAIT)
+        zap.send_multipart(answer, zmq.DONTWAIT)
         return True
 
     def _open_pull(self, hub: SocketHub, host: str, port: int, *, ipv6: bool) -> None:
@@ -312,7 +312,7 @@ class Transport:
         pull.setsockopt(zmq.CURVE_SERVER, 1)
         pull.setsockopt(zmq.CURVE_SECRETKEY, self._identity.curve_secret_z85)
         pull.setsockopt(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
-        pull.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # otherwise: no gate, and everyone is let in
+        pull.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # else everyone is let in
         pull.setsockopt(zmq.MAXMSGSIZE, _MAX_FRAME_BYTES)
         pull.setsockopt(zmq.RCVHWM, _RECEIVE_HIGH_WATER_MARK)
         pull.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)

@@ -39,7 +39,7 @@ class ZapAnswer(NamedTuple):
         return self.status_code == b"200"
 
 
-class ZapGate:
+class ZapAuthenticator:
     """Admits the CURVE keys of the members it was given, and no other."""
 
     def __init__(self) -> None:
@@ -71,3 +71,6 @@ class ZapGate:
 def user_id(member: MemberId) -> str:
     """Return the User-Id on a member's connections: its id in hex."""
     return member.hex()
+
+
+ZapGate = ZapAuthenticator  # its former name

@@ -126,7 +126,7 @@ class Checkpointer:
                     await self._follow(store)
             except (psycopg.OperationalError, psycopg.InterfaceError) as error:
                 await self._wait_to_pass("postgres_unavailable", error)
-            except DamagedBlockError as error:  # the node mends it, and has an alarm of its own
+            except DamagedBlockError as error:  # the node repairs it, and raises its own alarm
                 await self._wait_to_pass("checkpoint_waits_for_repair", error)
             except (StorageError, psycopg.Error) as error:
                 await self._wait_for_repair(error)

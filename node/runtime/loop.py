@@ -198,7 +198,7 @@ class MemberLoop:
         await self._saver.close()
 
     @property
-    def is_crowded(self) -> bool:
+    def is_overloaded(self) -> bool:
         """Whether a transaction submitted now would wait too long."""
         return self._admission.refuses(self._load)
 
@@ -210,7 +210,7 @@ class MemberLoop:
     def submit(self, submission: Submission) -> None:
         """Takes a client's transactions, at the next pump; once it has stopped, nothing.
 
-        Whether they would wait too long was to be asked before they were read: see `is_crowded`.
+        Whether they would wait too long was to be asked before they were read: see `is_overloaded`.
         """
         if not self._running:
             return
@@ -281,7 +281,7 @@ class MemberLoop:
 
     def offer(self, block: Block) -> None:
         """A block that may be the sound copy of a damaged one, wherever it comes from."""
-        self._run(lambda: self._replica.fetching.block_repair.offer(block))
+        self._run(lambda: self._replica.block_repair.offer(block))
 
     async def wait_applied(self, beyond: int) -> int:
         """Waits until more than `beyond` is applied; how far that is."""
@@ -501,7 +501,7 @@ class MemberLoop:
     def _note_damage(self, error: DamagedBlockError) -> None:
         index, what = error.index, error.what
         while True:
-            if self._replica.fetching.block_repair.note(index, what):
+            if self._replica.block_repair.note(index, what):
                 self._chain.quarantine(index)
                 _log.error("block_damaged", index=index, what=what)
             # The header after it tells which block belongs here, unless that is damaged as well.
@@ -510,15 +510,13 @@ class MemberLoop:
             index, what = index + 1, "its header cannot be read"
 
     def _on_block_repaired(self, index: int, is_repaired: bool) -> None:  # noqa: FBT001 - a callback
-        self._run(
-            lambda: self._replica.fetching.block_repair.written(index, is_repaired=is_repaired)
-        )
+        self._run(lambda: self._replica.block_repair.written(index, is_repaired=is_repaired))
         if self._running:
             _log.warning("block_repaired" if is_repaired else "block_superseded", index=index)
             self._on_repaired()
 
     def _on_unrepaired(self, index: int, shortage: NoSpaceError) -> None:
-        self._run(lambda: self._replica.fetching.block_repair.unwritten(index, _clocks()[0]))
+        self._run(lambda: self._replica.block_repair.unwritten(index, _clocks()[0]))
         _log.error("no_room_for_repair", index=index, shortage=str(shortage))
 
 

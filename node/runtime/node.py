@@ -365,7 +365,7 @@ class Node:
     @property
     def is_full(self) -> bool:
         """Whether a submit would find no room, or wait too long: it need not even be read."""
-        return self._running and (self._replica.is_full or self._loop.is_crowded)
+        return self._running and (self._replica.is_full or self._loop.is_overloaded)
 
     @property
     def ready(self) -> bool:

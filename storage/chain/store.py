@@ -107,7 +107,7 @@ class ChainStore:
         self._hard_state = read_hard_state(environment)
         self._changes = read_changes(environment)
         self.owner = read_owner(environment)
-        """Whose promises it holds, as `take_up` was told; None where nothing tells."""
+        """Whose durable state it holds, as `take_up` was told; None where nothing tells."""
         self._proofs = HeaderProofs(environment, self._read_header)
         self._roster: tuple[list[int], Roster] | None = None
         self._heads: dict[int, TrustedHead] = {}
@@ -115,7 +115,7 @@ class ChainStore:
         self._newest = environment.read(self._read_first_head)
         self._tip = self._newest.tip
         self._left = (self._hard_state, self._tip, self._changes)
-        environment.on_write = self._put_witness
+        environment.on_write = self._put_write_marker
         self._has_saved = False
 
     @classmethod
@@ -213,7 +213,7 @@ class ChainStore:
         )
         parent = self._tip if truncate_from is None else self.tip(truncate_from - 1)
         check_links(parent.hash, parent.term, blocks)
-        if not self._has_saved:  # first one that promises nothing, see `storage.chain.write_marker`
+        if not self._has_saved:  # first a write that changes nothing: `storage.chain.write_marker`
             self._environment.write(lambda _txn: None, needed_bytes=0, may_use_reserve=True)
             self._has_saved = True
         if truncate_from is not None:
@@ -680,12 +680,12 @@ class ChainStore:
         self._changes = changes
         return tip
 
-    def _put_witness(self, txn: Transaction) -> None:
-        """Every write says what it leaves, and what this member has promised."""
+    def _put_write_marker(self, txn: Transaction) -> None:
+        """Every write says what it leaves, and this member's durable state."""
         hard_state, tip, changes = self._left
         is_restored = txn.get(RESTORED_KEY, db=self._databases[META]) is not None
-        promised = (hard_state, tip.index, tip.hash, tuple(changes))
-        marker = WriteMarker(txn.id(), *promised, is_restored=is_restored, owner=self.owner)
+        durable = (hard_state, tip.index, tip.hash, tuple(changes))
+        marker = WriteMarker(txn.id(), *durable, is_restored=is_restored, owner=self.owner)
         put_write_marker(txn, self._databases, marker)
         # Known before it is committed: whoever reads it then finds it here.
         self._heads[txn.id()] = self._newest = TrustedHead(tip, self._newest.parts)

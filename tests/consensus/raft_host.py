@@ -17,7 +17,7 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from tests.consensus.raft_chains import member_id, name_of
-from tests.consensus.raft_mail import describe
+from tests.consensus.raft_delivery import describe
 
 if TYPE_CHECKING:
     from bitnexus.consensus.block import Block

@@ -29,8 +29,8 @@ from tests.consensus.raft_chains import (
     name_of,
     sealer_of,
 )
+from tests.consensus.raft_delivery import MILLISECOND_US, Envelope, Weather, describe, without_time
 from tests.consensus.raft_host import Host, describe_save
-from tests.consensus.raft_mail import MILLISECOND_US, Envelope, Weather, describe, without_time
 
 WALL_US = 1_700_000_000_000_000
 STUCK = 20_000

@@ -214,7 +214,7 @@ def test_empty_save_changes_nothing():
 
 
 @pytest.mark.parametrize("index", [2, 5])
-def test_what_may_not_be_truncated(index):
+def test_committed_or_missing_block_is_not_truncated(index):
     """A committed block, and one that is not there."""
     log = log_with((1, 1, 1, 1), commit=2)
     with pytest.raises(AssertionError):

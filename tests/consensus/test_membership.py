@@ -81,7 +81,7 @@ def test_a_file_is_read():
     assert GENESIS == load_genesis(json.dumps(document()))
 
 
-def test_what_is_written_is_read_back():
+def test_written_file_is_read_back():
     """Writing and reading a file changes nothing, and the file is plain JSON for people."""
     text = dump_genesis(GENESIS)
 
@@ -296,7 +296,7 @@ def test_a_key_that_is_there_twice_is_refused(path, name):
         "{}\n{}",
     ],
 )
-def test_what_is_no_genesis_file_is_refused(text):
+def test_invalid_genesis_file_is_refused(text):
     """Whatever the text is, the error is the typed one, about the file as a whole."""
     with pytest.raises(GenesisError) as caught:
         load_genesis(text)

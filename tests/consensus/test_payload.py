@@ -43,7 +43,7 @@ FAULTY = [
 
 
 @pytest.mark.parametrize("payload", SOUND, ids=range(len(SOUND)))
-def test_what_is_sound_is_not_walked(payload, monkeypatch):
+def test_valid_payload_is_not_walked(payload, monkeypatch):
     """A walk takes ten times as long: 64 KiB of empty maps held a node's loop for 60 ms."""
     monkeypatch.setattr(payload_module, "_find_fault", None)
     encoded = encode_payload(payload)
@@ -52,7 +52,7 @@ def test_what_is_sound_is_not_walked(payload, monkeypatch):
 
 
 @pytest.mark.parametrize("payload", FAULTY, ids=range(len(FAULTY)))
-def test_what_has_a_fault_is_refused_with_its_place(payload):
+def test_invalid_payload_is_refused_with_the_path(payload):
     """However many sound containers stand around it; as a value and as bytes."""
     with pytest.raises(InvalidTransactionError, match=r"^payload"):
         encode_payload(payload)

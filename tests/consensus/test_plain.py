@@ -84,7 +84,7 @@ def test_plain_transactions_are_plain():
 
 
 @given(st.binary(min_size=24, max_size=60) | _ODD.map(lambda odd: [b"i" * 16, "u", "k", odd]))
-def test_what_is_not_lawful_is_never_plain(odd):
+def test_invalid_transaction_is_never_plain(odd):
     """Among lawful ones as well."""
     raw = odd if isinstance(odd, bytes) else msgspec.msgpack.encode(odd)
     if not is_lawful(raw):
@@ -125,7 +125,7 @@ def test_the_compiled_check_takes_all_that_is_canonical(text, count, depth):
     assert ["alice", "ü" * 128] == find_users(LIBRARY, raws).names()
 
 
-def test_whoever_checks_names_the_users():
+def test_both_checkers_name_the_users():
     """With the compiled part and without."""
     raws = [transaction(user_id=one) for one in ("alice", "böb")]
     assert ["alice", "böb"] == plain_user_ids(raws) == plain_user_ids_in_python(raws)

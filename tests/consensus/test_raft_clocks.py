@@ -4,7 +4,7 @@ import pytest
 
 from bitnexus.consensus.clocks import TOLERANCE_US
 from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_mail import SECOND_US
+from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import WALL_US, Network
 
 HOUR_US = 3_600 * SECOND_US
@@ -43,7 +43,7 @@ def test_a_leader_stamps_what_a_majority_agrees_to(size, errors_us, expected_us)
     assert right_us == pytest.approx(block.timestamp_us, abs=SECOND_US // 20)
 
 
-def test_a_wrong_clock_ends_with_its_reign():
+def test_a_wrong_clock_ends_with_its_require_leadership():
     """The next leader's blocks have the right time again."""
     network = lead_by(3, {"a": YEAR_US})
     network.propose("a", transaction(1))

@@ -15,7 +15,7 @@ from tests.consensus.raft_chains import (
     sealer_of,
     transaction,
 )
-from tests.consensus.raft_mail import SECOND_US
+from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import Network
 
 

@@ -10,7 +10,7 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.messages import PreVoteRequest, TimeoutNow, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US, SlowDisks
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, SlowDisks
 from tests.consensus.raft_network import Network, led_network
 
 # One slow disk

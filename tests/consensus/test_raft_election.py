@@ -18,7 +18,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.ready import HardState, Role
 from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, cut_off, led_network
 
 LAST_TERM = (1 << 63) - 1

@@ -20,7 +20,7 @@ from tests.consensus.raft_chains import (
     sealer_of,
     transaction,
 )
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, progress_of
 
 LONG = (1,) * 10 + (3,) * 30
@@ -206,7 +206,7 @@ def test_gap_is_ignored():
     assert (FAR, FAR) == (network["c"].log.last_index, network["c"].log.commit_index)
 
 
-def test_what_is_committed_is_taken_once():
+def test_committed_blocks_are_taken_once():
     """Blocks that come again, or were on their way twice, change nothing."""
     network = lagging()
     take(network, "c", 1, encoded(LONG[:20], 1))

@@ -17,7 +17,7 @@ from bitnexus.consensus.messages import (
 from bitnexus.consensus.ready import HardState, Role
 from bitnexus.consensus.send_after_save import REFUSED_PAUSE_US
 from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, led_network
 
 
@@ -149,7 +149,7 @@ def test_a_vote_waits_for_no_block():
     assert [VoteReply(2, granted=True, wall_us=0)] == network.sent("c", "b", VoteReply)
 
 
-def test_what_was_sealed_while_there_was_room_is_saved():
+def test_block_sealed_before_the_disk_filled_is_saved():
     """A margin is left for it: a disk without room for more holds nothing back."""
     network = led_network()
     index = network.propose("a", transaction(1)).index

@@ -11,7 +11,7 @@ from bitnexus.consensus.membership.changes import ChangeError, ChangeKind, Chang
 from bitnexus.consensus.messages import PreVoteRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US, SlowDisks
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, SlowDisks
 from tests.consensus.raft_network import Network, voters
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE

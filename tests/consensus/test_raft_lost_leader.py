@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.consensus.messages import Append, PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
-from tests.consensus.raft_mail import SlowDisks
+from tests.consensus.raft_delivery import SlowDisks
 from tests.consensus.raft_network import Network
 
 SECOND_US = 1_000_000
@@ -39,7 +39,7 @@ def test_a_split_vote_after_a_lost_leader_is_soon_resolved(size):
     assert network.run(SECOND_US, lambda: network.leader is not None)
 
 
-def test_who_cannot_lead_forgets_a_leader_that_it_does_not_hear():
+def test_member_that_cannot_lead_forgets_a_silent_leader():
     """Else it would never ask around for the one that leads now."""
     network = Network()
     network.elect("a")

@@ -13,7 +13,7 @@ from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKin
 from bitnexus.consensus.messages import Append, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import member_id, member_of
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, cut_off, led_network, voters
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE

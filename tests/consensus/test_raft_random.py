@@ -21,7 +21,7 @@ import pytest
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import NAMES, name_of, transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US, Weather
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Weather
 from tests.consensus.raft_network import Network
 
 SEEDS = (range(1, 26), pytest.param(range(26, 101), marks=pytest.mark.thorough))

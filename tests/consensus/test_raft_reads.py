@@ -16,7 +16,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, led_network
 
 

@@ -18,7 +18,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import name_of, transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import cut_off, led_network, voters
 
 ADD, REMOVE = ChangeKind.ADD, ChangeKind.REMOVE

@@ -17,7 +17,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.ready import HardState, Role
 from tests.consensus.raft_chains import append_of, log_of_terms, member_id, transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, led_network
 
 # Nothing leaves before its save
@@ -95,7 +95,7 @@ def test_answers_to_heartbeats_do_not_pile_up():
     assert [HeartbeatReply(2, 0, 0, 0, is_disk_full=False, wall_us=0)] == network.sent("a", "c")
 
 
-def test_what_comes_meanwhile_joins_the_next_save():
+def test_blocks_arriving_during_a_save_join_the_next():
     """One save at a time; the next takes all that gathered (group commit)."""
     network = led_network()
     for number in range(5):

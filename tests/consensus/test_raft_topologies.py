@@ -11,7 +11,7 @@ import pytest
 
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network
 
 RUNS = [
@@ -36,16 +36,16 @@ CUTS = {
 }
 
 
-def reign(network):
+def leadership(network):
     """Who leads, in which term."""
     leader = network.leader
     return (leader, network[leader].term) if leader else None
 
 
 def settles(network, *, is_busy):
-    """Whether one reign lasts five of the next fifteen seconds, and commits what there is."""
+    """Whether one leadership lasts five of the next fifteen seconds, and commits what there is."""
     end_us = network.now_us + 15 * SECOND_US
-    since_us, present = network.now_us, reign(network)
+    since_us, present = network.now_us, leadership(network)
     while network.now_us < end_us:
         committed = network.commit_index
         for name in network.up:
@@ -53,8 +53,8 @@ def settles(network, *, is_busy):
                 network.propose(name, transaction(network.now_us))
         network.run(SECOND_US // 2)
         works = network.commit_index > committed or not is_busy
-        if reign(network) != present or not works or present is None:
-            since_us, present = network.now_us, reign(network)
+        if leadership(network) != present or not works or present is None:
+            since_us, present = network.now_us, leadership(network)
         if network.now_us - since_us >= 5 * SECOND_US:
             return True
     return False
@@ -82,4 +82,4 @@ def test_cut_under_a_leader(case, seed, *, is_busy):
         network.run(100 * MILLISECOND_US)
         network.cut = set(cut)
         assert settles(network, is_busy=is_busy), f"after {leader}"
-        assert leader in "de" or (leader, 1) == reign(network)
+        assert leader in "de" or (leader, 1) == leadership(network)

@@ -15,7 +15,7 @@ import pytest
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.changes import ChangeKind
 from tests.consensus.raft_chains import transaction
-from tests.consensus.raft_mail import MILLISECOND_US, SlowDisks
+from tests.consensus.raft_delivery import MILLISECOND_US, SlowDisks
 from tests.consensus.raft_network import Network
 
 FOLDER = Path(__file__).parent / "transcripts"

@@ -5,7 +5,7 @@ from tests.consensus.raft_network import Network
 SECOND_US = 1_000_000
 
 
-def test_whom_the_leader_does_not_hear_is_told_to_fetch():
+def test_silent_follower_is_told_to_fetch():
     """It may hear all the same, and lack the block that says where the leader is since it moved."""
     network = Network()
     network.elect("a")

@@ -211,7 +211,7 @@ def test_name_of_a_former_member_may_return():
     assert refusal_of(chain.roster, chain.seal(raw)) is None
 
 
-def test_what_makes_no_sense_is_not_planned():
+def test_invalid_change_is_not_planned():
     """The latest membership decides."""
     chain = long_chain()
     with pytest.raises(ChangeError) as refusal:

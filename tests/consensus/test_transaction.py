@@ -88,7 +88,7 @@ def same(left, right):
 
 @PROPERTY
 @given(payload=payloads, user_id=texts.filter(bool), kind=st.sampled_from(["a", "k" * 64]))
-def test_what_is_given_is_what_is_recorded(payload, user_id, kind):
+def test_payload_is_recorded_as_given(payload, user_id, kind):
     """Every payload JSON could say comes back the same, in bytes that any member accepts."""
     raw = encode_transaction(transaction_id=IDENTIFIER, user_id=user_id, kind=kind, payload=payload)
 
@@ -210,7 +210,7 @@ def with_texts(value):
 
 @settings(PROPERTY, max_examples=500)
 @given(anything)
-def test_what_cannot_be_recorded_is_refused(payload):
+def test_unrecordable_value_is_refused(payload):
     """Whatever Python value is given, it comes back the same or raises the typed error."""
     try:
         raw = encode(payload)

@@ -218,7 +218,7 @@ def test_a_payload_from_elsewhere_is_refused(payload, field):
 @pytest.mark.parametrize(
     "text", ["\\u0000", "\\\\u0000", "Łódź ĄĆĘ ıİş אבג عربي", "é" * 60, "\x7f"]
 )
-def test_what_only_looks_suspicious_is_accepted(text):
+def test_text_that_only_resembles_a_fault_is_accepted(text):
     """Text whose bytes or whose JSON look like a fault is told from one, beside zeros too."""
     raw = encode({text: [text, 0, 256, 0.0, -1, 127, {}]})
 

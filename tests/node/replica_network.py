@@ -75,13 +75,13 @@ class ReplicaNetwork:
         self.saves_held = set()
         self.lost = []
         self._wire = deque()
-        self.seats = {bytes(key.verify_key): Host(key, MemoryChain(self.genesis)) for key in keys}
-        for host in self.seats.values():
+        self.hosts = {bytes(key.verify_key): Host(key, MemoryChain(self.genesis)) for key in keys}
+        for host in self.hosts.values():
             self.start(host.member)
 
     def start(self, member):
         """Starts a member from what its chain holds."""
-        host = self.seats[member]
+        host = self.hosts[member]
         recent = RecentIndex()
         sealer = Sealer(host.key, self.genesis.hash, self.random)
         raft = Raft(
@@ -102,13 +102,13 @@ class ReplicaNetwork:
 
     def crash(self, member):
         """Ends a member; a save under way is lost."""
-        host = self.seats[member]
+        host = self.hosts[member]
         host.replica = None
         host.save = None
 
     def isolate(self, member):
         """Cuts a member off, both ways."""
-        for other in self.seats:
+        for other in self.hosts:
             if other != member:
                 self.cut |= {(member, other), (other, member)}
 
@@ -119,7 +119,7 @@ class ReplicaNetwork:
     @property
     def running(self):
         """The replicas that run."""
-        return [host.replica for host in self.seats.values() if host.replica is not None]
+        return [host.replica for host in self.hosts.values() if host.replica is not None]
 
     @property
     def leader(self):
@@ -172,7 +172,7 @@ class ReplicaNetwork:
 
     def _pump_all(self):
         busy = False
-        for host in self.seats.values():
+        for host in self.hosts.values():
             if host.replica is None:
                 continue
             effects = host.replica.pump()
@@ -196,7 +196,7 @@ class ReplicaNetwork:
             return False
         source, target, raw = self._wire.popleft()
         message = decode_message(raw)
-        receiver = self.seats[target].replica
+        receiver = self.hosts[target].replica
         if receiver is None or (source, target) in self.cut or self.held(message):
             self.lost.append(message)
         else:
@@ -204,7 +204,7 @@ class ReplicaNetwork:
         return True
 
     def _save_one(self):
-        for host in self.seats.values():
+        for host in self.hosts.values():
             if host.save is None or host.replica is None or host.member in self.saves_held:
                 continue
             save, host.save = host.save, None

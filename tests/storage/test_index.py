@@ -81,7 +81,7 @@ def test_a_new_index_has_not_even_genesis(path, author):
     store.close()
 
 
-def test_what_is_applied_is_there_after_reopening(index, path, author):
+def test_applied_blocks_are_there_after_reopening(index, path, author):
     """Rows and how far they reach are written together."""
     blocks = [author.seal_for("alice", "bob"), author.seal(), author.seal_for("alice")]
     index.apply(blocks)

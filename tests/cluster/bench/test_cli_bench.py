@@ -169,7 +169,7 @@ def test_how_a_ledger_grew_is_not_compared(tmp_path: Path) -> None:
     assert (ExitCode.FAILED, []) == (refused.code, list(tmp_path.iterdir()))
 
 
-def test_what_took_long_is_shown_before_it_is_written(
+def test_results_are_shown_before_they_are_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def measured(*_: object, **__: object) -> Growth:

@@ -68,7 +68,7 @@ def test_a_connection_carries_one_request_at_a_time() -> None:
     assert first != second
 
 
-def test_who_finds_no_connection_gives_up() -> None:
+def test_client_without_a_connection_gives_up() -> None:
     """As any client does: it is not sent late, and counts as not answered."""
     loop = OpenLoop(due=[0.0, 0.1, 0.9], connections=1, seconds=2.0, pool_timeout_s=0.5)
     (first,) = loop.start_due(0.0)
@@ -92,7 +92,7 @@ def test_only_what_is_accepted_within_the_load_is_goodput() -> None:
     assert Tally(accepted=500) == loop.tally
 
 
-def test_what_is_accepted_while_the_load_settles_is_no_goodput() -> None:
+def test_goodput_leaves_out_the_warm_up() -> None:
     """A queue that fills takes more than is answered, and nothing of that is the server's speed."""
     loop = OpenLoop(due=[0.0, 0.0], connections=2, seconds=2.0, ramp_s=0.5)
     one, other = loop.start_due(0.0)
@@ -103,7 +103,7 @@ def test_what_is_accepted_while_the_load_settles_is_no_goodput() -> None:
     assert Tally(accepted=2) == loop.tally
 
 
-def test_what_is_refused_has_no_latency() -> None:
+def test_refused_requests_have_no_latency() -> None:
     """A quick refusal must not pass for quick work."""
     loop = OpenLoop(due=[0.0], connections=1, seconds=1.0)
     (connection,) = loop.start_due(0.0)
@@ -136,7 +136,7 @@ def test_an_idle_connection_that_breaks_fails_nothing() -> None:
     assert Tally() == loop.tally
 
 
-def test_what_is_not_answered_at_the_end_is_counted() -> None:
+def test_unanswered_requests_are_counted_at_the_end() -> None:
     """What was never sent, and what was sent in vain, in transactions."""
     loop = OpenLoop(due=[0.0, 0.1, 0.2, 0.3], connections=1, seconds=0.4, transactions=10)
     loop.start_due(0.4)

@@ -66,7 +66,7 @@ def test_a_load_with_errors_is_no_measurement(trouble: str) -> None:
         parse_output(WRK.format(trouble=trouble))
 
 
-def test_what_wrk_does_not_print_is_said() -> None:
+def test_missing_output_of_wrk_is_named() -> None:
     with pytest.raises(BenchError, match="printed no"):
         parse_output("wrk 9.9")
 
@@ -78,7 +78,7 @@ def test_without_wrk_there_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.asyncio
-async def test_what_needs_wrk_is_skipped_with_a_line_that_helps(
+async def test_workloads_that_need_wrk_are_skipped_with_a_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lone client of the echo needs none, and is measured."""
@@ -108,7 +108,9 @@ async def test_the_limits_of_the_machine_are_measured() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_fails_is_told_and_the_rest_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_workload_is_reported_and_the_run_goes_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """One limit cannot be measured, the next one is."""
 
     async def fail_once(folder: Path, plan: Plan, book: Book, wrk: Wrk | None) -> None:

@@ -100,7 +100,7 @@ def test_a_result_comes_back_from_its_file(tmp_path: Path) -> None:
         (msgspec.json.encode(result(format=2)), "of format 2"),
     ],
 )
-def test_what_is_no_result_is_refused(tmp_path: Path, content: bytes, why: str) -> None:
+def test_invalid_result_file_is_refused(tmp_path: Path, content: bytes, why: str) -> None:
     file = tmp_path / "result.json"
     file.write_bytes(content)
     with pytest.raises(BenchError, match=why):
@@ -159,7 +159,7 @@ def test_peers_are_compared_where_both_did_it() -> None:
     ]
 
 
-def test_who_speaks_a_protocol_of_its_own_is_held_beside_our_port_too() -> None:
+def test_peer_with_its_own_protocol_is_compared_with_the_client_port_too() -> None:
     """What it was asked in that protocol alone: HTTP beside HTTP, and each beside our HTTP."""
     peer = Subject("peer <1>", "9", "on disk", is_durable=True, own_protocol=(Workload.SINGLE_64,))
     port = [
@@ -235,7 +235,7 @@ def test_the_tables_tell_all(capsys: pytest.CaptureFixture[str]) -> None:
     assert "25.0 %" in shown
 
 
-def test_who_promises_less_is_marked_without_anybody_to_compare_with(
+def test_less_durable_peer_is_marked_even_when_measured_alone(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """Among the figures as among the ratios, and each says what it promises."""

@@ -217,7 +217,7 @@ def test_a_rolling_restart_waits_until_a_node_has_caught_up():
         (FaultKind.LOST_ANSWERS, {"answers cut off"}),
     ],
 )
-def test_what_clients_do_not_hear_is_lost_on_the_way(kind, lost):
+def test_only_calls_that_arrived_lose_their_answers(kind, lost):
     """Calls that never arrived have no answers to lose."""
     world = world_of(one_fault(kind, target="all"))
     until(world, 6.0)

@@ -113,7 +113,7 @@ def test_a_block_of_another_branch_is_found(store, author, blocks, index):
         ("terms", bytes(8), None),
     ],
 )
-def test_what_is_derived_is_reported_as_it_should_be(store, name, key, value):
+def test_wrong_derived_row_is_reported_with_its_right_value(store, name, key, value):
     """A wrong, missing or superfluous row of the tree or of the terms; put right, all is well."""
     before = store._environment.read(lambda txn: txn.get(key, db=store._databases[name]))
     put(store, name, key, value)

@@ -44,7 +44,7 @@ def test_a_slow_node_takes_fewer():
     assert busy(per_s=5_000, load=held(5_000)).refuses(held(2_501))
 
 
-def test_what_makes_no_full_block_is_never_refused():
+def test_load_below_a_full_block_is_never_refused():
     """However slow: who waits there waits for no one else."""
     admission = busy(per_s=100, load=held(5_000))
     assert admission.refuses(held(MAX_BLOCK_TRANSACTIONS))
@@ -58,8 +58,8 @@ def test_large_transactions_fill_a_block_by_their_bytes():
     assert busy(per_s=100, load=large).refuses(large)
 
 
-def test_what_little_was_asked_says_nothing_of_what_can_be_done():
-    """A node with three transactions a second must not refuse the first crowd."""
+def test_low_demand_is_not_taken_for_low_capacity():
+    """A node with three transactions a second must not refuse the first burst."""
     assert not busy(per_s=100, load=FEW).refuses(held(50_000))
 
 
@@ -80,8 +80,8 @@ def test_a_pause_counts_for_nothing():
     assert pytest.approx(250_000, rel=0.01) == admission.wait_us(held(10_000))
 
 
-def test_a_crowd_that_is_soon_served_shows_that_a_slow_time_is_over():
-    """What a stall of the disk has left behind must not refuse crowds for ever.
+def test_a_burst_that_is_soon_served_shows_that_a_slow_time_is_over():
+    """What a stall of the disk has left behind must not refuse bursts for ever.
 
     Those taken meanwhile never fill blocks for as long as a sample takes: the queue is empty then.
     """
@@ -94,15 +94,15 @@ def test_a_crowd_that_is_soon_served_shows_that_a_slow_time_is_over():
     assert not admission.refuses(held(20_000))
 
 
-def test_what_was_answered_before_a_crowd_came_is_no_slowness():
-    """The first blocks of a crowd take a while to be answered, and only a few others are."""
+def test_answers_before_a_burst_do_not_lower_the_capacity():
+    """The first blocks of a burst take a while to be answered, and only a few others are."""
     admission = busy(per_s=100, load=FEW)
     work(admission, per_s=100, load=held(10_000), seconds=0.1, now_us=2_000_000)
     assert not admission.refuses(held(10_000))
 
 
-def test_what_expires_says_nothing_of_the_speed():
-    """A crowd whose time is up is gone, and was not answered."""
+def test_expired_calls_do_not_change_the_capacity():
+    """A burst whose time is up is gone, and was not answered."""
     admission = busy(per_s=PER_S, load=held(10_000))
     admission.observe(60_000_000, FEW, 0)
     assert not admission.refuses(held(20_000))

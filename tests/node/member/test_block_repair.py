@@ -66,7 +66,7 @@ def test_a_block_is_asked_for_by_its_hash_and_put_back(blocks):
     )
 
 
-def test_what_is_still_in_memory_is_asked_of_nobody(blocks):
+def test_block_in_memory_is_repaired_without_a_peer(blocks):
     """The nearest sound copy is this member's own."""
     repair = repair_of(blocks, held=blocks[5])
     repair.note(5, "rot")
@@ -103,7 +103,7 @@ def test_answers_that_nobody_asked_for_are_another_ones(blocks):
     assert not repair.arrived(target, reply(blocks[6], first=6))
 
 
-def test_what_nobody_has_is_named_and_asked_for_again(blocks):
+def test_block_that_no_peer_has_is_named_and_requested_again(blocks):
     """After a round in vain the alarm names the block and those asked; the rounds never end."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
@@ -144,7 +144,7 @@ def test_few_blocks_are_asked_for_at_one_time(blocks):
     assert MAX_ASKED == len(repair.go_on(0, PEERS, last_index=LAST))
 
 
-def test_what_was_cut_off_is_missed_by_nobody(blocks):
+def test_truncated_block_is_not_requested(blocks):
     """A lawful truncation ends the search for a block that was damaged."""
     repair = repair_of(blocks)
     repair.note(5, "rot")

@@ -40,7 +40,7 @@ def test_the_leader_is_asked_where_nobody_else_answers(catch_up):
         assert now_us <= 2 * ANSWER_TIMEOUT_US
 
 
-def test_who_stays_silent_is_asked_less_and_less(catch_up):
+def test_requests_to_a_silent_peer_back_off(catch_up):
     """Each time after twice as long; and as soon as ever once it has answered."""
     asked_at = [
         now_us
@@ -73,14 +73,14 @@ def sole(catch_up, now_us):
     return [target for target, _ in requests][:1]
 
 
-def test_who_is_connected_is_asked_first(catch_up):
+def test_connected_peer_is_asked_first(catch_up):
     """Nobody waits for an answer from those that are known to be away."""
     catch_up.heard(TWO)
     catch_up.heard(LEADER)
     assert [TWO] == asked(catch_up, 0)
 
 
-def test_what_was_asked_of_a_broken_connection_is_asked_of_another(catch_up):
+def test_request_on_a_broken_connection_goes_to_another_peer(catch_up):
     """At once, not only after the time for an answer is over."""
     catch_up.heard(ONE)
     catch_up.heard(LEADER)
@@ -121,7 +121,7 @@ def test_nothing_is_kept_of_who_sent_a_bad_block(catch_up):
     assert commit_index + 1 in {request.first for _, request in requests}
 
 
-def test_who_speaks_and_does_not_answer_is_asked_less_and_less(catch_up):
+def test_requests_back_off_from_a_peer_that_speaks_but_does_not_answer(catch_up):
     """It may have moved: what it says arrives here, and nothing arrives there.
 
     Others that have said nothing are asked meanwhile.
@@ -140,7 +140,7 @@ def test_who_speaks_and_does_not_answer_is_asked_less_and_less(catch_up):
     assert seen.count(ONE) <= 4
 
 
-def test_who_speaks_and_does_not_answer_is_asked_again_before_long(catch_up):
+def test_peer_that_speaks_but_does_not_answer_is_asked_again_soon(catch_up):
     """Where it was only the way there that was cut, however long."""
     asked_at = []
     for now_us in range(0, 30 * ANSWER_TIMEOUT_US, STEP_US):

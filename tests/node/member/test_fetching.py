@@ -89,7 +89,7 @@ def test_a_member_that_moves_is_looked_for_where_it_was_until_that_is_committed(
     assert after == fetching.peers[moving]
 
 
-def test_who_has_moved_is_looked_for_where_it_was_as_well(network):
+def test_moved_peer_is_tried_at_its_former_addresses_too(network):
     """The latest place first, and none that another member has by now."""
     leader, follower = network.leader, network.followers()[0].raft
     first = _member(network, follower.member)
@@ -177,7 +177,7 @@ def test_a_late_answer_to_a_repair_commits_nothing():
     assert catch_up.take(0, SLICE_BYTES) is None
 
 
-def test_what_is_committed_is_told_with_the_term_that_it_is_known_by():
+def test_commit_index_is_told_with_the_term_it_is_known_by():
     """Of seven, c learns of a commit in term 4 and has not saved that term; b still follows a."""
     logs = {name: [1, 2] if name in "cde" else [1] for name in "abcdefg"}
     states = dict.fromkeys("abcefg", HardState(term=2, commit_index=1))

@@ -1,7 +1,7 @@
-"""Twice the load costs no goodput: the door of a node and what is behind it, in virtual time.
+"""Twice the load costs no goodput: a node with its admission control, in virtual time.
 
 Batches arrive, wait until one is read at a time, and are answered a while later: as at a node whose
-processor is the narrow place. The door, the member's loop and its submissions are the shipped ones.
+processor is the bottleneck. Admission, the member's loop and its submissions are the shipped ones.
 """
 
 import asyncio
@@ -94,7 +94,7 @@ class Committing:
 
 
 class Node:
-    """A member behind its door, and batches that wait to be read."""
+    """A member with its admission control, and batches that wait to be read."""
 
     def __init__(self, clock):
         self.clock = clock
@@ -108,7 +108,7 @@ class Node:
         """As long as it takes to read a batch; so many are offered meanwhile."""
         self.clock.now_us += READ_US
         for _ in range(offered):
-            if not self.loop.is_crowded:
+            if not self.loop.is_overloaded:
                 self.unread.append(self.clock.now_us)
         if self.unread and not self.replica.is_stalled:
             self.longest_us = max(self.longest_us, self.clock.now_us - self.unread.popleft())
@@ -152,7 +152,7 @@ def test_more_than_can_be_done_costs_no_goodput(node, multiple):
     """Whoever is let in is answered.
 
     Judged again once it is read, by those who came after it, it would be refused after all: that
-    looks like slowness, which shuts the door further.
+    looks like slowness, which refuses even more.
     """
     seconds = asyncio.run(work(node, multiple=multiple, seconds=6))[2:]
     assert min(second.answered for second in seconds) >= 0.9 * BATCH * STEPS_PER_S

@@ -4,10 +4,10 @@ import pytest
 
 from bitnexus.node.member.sealing_pace import (
     APART_US,
-    CROWD,
     ENOUGH,
     FILL_US,
     GATHER_US,
+    LARGE_BATCH,
     MANY_WAITING,
     MOST_SKIPPED,
     Pace,
@@ -37,7 +37,7 @@ def test_few_are_sealed_at_once(queued, on_their_way):
 
 
 @pytest.mark.parametrize(("queued", "on_their_way"), [(1, MANY_WAITING - 1), (MANY_WAITING, 0)])
-def test_a_crowd_has_one_block_under_way(queued, on_their_way):
+def test_many_clients_have_one_block_under_way(queued, on_their_way):
     """The next one waits for it, but not for a slow one."""
     pace = Pace()
     pace.sealed(NOW_US)
@@ -50,10 +50,10 @@ def test_a_crowd_has_one_block_under_way(queued, on_their_way):
 @pytest.mark.parametrize(
     ("queued", "decoding", "since_us", "waits"),
     [
-        (CROWD + 1, CROWD + 1, FILL_US - 1, True),
-        (CROWD + 1, CROWD + 1, FILL_US + 1, False),
-        (CROWD + 1, CROWD, 1, False),
-        (CROWD, CROWD + 1, 1, False),
+        (LARGE_BATCH + 1, LARGE_BATCH + 1, FILL_US - 1, True),
+        (LARGE_BATCH + 1, LARGE_BATCH + 1, FILL_US + 1, False),
+        (LARGE_BATCH + 1, LARGE_BATCH, 1, False),
+        (LARGE_BATCH, LARGE_BATCH + 1, 1, False),
     ],
 )
 def test_a_batch_waits_for_one_that_is_being_decoded(queued, decoding, since_us, waits):
@@ -88,7 +88,7 @@ def test_nobody_is_waited_for_longer_than_a_block_takes():
     assert pace.due_us(NOW_US, queued=1, on_their_way=0, under_way=0) == NOW_US + GATHER_US
 
 
-def test_whoever_does_not_come_back_is_not_waited_for_twice():
+def test_absent_clients_are_not_waited_for_twice():
     """What was due before counts no longer once its time is over."""
     pace = pace_after(100)
     later_us = NOW_US + TOOK_US
@@ -98,7 +98,7 @@ def test_whoever_does_not_come_back_is_not_waited_for_twice():
 
 
 def test_answers_that_follow_each_other_are_waited_for_together():
-    """Two blocks answered one after the other are one crowd."""
+    """Two blocks answered one after the other are waited for together."""
     pace = pace_after(50)
     pace.answered(50, NOW_US + 100)
     pace.arrived(50)
@@ -108,7 +108,7 @@ def test_answers_that_follow_each_other_are_waited_for_together():
 
 def test_nobody_waits_for_those_who_sent_batches():
     """A client beside an import would wait for the importer's next batch."""
-    pace = pace_after(CROWD + 1)
+    pace = pace_after(LARGE_BATCH + 1)
     assert pace.due_us(NOW_US, queued=1, on_their_way=0, under_way=0) == NOW_US
 
 

@@ -168,9 +168,9 @@ def test_restart_of_all_remembers_every_id(network):
     """After a full restart a retry is answered with the original receipt, not recorded again."""
     first = network.submit(network.elect(), transaction(1))
     network.run_for(100_000)
-    for member in network.seats:
+    for member in network.hosts:
         network.crash(member)
-    for member in network.seats:
+    for member in network.hosts:
         network.start(member)
     leader = network.elect()
     network.run_for(100_000)
@@ -280,7 +280,7 @@ def test_late_refusal_does_not_answer_a_later_call(network, leader):
     assert isinstance(outcomes[0], Receipt)
 
 
-def test_what_was_accepted_outlives_a_full_leader(network, leader):
+def test_accepted_transaction_outlives_a_full_leader(network, leader):
     """A 202 is kept and offered again when the leader had no room for it."""
     follower = network.followers()[0]
     network.held = lambda message: isinstance(message, Forward)
@@ -414,7 +414,7 @@ def test_alarm_refuses_submits(network, leader):
     assert [RefusalReason.UNAVAILABLE] == refusal_reasons(outcomes)
 
 
-def test_what_is_sealed_asks_for_no_further_pump(network, leader):
+def test_sealed_block_asks_for_no_further_pump(network, leader):
     """Nothing gathers any more: the loop would set a timer, and pump in vain, at each block."""
     network.submit(leader, transaction(1))
     leader.pump()
@@ -438,7 +438,7 @@ def test_clients_who_come_back_share_a_block(network, leader):
     """Those of a follower as well: the first waits for the others, and the last for nobody."""
     network.settle()
     follower = network.followers()[0]
-    network.saves_held.update(network.seats)
+    network.saves_held.update(network.hosts)
     answers = network.submit(follower, *map(transaction, range(1, 9)))
     network.run_for(20_000)
     network.saves_held.clear()

@@ -78,12 +78,12 @@ def test_one_of_many_callers_may_leave_before_all_is_offered(network, leader, co
         heard.update(enumerate(outcomes, slot))
 
     raws = [transaction(number) for number in range(count)]
-    crowd = Submission(raws, wait=Wait.COMMITTED, on_settled=hear, on_end=ended.append)
-    member.expire(crowd, 1)
-    member.submit(crowd)
+    batch = Submission(raws, wait=Wait.COMMITTED, on_settled=hear, on_end=ended.append)
+    member.expire(batch, 1)
+    member.submit(batch)
     network.settle()
     unknown = heard.pop(1)
     assert isinstance(unknown, Refusal)
     assert {Receipt} == {type(one) for one in heard.values()}
     assert count - 1 == len(heard) == len(network.committed_ids(leader))
-    assert {crowd} == set(ended)
+    assert {batch} == set(ended)

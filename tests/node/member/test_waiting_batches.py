@@ -151,8 +151,8 @@ def test_each_run_of_a_batch_can_be_heard_of_at_once():
         heard.append((slot, [one.position for one in outcomes if isinstance(one, Receipt)]))
 
     raws = [transaction(number) for number in range(1, 6)]
-    crowd = Submission(raws, wait=Wait.COMMITTED, on_settled=hear)
-    waiting.add_whole([crowd], sum(map(len, raws)), is_queued=True)
+    batch = Submission(raws, wait=Wait.COMMITTED, on_settled=hear)
+    waiting.add_whole([batch], sum(map(len, raws)), is_queued=True)
     other = Submission([raws[3]], wait=Wait.COMMITTED, on_done=lambda _outcomes: None)
     waiting.add(other.ids[0], Waiter(raws[3], other, 0))
     for block in (seal(*raws[:2]), seal(*raws[2:])):
@@ -169,18 +169,18 @@ def test_one_caller_of_many_may_give_up():
         heard.update(enumerate(outcomes, slot))
 
     raws = [transaction(number) for number in (1, 2, 1, 3)]
-    crowd = Submission(raws, wait=Wait.COMMITTED, on_settled=hear)
+    batch = Submission(raws, wait=Wait.COMMITTED, on_settled=hear)
     for slot, raw in enumerate(raws):
-        waiting.add(crowd.ids[slot], Waiter(raw, crowd, slot))
-    waiting.expire(crowd, 0)
-    waiting.expire(crowd, 1)
+        waiting.add(batch.ids[slot], Waiter(raw, batch, slot))
+    waiting.expire(batch, 0)
+    waiting.expire(batch, 1)
     assert {transaction(1), transaction(3)} == {waiting.raw_of(wanted) for wanted in waiting}
     block = seal(transaction(3), transaction(1))
     waiting.settle_block(block, ids_of(block))
     unknown = [slot for slot, one in heard.items() if isinstance(one, Refusal)]
     places = {slot: one.position for slot, one in heard.items() if isinstance(one, Receipt)}
     assert ([0, 1], {2: 1, 3: 0}) == (unknown, places)
-    assert (0, 0, False) == (len(waiting), waiting.size_bytes, crowd.is_held)
+    assert (0, 0, False) == (len(waiting), waiting.size_bytes, batch.is_held)
 
 
 def play(random, *, as_whole):

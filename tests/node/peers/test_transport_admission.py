@@ -10,7 +10,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.node.identity import Identity, IdentityError
 from bitnexus.node.peers.transport import MAX_PAYLOAD_BYTES
-from bitnexus.node.peers.zap import ZapGate
+from bitnexus.node.peers.zap import ZapAuthenticator
 from tests.node.transport_members import (
     CLUSTER,
     DEADLINE_S,
@@ -190,7 +190,7 @@ async def test_a_peer_without_a_key_is_refused(members):
 )
 def test_the_gate_admits_by_curve_key_alone(mechanism, credentials):
     """Nothing but a member's CURVE key opens the gate, and every answer names its request."""
-    gate = ZapGate()
+    gate = ZapAuthenticator()
     gate.admit_only([Identity.of(SigningKey.generate()).public_key])
     answer = gate.answer([b"1.0", b"7", b"", b"127.0.0.1", b"", mechanism, *credentials])
     assert (b"7", b"400", b"") == (answer.request_id, answer.status_code, answer.user_id)

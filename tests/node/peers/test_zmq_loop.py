@@ -76,7 +76,7 @@ async def test_all_that_waits_is_read(pipe, count):
 
 
 @pytest.mark.asyncio
-async def test_what_comes_later_is_read(pipe):
+async def test_later_message_is_read(pipe):
     """An edge wakes the reader after it has once found nothing."""
     reader = pipe.read(ignore)
     await turn()

@@ -492,7 +492,7 @@ async def test_it_waits_for_a_database_that_is_away_and_comes_back(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_what_the_database_refuses_raises_the_alarm(database, chain):
+async def test_refusal_by_the_database_raises_the_alarm(database, chain):
     """A role without the right to create anything is for a person to repair, not to retry."""
     with psycopg.connect(database, autocommit=True) as connection:
         connection.execute("DROP ROLE IF EXISTS reader")

@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.node.runtime.clock_alarm import ClockLog
 from bitnexus.node.runtime.status import alarms_of
-from tests.consensus.raft_mail import SECOND_US
+from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import Network
 
 

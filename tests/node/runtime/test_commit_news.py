@@ -63,7 +63,7 @@ async def test_an_append_to_one_follower_leaves_the_news_for_the_other():
 
 
 @pytest.mark.parametrize("asking", [Forward(1, (b"",)), ReadRequest(1, 1)])
-async def test_whose_clients_wait_is_told_at_once(asking):
+async def test_follower_with_waiting_clients_is_told_at_once(asking):
     """It forwarded for them, or asked for a read; others still wait."""
     desk = Desk()
     desk.news.received(ANNE, asking)
@@ -73,12 +73,12 @@ async def test_whose_clients_wait_is_told_at_once(asking):
 
 
 @pytest.mark.parametrize("urgent", [news(7, contact_round=1), news(7, fetch_through=5)])
-async def test_what_says_more_than_a_commit_leaves_at_once(urgent):
+async def test_heartbeat_with_more_than_a_commit_leaves_at_once(urgent):
     """A contact that is to be echoed, and whom to fetch from."""
     assert not Desk().news.holds(ANNE, urgent)
 
 
-async def test_who_stops_tells_nothing_more():
+async def test_stopped_member_sends_no_news():
     """Its sockets may be closed by then."""
     desk = Desk()
     assert desk.news.holds(ANNE, news(7))

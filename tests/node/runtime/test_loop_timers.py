@@ -103,7 +103,7 @@ class Clocked(Gathering):
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_what_came_during_a_stall_is_read_before_time_passes(run):
+def test_messages_from_a_stall_are_read_before_time_passes(run):
     """Else a follower would take its own pause for the silence of its leader."""
     order = []
 
@@ -165,7 +165,7 @@ def test_a_loop_that_is_always_late_is_pumped_all_the_same():
     replica = Gathering()
     replica.has_timed_out = True
 
-    async def crowd():
+    async def burst():
         loop = asyncio.get_running_loop()
         left = 20
         is_over = asyncio.Event()
@@ -184,7 +184,7 @@ def test_a_loop_that_is_always_late_is_pumped_all_the_same():
             work()
             await is_over.wait()
 
-    uvloop.run(crowd())
+    uvloop.run(burst())
     assert replica.pumps >= 5
 
 
@@ -206,7 +206,7 @@ def test_a_wait_takes_no_more_than_a_pump_or_two():
 
 
 @pytest.mark.asyncio
-async def test_who_gives_up_just_as_a_block_is_applied_is_cancelled():
+async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
     """Both happen in one turn of the event loop, before the waiting task hears of either."""
     replica = Gathering()
     async with running(replica) as loop:
@@ -220,7 +220,7 @@ async def test_who_gives_up_just_as_a_block_is_applied_is_cancelled():
 
 
 @pytest.mark.asyncio
-async def test_who_gives_up_leaves_nothing_behind():
+async def test_cancelled_waiter_leaves_nothing_behind():
     """Nothing may be applied for hours, and one leader may lead for months."""
     loop = member_loop(Gathering())
     tasks = [asyncio.create_task(wait) for wait in (loop.wait_applied(0), loop.wait_leader_news())]

@@ -62,7 +62,7 @@ def test_all_are_in_step_who_report():
     assert {REPORT} == {decode_report(raw) for _, raw in stage.sent}
 
 
-def test_who_falls_silent_is_named_and_becomes_an_alarm():
+def test_silent_member_is_named_and_raises_an_alarm():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.pass_time(2, c=REPORT)
@@ -104,7 +104,7 @@ def test_without_a_leader_it_says_whether_a_majority_is_there():
     assert stage.watch.alarms[-1].startswith("LEADERLESS: there has been no leader for 10 s")
 
 
-def test_who_lacks_what_is_a_second_old_is_behind():
+def test_member_without_blocks_a_second_old_is_behind():
     stage = Stage()
     report = msgspec.structs.replace(REPORT, commit_index=200, applied_index=200)
     slow = msgspec.structs.replace(report, applied_index=80)
@@ -161,7 +161,7 @@ def test_the_core_and_older_members_drop_a_report():
         decode_message(encode_report(REPORT))
 
 
-def test_what_is_no_report_is_left_to_the_core():
+def test_message_that_is_no_report_is_left_to_the_core():
     later = msgspec.msgpack.encode(["Report", *msgspec.structs.astuple(REPORT), "new field"])
     assert REPORT == decode_report(later)
     wrong = msgspec.msgpack.encode(["Report", -1, 0, 5, 9, "", [], ""])

@@ -104,7 +104,7 @@ async def test_a_lone_member_of_three_answers_unknown(tmp_path):
 @pytest.mark.asyncio
 async def test_a_direct_call_is_refused_at_the_door(node, monkeypatch):
     """As calls over the ports are, which ask before they read what is sent."""
-    monkeypatch.setattr(MemberLoop, "is_crowded", property(lambda _loop: True))
+    monkeypatch.setattr(MemberLoop, "is_overloaded", property(lambda _loop: True))
     with pytest.raises(RefusedError) as refused:
         await node.record_transaction(user_id="ada", kind="note", payload=1)
     assert RefusalReason.QUEUE_FULL is refused.value.refusal.reason
