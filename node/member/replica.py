@@ -528,7 +528,10 @@ class Replica:
         self._tail.difference_update(ids)
         before = len(self._pending)
         self._pending.settle_block(block, ids)
-        self.transactions_answered += before - len(self._pending)
+        left = len(self._pending)
+        self.transactions_answered += before - left
+        if before and not left:
+            self._resends.clear()  # each would wake this member, to find nothing
         if self._leadership is not None:
             self._pace.answered(len(ids), self._now_us)
 

@@ -157,7 +157,7 @@ MEMBERSHIP_DEFECTS = (
         "a learner believes in a lost leader",
         (Raft, "_campaign", believes_in_lost_leader),
         found_by="not the members that are wanted",
-        first_seed=3554,
+        first_seed=32,
     ),
     defect(
         "those that are gone are asked again and again",
@@ -176,7 +176,7 @@ MEMBERSHIP_DEFECTS = (
     defect(
         "a leader that moved tells those it does not hear nothing",
         (Leadership, "_heartbeat", tells_the_silent_nothing),
-        found_by="not the members that are wanted",
-        first_seed=1897,
+        found_by="not the members that are wanted|no read",
+        first_seed=10,
     ),
 )

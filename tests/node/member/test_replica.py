@@ -90,6 +90,15 @@ def test_same_id_with_other_content_is_refused_and_not_recorded(network, leader)
     assert transaction(1, "first") == network.chain_of(leader)[-1].transactions[0]
 
 
+def test_a_member_whose_clients_are_answered_does_not_wake_to_resend(network, leader):
+    for number, replica in enumerate((leader, network.followers()[0])):
+        outcomes = network.submit(replica, transaction(number))
+        assert replica._resends.due_us < NEVER_US
+        network.run_for(100_000)
+        assert isinstance(outcomes[0], Receipt)
+        assert replica._resends.due_us == NEVER_US
+
+
 def test_a_batch_shares_its_block_with_one_that_was_being_decoded(network, leader):
     network.submit(leader, transaction(0))
     network.settle()
