@@ -3,8 +3,9 @@
 A step of a handshake takes the loop a millisecond or so, some certificates several, and hundreds
 that come at one moment would keep heartbeats waiting, whoever held them back until then. So what a
 newcomer says reaches TLS only when it has a turn of the loop for it, each time anew. Until all is
-agreed on it counts among those who are about to come in. Relies on OpenSSL through the loop,
-whose TLS takes what is read as any protocol with buffers of its own does.
+agreed on it counts among those who are about to come in. A semaphore around whole handshakes would
+not do: a few silent clients would hold all of it. Relies on OpenSSL through the loop, whose TLS
+takes what is read as any protocol with buffers of its own does.
 """
 
 from __future__ import annotations

@@ -92,8 +92,12 @@ class Replica:
         limits: QueueLimits,
         seeds: Mapping[MemberId, Member] | None = None,
         seeds_index: int = 0,
+        decoding: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`lookup` answers for all that is applied; for the seeds see `Fetching`."""
+        """`lookup` answers for all that is applied; for the seeds see `Fetching`.
+
+        `decoding` estimates how many transactions are about to be submitted; see `Pace`.
+        """
         self.raft = raft
         self.dropped: Counter[str] = Counter()
         self.transactions_applied = 0
@@ -110,8 +114,7 @@ class Replica:
         self._pace = Pace()
         self.seal_us = NEVER_US
         """When the next pump is to seal what gathers, if no event brings one sooner."""
-        self.decoding = 0
-        """How many transactions of clients are about to be submitted, at a guess; see `Pace`."""
+        self._decoding = decoding
         self._leadership: Leadership | None = None
         self._leader: MemberId | None = None
         self._leader_term = 0
@@ -456,7 +459,7 @@ class Replica:
                     queued=len(self._mempool),
                     on_their_way=len(self._tail),
                     under_way=log.last_index - log.commit_index + self.raft.has_committed,
-                    decoding=self.decoding,
+                    decoding=self._decoding(),
                 )
                 if due_us > self._now_us:
                     self.seal_us = due_us

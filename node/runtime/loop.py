@@ -88,7 +88,6 @@ class MemberLoop:
         on_repaired: Callable[[], None],
         on_failure: Callable[[BaseException], None],
         admission: Admission,
-        decoding: Callable[[], int] = lambda: 0,
     ) -> None:
         """Nothing runs before `start`.
 
@@ -101,7 +100,6 @@ class MemberLoop:
             on_repaired: called when a block that was damaged can be read again.
             on_failure: takes the exception that must stop the node.
             admission: says when a call's transactions would wait too long.
-            decoding: says how many transactions were received and are not submitted yet.
         """
         self.dropped: Counter[str] = Counter()
         self._replica = replica
@@ -129,7 +127,6 @@ class MemberLoop:
         self._submitted: list[Submission] = []
         self._submitted_count = self._submitted_bytes = self._worst_stall_us = 0
         self._admission = admission
-        self._decoding = decoding
         self._applied_waiters: dict[asyncio.Future[None], None] = {}
         self._leader_waiters: dict[asyncio.Future[None], None] = {}
         self._leader_seen: MemberId | None = None
@@ -361,7 +358,6 @@ class MemberLoop:
             self._replica.tick(now_us, wall_us)
             if has_taken := bool(self._submitted):
                 self._replica.submit(*self._take_submitted())
-            self._replica.decoding = self._decoding()
             effects = self._replica.pump()
             for target, channel, message in effects.envelopes:
                 if not self._news.holds(target, message):

@@ -441,6 +441,7 @@ class Node:
             limits=QueueLimits(config.queue_transactions, config.queue_bytes),
             seeds=self._bootstrap.seeds,
             seeds_index=self._bootstrap.seeds_index,
+            decoding=lambda: self.decoding,
         )
         self._disk_space = ChainDiskSpace(self._chain, config)
         self._loop = MemberLoop(
@@ -454,7 +455,6 @@ class Node:
             admission=Admission(
                 wait_us=config.queue_wait_ms * MICROS_PER_MILLI, arriving=lambda: self.arriving
             ),
-            decoding=lambda: self.decoding,
         )
         opened.push_async_callback(self._loop.close)
         self._calls = Calls(offer=self._loop.submit, expire=self._replica.expire)

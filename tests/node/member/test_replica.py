@@ -102,10 +102,10 @@ def test_a_member_whose_clients_are_answered_does_not_wake_to_resend(network, le
 def test_a_batch_shares_its_block_with_one_that_was_being_decoded(network, leader):
     network.submit(leader, transaction(0))
     network.settle()
-    leader.decoding = 600
+    leader._decoding = lambda: 600
     network.submit(leader, *map(transaction, range(1, 601)))
     network.settle()
-    leader.decoding = 0
+    leader._decoding = lambda: 0
     network.submit(leader, *map(transaction, range(601, 1_201)))
     network.run_for(100_000)
     assert 1_200 == len(network.chain_of(leader)[-1].transactions)
