@@ -286,6 +286,9 @@ class Members:
                 self._saving.append(member)
 
 
+Seat = Host  # its former name
+
+
 def _host(key: SigningKey, genesis: Block, random: Random) -> Host:
     chain = MemoryChain(genesis)
     recent = RecentIndex()

@@ -69,4 +69,8 @@ class Deadlines(Generic[Item]):
             self._wake_at(min(self._due))
         with ExitStack() as ending:
             for item in reversed(due):
-                ending.callback(self._end, item)
+                ending.callback(self._end_if_open, item)
+
+    def _end_if_open(self, item: Item) -> None:
+        if item in self._grain_of:  # the end of another one may have discarded it
+            self._end(item)

@@ -199,6 +199,8 @@ class MemberLoop:
         """Whether a transaction submitted now would wait too long."""
         return self._admission.refuses(self._load)
 
+    is_crowded = is_overloaded  # its former name
+
     @property
     def wait_us(self) -> int:
         """How long a transaction submitted now would wait, where more wait than fit a block."""

@@ -1,5 +1,7 @@
 """An index keeps the same of transactions, whether the compiled part reads them or Python."""
 
+import ctypes
+import mmap
 from random import Random
 
 import pytest
@@ -71,9 +73,26 @@ def test_the_compiled_part_refuses_a_body_of_another_length_or_count(count):
     body = ENCODER.encode([SOUND] * count)
     wrong = [(body[:end], count) for end in range(len(body))]
     wrong += [(body + b"\0", count), (body, count - 1), (body, count + 1)]
+    wrong += [(ENCODER.encode([SOUND] * (count - 1)) + ENCODER.encode(SOUND), count)]
     for raw, told in wrong:
         assert find_starts(LIBRARY, raw, told) is None
         assert read_heads(LIBRARY, [raw], told) is None
+
+
+@compiled_only
+def test_the_compiled_part_reads_nothing_beyond_a_body():
+    """The page behind it cannot be read: to try would end this process."""
+    size, body = mmap.PAGESIZE, ENCODER.encode([SOUND] * 3)
+    pages = mmap.mmap(-1, 2 * size)
+    assert 0 == ctypes.CDLL(None).mprotect(
+        ctypes.byref(ctypes.c_char.from_buffer(pages, size)), size, 0
+    )
+    for end in range(1, len(body)):
+        pages[size - end : size] = body[:end]
+        cut = (ctypes.c_char * end).from_buffer(pages, size - end)
+        assert find_starts(LIBRARY, cut, 3) is None
+        columns = [ctypes.create_string_buffer(100) for _ in range(3)]
+        assert not LIBRARY.ledger_read_heads(cut, end, 3, *columns)
 
 
 def test_places_follow_the_blocks(monkeypatch):

@@ -109,5 +109,30 @@ async def test_enough_transactions_end_the_pause_between_flushes(
     await indexer.catch_up(0)
     for index in (1, 2, 3):
         indexer.request(index)
-    assert [-1, 0, 3] == [await applied.get() for _ in range(3)]
+    async with asyncio.timeout(30):
+        assert [-1, 0, 3] == [await applied.get() for _ in range(3)]
+    await indexer.close()
+
+
+@pytest.mark.asyncio
+async def test_enough_transactions_do_not_end_the_pause_after_damage(
+    tmp_path, chain, author, monkeypatch
+):
+    """Each flush would meet the same block again."""
+    monkeypatch.setattr(process_handle, "ENOUGH_TRANSACTIONS", 1)
+    monkeypatch.setattr(process_handle, "RETRY_S", 3_600)
+    blocks, _ = three_blocks(chain, author)
+    chain._environment.write(
+        lambda txn: txn.put(NUMBER.pack(1), b"rot", db=chain._databases["bodies"]),
+        needed_bytes=0,
+        may_use_reserve=True,
+    )
+    indexer = indexer_that_knows(author.genesis, *blocks)
+    await indexer.start(tmp_path)
+    await indexer.catch_up(0)
+    indexer.request(1)
+    while not indexer.obstacle:
+        await indexer._wait_for_news()
+    indexer.request(3)
+    assert indexer._asked is None
     await indexer.close()

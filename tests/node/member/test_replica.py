@@ -99,6 +99,20 @@ def test_a_member_whose_clients_are_answered_does_not_wake_to_resend(network, le
         assert replica._resends.due_us == NEVER_US
 
 
+def test_a_lost_forward_is_resent_though_a_later_one_was_answered(network):
+    network.elect()
+    follower = network.followers()[0]
+    network.held = lambda message: isinstance(message, Forward)
+    lost = network.submit(follower, transaction(1))
+    network.settle()
+    network.held = lambda _message: False
+    later = network.submit(follower, transaction(2))
+    network.run_for(100_000)
+    assert ([], [Receipt]) == (lost, list(map(type, later)))
+    network.run_for(RESEND_US)
+    assert isinstance(lost[0], Receipt)
+
+
 def test_a_batch_shares_its_block_with_one_that_was_being_decoded(network, leader):
     network.submit(leader, transaction(0))
     network.settle()

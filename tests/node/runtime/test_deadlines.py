@@ -46,10 +46,20 @@ def test_items_end_in_the_order_of_their_deadlines(loop):
     for timeout_s in (5, 1, 3, 2, 4):
         deadlines.add(timeout_s, timeout_s)
     deadlines.discard(2)
-    for seconds, expected in ((0.9, []), (0.2, [1]), (1, [1]), (2, [1, 3, 4]), (1, [1, 3, 4, 5])):
+    for seconds, expected in ((0.999, []), (0.1, [1]), (1.9, [1]), (1.1, [1, 3, 4])):
         loop.pass_time(seconds)
         assert expected == ended
-    assert [] == loop.timers
+    loop.pass_time(1)
+    assert ([1, 3, 4, 5], []) == (ended, loop.timers)
+
+
+def test_an_item_that_the_end_of_another_discards_is_not_ended(loop):
+    ended = []
+    deadlines = Deadlines(lambda item: (ended.append(item), deadlines.discard(2)))
+    for timeout_s in (1, 2, 3):
+        deadlines.add(timeout_s, timeout_s)
+    loop.pass_time(5)
+    assert [1, 3] == ended
 
 
 def test_items_that_end_by_themselves_wake_the_loop_once_in_a_timeout(loop):

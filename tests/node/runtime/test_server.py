@@ -15,6 +15,7 @@ from structlog.testing import capture_logs
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.config import ConfigError
 from bitnexus.node.files.folder_lock import DataFolderInUseError
+from bitnexus.node.http.body_turns import FIRST_GUESS_BYTES, Bodies
 from bitnexus.node.identity import create_identity
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.outcomes import (
@@ -102,7 +103,14 @@ async def test_a_lone_member_of_three_answers_unknown(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_direct_call_is_refused_at_the_door(node, monkeypatch):
+async def test_the_replica_knows_how_much_is_being_decoded(node):
+    async with Bodies().to_read(node, 600 * FIRST_GUESS_BYTES):
+        assert 600 == node._replica._decoding()
+    assert 0 == node._replica._decoding()
+
+
+@pytest.mark.asyncio
+async def test_a_direct_call_is_refused_under_overload(node, monkeypatch):
     """As calls over the ports are, which ask before they read what is sent."""
     monkeypatch.setattr(MemberLoop, "is_overloaded", property(lambda _loop: True))
     with pytest.raises(RefusedError) as refused:
