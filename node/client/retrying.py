@@ -261,6 +261,7 @@ class Attempts:
         self._nodes = nodes
         self._loop = asyncio.get_running_loop()
         self._deadline = self._loop.time() + max(0.0, timeout_s)  # of NaN as well that is 0
+        self._began = self._loop.time()
         self._node = nodes.current
         self._moves = 0
         self._pause_s = _FIRST_PAUSE_S
@@ -277,6 +278,7 @@ class Attempts:
         """
         if self._nodes.waits.is_closed:
             raise OutOfTimeError(Failure("the client is closed", self.may_be_recorded))
+        self._began = self._loop.time()
         self._node = self._nodes.current
         return self._node
 
@@ -346,7 +348,9 @@ class Attempts:
         """
         self.may_be_recorded = self.may_be_recorded or failure.may_be_recorded
         self._noted = failure
-        if not self._why or self._loop.time() < self._deadline:
+        # The time to connect, and the node's own, end a little before the deadline does.
+        is_cut_short = self._loop.time() - self._began >= _without_way(self._deadline - self._began)
+        if not self._why or not is_cut_short:
             self._why = failure.detail
 
     async def resume(self) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import uuid
+from types import SimpleNamespace
 
 import pytest
 
@@ -448,3 +449,21 @@ async def test_an_https_node_is_checked_against_the_systems_roots():
             with pytest.raises(UnavailableError):
                 await record(client)
         assert [] == node.seen
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("ends_s", "told"), [(5.0, "no connection"), (9.99, "bad certificate")])
+async def test_an_attempt_that_ran_out_of_time_hides_no_earlier_cause(monkeypatch, ends_s, told):
+    """Its time to connect ends just before the deadline."""
+    now_s = [0.0]
+    attempts = Attempts(NodePicker(1, attempt_timeout_s=10), timeout_s=10)
+    monkeypatch.setattr(attempts, "_loop", SimpleNamespace(time=lambda: now_s[0]))
+    attempts._deadline = 10.0
+    for detail, failed_s in (("bad certificate", 1.0), ("no connection", ends_s)):
+        attempts.begin()
+        now_s[0] = failed_s
+        attempts.note(Failure(detail, may_be_recorded=False))
+    now_s[0] = 10.0
+    with pytest.raises(OutOfTimeError) as ended:
+        await attempts.resume()
+    assert told in str(ended.value)
