@@ -28,12 +28,16 @@ async def measured(peer, folder, *workloads):
     """What a fresh peer was measured by; each value is above nothing.
 
     But for the processor's time: it is told in ticks, and a short load may take less than one.
+    And for PostgreSQL's latencies: pgbench tells 0 for an answer that is there when it looks.
     """
     found = set()
+    may_be_zero = {Measure.CPU_MS_PER_1000}
+    if issubclass(peer, postgres.Postgres):
+        may_be_zero |= {Measure.P50_MS, Measure.P99_MS}
     async with peer.running(folder) as store:
         for workload in workloads:
             values, _ = await measure(store, workload, PLAN)
-            assert all(values[one] > 0 for one in values if one is not Measure.CPU_MS_PER_1000)
+            assert {one for one in values if values[one] <= 0} <= may_be_zero
             found |= {(workload, one) for one in values}
     return found
 
