@@ -11,6 +11,7 @@ also ends those that send a head byte by byte, or nothing at all.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.api.problems import (
@@ -370,7 +371,8 @@ class Connection(asyncio.Protocol):
         self._leave_room()
         self._read_on()
         if self.transport.can_write_eof():  # by TLS there is no half of an end
-            self.transport.write_eof()
+            with suppress(OSError):  # the client has reset the connection: the loop ends it
+                self.transport.write_eof()
 
     def _finish(self) -> None:
         """Go on after an answer, or close."""

@@ -337,6 +337,31 @@ def test_an_answer_to_a_client_that_has_just_left_is_dropped():
     uvloop.run(leave())
 
 
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_a_client_that_resets_at_a_last_answer_is_no_fault(run):
+    """As one does that expected TLS, between the answer and the end of writing."""
+
+    class Resetting(Recorder):
+        def write(self, data):
+            super().write(data)
+            self.client.close()
+
+    async def reset():
+        async with api_stage() as stage:
+            with socket.create_connection((stage.server.host, stage.server.port)) as client:
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                await until(lambda: stage.server.connections)
+                (end,) = stage.server.connections
+                end.transport = Resetting(end.transport)
+                end.transport.client = client
+                client.sendall(b"\x16\x03\x01 hello")
+                await end.gone
+            assert [b"400"] == STATUS.findall(b"".join(end.transport.writes))
+            assert [] == stage.faults
+
+    run(reset())
+
+
 # Clients that ask for nothing, or too slowly
 
 
