@@ -38,7 +38,8 @@ export async function askText(path, { query = {}, body, timeoutMs = TIMEOUT_MS }
     if (value !== null && value !== undefined && value !== "") url.searchParams.set(name, value);
   }
   const headers = { "X-Requested-With": "XMLHttpRequest" };
-  if (token) headers.Authorization = `Bearer ${token}`;
+  const shown = token;
+  if (shown) headers.Authorization = `Bearer ${shown}`;
   if (body !== undefined) headers["Content-Type"] = "application/json";
   const signal = AbortSignal.timeout(timeoutMs);
   let response;
@@ -51,7 +52,8 @@ export async function askText(path, { query = {}, body, timeoutMs = TIMEOUT_MS }
     throw new Problem(0, detail);
   }
   if (response.ok) return text;
-  if (response.status === 401) onRefused(token !== "");
+  // A refusal that comes late says nothing of the token that is shown by now.
+  if (response.status === 401 && shown === token) onRefused(shown !== "");
   throw readProblem(response.status, text);
 }
 

@@ -50,7 +50,7 @@ function Page() {
     useToken("");
     forgetAnswers();
     setAccess(null);
-    setRefusal(reason);
+    setRefusal((told) => reason || told || ""); // a call without a token takes no reason back
   };
   const enter = async (known) => {
     await startAsking(); // so that each view knows from the start whether this node is cut off

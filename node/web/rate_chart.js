@@ -17,17 +17,16 @@ export function RateChart({ rates }) {
   const now = rateOf(rates.at(-1) ?? 0);
   const step = WIDTH / BARS;
   const bars = rates.map((rate, place) => {
-    const height = Math.max(rate > 0 ? 2 : 0, (rate / most) * HEIGHT);
+    const height = rate > 0 ? Math.max(2, (rate / most) * HEIGHT) : 0;
     const x = WIDTH - (rates.length - place) * step;
     return html`<rect key=${place} x=${x + GAP / 2} y=${HEIGHT - height} width=${step - GAP} height=${height} rx="1.5" />`;
   });
-  if (most === 0) {
-    return html`<section class="card rates"><h2>Transactions per second</h2><p>None were recorded in the last ten minutes.</p></section>`;
-  }
+  // Without transactions the chart is there all the same: what stands below it must not jump.
+  const peak = most === 0 ? "none in the last ten minutes" : `at most ${rateOf(most)}`;
   return html`
     <section class="card rates" aria-labelledby="rate-title">
       <h2 id="rate-title">Transactions per second</h2>
-      <p class="large">${now}<span>now, at most ${rateOf(most)}</span></p>
+      <p class="large">${now}<span>now, ${peak}</span></p>
       <svg class="chart" viewBox="0 0 ${WIDTH} ${HEIGHT}" preserveAspectRatio="none" role="img"
         aria-label="In the last ten minutes at most ${rateOf(most)} a second, now ${now}">
         <path class="line" d="M0 ${HEIGHT - 0.5}H${WIDTH}" />${bars}</svg>

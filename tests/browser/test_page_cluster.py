@@ -12,6 +12,7 @@ pytestmark = pytest.mark.cluster
 
 def test_blocks_appear_and_hold_still_under_the_pointer(page, cluster):
     page.goto(cluster.url("node2"))
+    expect(page.get_by_role("heading", level=1)).to_have_text("All 3 nodes in step")
     with Ledger(cluster.urls) as ledger:
         first = ledger.record_transaction(user_id="live", kind="order", payload=1).index
         newest = page.locator(".blocks tbody tr").first
@@ -23,6 +24,22 @@ def test_blocks_appear_and_hold_still_under_the_pointer(page, cluster):
         expect(newest).to_contain_text(f"{first:,}")
         news.click()
         expect(newest).to_contain_text(f"{second:,}")
+
+
+def test_the_first_transactions_do_not_move_the_blocks(page, cluster):
+    """Their chart would else push the blocks away from under the pointer."""
+    with page.expect_response("**/api/v1/cluster*") as answer:
+        page.goto(cluster.url("node2"))
+    told = answer.value.json()
+    page.route("**/api/v1/cluster*", lambda route: route.fulfill(json=told))
+    places = []
+    for rates, text in (([], "none in the last"), ([0, 0], "none in the last"), ([7], "at most 7")):
+        told["transactions_per_second"] = rates
+        page.reload()
+        expect(page.locator(".rates")).to_contain_text(text)
+        assert "NaN" not in page.locator(".rates").inner_html()
+        places.append(page.get_by_role("region", name="Latest blocks").bounding_box()["y"])
+    assert 1 == len(set(places))
 
 
 def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):

@@ -75,3 +75,34 @@ def test_the_address_may_have_the_token_and_signing_out_forgets_it(page, guard):
     expect(page.get_by_label("Your token")).to_be_visible()
     page.reload()
     expect(page.get_by_label("Your token")).to_be_visible()
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+def test_a_late_refusal_changes_nothing(page, guard, is_back):
+    """Of two calls with a revoked token the second takes neither the reason nor a new token."""
+    url, let_in = guard
+    let_in(TOKEN)
+    page.goto(f"{url}/#chain")
+    token = page.get_by_label("Your token")
+    token.fill(TOKEN)
+    token.press("Enter")
+    expect(page.get_by_role("heading", name="Signed head")).to_be_visible()
+    held = []
+    page.route("**/late", lambda route: held.append(route))  # noqa: PLW0108 - it takes no builtin
+    with page.expect_request("**/late"):
+        page.evaluate("""async () => {
+            const page = document.querySelector("script[type=module]").src;
+            const { ask } = await import(page.replace("/page.", "/calls."));
+            window.late = ask("late").catch((problem) => problem.status);
+        }""")
+    let_in("somebody-else")
+    expect(page.get_by_role("alert")).to_contain_text("no longer does")
+    if is_back:
+        token.fill("somebody-else")
+        token.press("Enter")
+        expect(page.get_by_text("you may: read, record")).to_be_visible()
+    held[0].fulfill(status=401)
+    assert 401 == page.evaluate("window.late")
+    page.evaluate("new Promise(requestAnimationFrame)")
+    assert is_back != page.get_by_text("no longer does").is_visible()
+    assert is_back == page.get_by_text("you may: read, record").is_visible()
