@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import msgspec
 from msgspec import UNSET
 
-from bitnexus.consensus.block import Header, decode_transaction
+from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, Header, decode_transaction
 from bitnexus.node import VERSION
 from bitnexus.node.api import shapes
 from bitnexus.node.input.uuid7 import uuid_text, uuid_texts
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from bitnexus.node.zmq_port.messages import Recorded
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_POSITIONS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)
 
 
@@ -88,7 +89,7 @@ def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
         end = f',"block_hash":"{hash_text(block_hash)}","timestamp":"{time}"}}{after}'
         own = ['{"id":"', "", middle, "", end] * len(run)
         own[1::5] = uuid_texts([receipt.id for receipt in run])
-        own[3::5] = [f"{receipt.position}" for receipt in run]
+        own[3::5] = [_POSITIONS[receipt.position] for receipt in run]
         parts += own
     return parts
 
