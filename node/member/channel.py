@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from enum import Enum, unique
+from enum import StrEnum, unique
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.messages import Append
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 @unique
-class Channel(Enum):
+class Channel(StrEnum):
     """Which of two connections to a peer a message takes. There is no order between channels."""
 
     CONTROL = "control"

@@ -47,7 +47,7 @@ class LinkSettings:
     """Messages that may wait for the network."""
     heartbeat_ms: int
     heartbeat_timeout_ms: int
-    """Silence after which either side drops the connection."""
+    """How long a ping may be late, or its answer, before a side drops the connection."""
 
 
 class Link:
@@ -183,7 +183,7 @@ def _push(hub: SocketHub, settings: LinkSettings, identity: Identity) -> zmq.Soc
     push.setsockopt(zmq.RECONNECT_IVL_MAX, _KNOCK_MAX_MS)
     push.setsockopt(zmq.HEARTBEAT_IVL, settings.heartbeat_ms)
     push.setsockopt(zmq.HEARTBEAT_TIMEOUT, settings.heartbeat_timeout_ms)
-    push.setsockopt(zmq.HEARTBEAT_TTL, settings.heartbeat_timeout_ms)
+    push.setsockopt(zmq.HEARTBEAT_TTL, settings.heartbeat_ms + settings.heartbeat_timeout_ms)
     return push
 
 

@@ -66,7 +66,7 @@ class TransportError(Exception):
 
 _CHANNEL_SETTINGS: Final = {
     Channel.CONTROL: LinkSettings(
-        high_water_mark=256, heartbeat_ms=500, heartbeat_timeout_ms=1_000
+        high_water_mark=256, heartbeat_ms=1_000, heartbeat_timeout_ms=1_000
     ),
     # A ping waits behind the blocks before it, on a slow network for seconds.
     Channel.BULK: LinkSettings(high_water_mark=64, heartbeat_ms=5_000, heartbeat_timeout_ms=10_000),
@@ -348,14 +348,11 @@ class Transport:
         elif not raw.startswith(self._cluster_id):
             self.counters.wrong_cluster += 1
         else:
-            self._deliver(member, raw[CLUSTER_ID_BYTES:])
+            self.counters.received += 1
+            self.counters.received_bytes += len(raw) - CLUSTER_ID_BYTES
+            self._on_message(member, raw[CLUSTER_ID_BYTES:])
         # Mostly there is no other, and to ask is quicker than the exception that would say so.
         return not pull.closed and bool(int(pull.getsockopt(_EVENTS)) & _POLLIN)
-
-    def _deliver(self, member: MemberId, payload: bytes) -> None:
-        self.counters.received += 1
-        self.counters.received_bytes += len(payload)
-        self._on_message(member, payload)
 
     def _places(self) -> list[tuple[MemberId, _Peer]]:
         """Each peer, and those that have moved once more for each place where they may be yet."""
