@@ -285,6 +285,11 @@ class Raft:
         return not self.log.has_unsaved(self.log.last_index) and self.leadership.awaits_followers
 
     @property
+    def only_follows(self) -> bool:
+        """Whether this member has a leader, and no answer to a read for its caller."""
+        return self.leadership is None and self.leader is not None and not self._reads
+
+    @property
     def _has_saved_term(self) -> bool:
         return self._send_after_save.durable.term == self.term
 
@@ -375,9 +380,13 @@ class Raft:
             self._messages += self.leadership.messages(self._now_us)
             self._reads += self.leadership.confirmed_reads
             self.leadership.confirmed_reads.clear()
-        messages, self._messages = tuple(self._messages), []
         reads, self._reads = tuple(self._reads), []
         committed = self.log.take_committed(MAX_APPLY_BYTES) if self.has_committed else ()
+        return Ready(*self.take_urgent(), committed, reads)
+
+    def take_urgent(self) -> tuple[tuple[Outgoing, ...], Save | None]:
+        """The messages and the save of `ready`: all that a follower's leader waits for."""
+        messages, self._messages = tuple(self._messages), []
         save = self._send_after_save.next_save(
             self.log,
             term=self.term,
@@ -385,12 +394,18 @@ class Raft:
             now_us=self._now_us,
             holds_back=self._holds_back,
         )
-        return Ready(messages, save, committed, reads)
+        return messages, save
 
     # Messages and their terms
 
     def _handle(self, source: MemberId, message: RaftMessage) -> None:
         match message:
+            case Heartbeat():
+                self._on_heartbeat(source, message)
+            case HeartbeatReply() | AppendReply() | AppendRejection() | ReadRequest():
+                self._on_follower_message(source, message)
+            case Append():
+                self._on_append(source, message)
             case PreVoteRequest():
                 self._on_pre_vote_request(source, message)
             case PreVoteReply():
@@ -399,16 +414,10 @@ class Raft:
                 self._on_vote_request(source, message)
             case VoteReply():
                 self._on_vote_reply(source, message)
-            case Append():
-                self._on_append(source, message)
-            case Heartbeat():
-                self._on_heartbeat(source, message)
             case TimeoutNow():
                 self._on_timeout_now(source)
             case ReadReply():
                 self._on_read_reply(message)
-            case AppendReply() | AppendRejection() | HeartbeatReply() | ReadRequest():
-                self._on_follower_message(source, message)
             case _:
                 assert_never(message)
 
@@ -686,10 +695,11 @@ class Raft:
     def _on_follower_message(self, source: MemberId, message: FollowerMessage) -> None:
         """Takes a follower's message to its leader; ignores it if this member leads no longer."""
         if self.leadership is not None and source in self.leadership.followers:
+            self.leadership.step(source, message, self._now_us)
             if isinstance(message, HeartbeatReply):
                 self._clocks.heard(source, message.wall_us, self._now_us)
-            self.leadership.step(source, message, self._now_us)
-            self._advance_commit()
+            elif isinstance(message, AppendReply):
+                self._advance_commit()
 
     def _commit(self, index: int) -> None:
         if index > self.log.commit_index:
@@ -700,9 +710,9 @@ class Raft:
             return
         self._commit(self.leadership.next_commit_index())
         log = self.log
-        is_settled = log.roster.latest_index <= log.commit_index
-        leads_in_fact = log.term_at(log.commit_index) == self.term
-        if self.member not in self.voters and is_settled and leads_in_fact:
+        if self.member in self.voters or log.roster.latest_index > log.commit_index:
+            return
+        if log.term_at(log.commit_index) == self.term:
             # "The leader … steps down … once C_new is committed" (dissertation §4.2.2), and one
             # that only learns once a voter can lead in its place.
             self._transfer_leadership_at_once(self.leadership)

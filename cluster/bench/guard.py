@@ -36,7 +36,7 @@ from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
-from bitnexus.consensus.messages import decode_message, encode_message
+from bitnexus.consensus.messages import Append, decode_message, encode_message
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.http.authentication import Authentication
 from bitnexus.node.http.connection import Connection
@@ -53,7 +53,8 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.ready import Save
+    from bitnexus.consensus.ready import Outgoing, Save
+    from bitnexus.node.member.effects import Envelope
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.node.outcomes import Outcome, Wait
     from bitnexus.node.runtime.node import Node
@@ -246,13 +247,19 @@ class Members:
         """
         self._pump(self.leader.raft.member)
         while self._wire or self._saving:
+            is_of_blocks = True
             if self._wire:
                 source, member, raw = self._wire.popleft()
-                self._hosts[member].replica.receive(source, decode_message(raw))
+                message = decode_message(raw)
+                is_of_blocks = isinstance(message, Append)
+                self._hosts[member].replica.receive(source, message)
             else:
                 member = self._saving.popleft()
                 _finish_save(self._hosts[member])
-            if not self._hosts[member].replica.awaits_others:
+            replica = self._hosts[member].replica
+            if is_of_blocks and replica.only_follows:
+                self._carry_out(member, *replica.raft.take_urgent())
+            elif not replica.awaits_others:
                 self._pump(member)
 
     def forget_applied(self) -> None:
@@ -273,17 +280,21 @@ class Members:
 
     def _pump(self, member: MemberId) -> None:
         """Let a member go on."""
-        host = self._hosts[member]
         has_more = True
         while has_more:
-            effects = host.replica.pump()
+            effects = self._hosts[member].replica.pump()
             has_more = effects.more
-            for target, _, message in effects.envelopes:
-                self._wire.append((member, target, encode_message(message)))
-            if effects.save is not None:
-                assert host.save is None, "one save is in flight"
-                host.save = effects.save
-                self._saving.append(member)
+            self._carry_out(member, effects.envelopes, effects.save)
+
+    def _carry_out(
+        self, member: MemberId, messages: Sequence[Envelope | Outgoing], save: Save | None
+    ) -> None:
+        for one in messages:
+            self._wire.append((member, one.target, encode_message(one.message)))
+        if save is not None:
+            assert self._hosts[member].save is None, "one save is in flight"
+            self._hosts[member].save = save
+            self._saving.append(member)
 
 
 Seat = Host  # its former name

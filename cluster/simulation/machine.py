@@ -3,9 +3,10 @@
 It does what `node.runtime.loop` and `node.runtime.node` do: catches the index up and boots, decodes
 and hands over messages, pumps, encodes and sends, saves, tells the replica when a save is durable
 or refused for want of room, and answers clients after the pump that settled them. Several inputs
-may share one pump, as on a busy loop. A crash may fall on any `Boundary`. A damaged block that
-reaches the loop stops the node. A paused machine does nothing while its disk and its peers go on,
-and then gets everything at once. Relies on `disk`, which forgets what was not durable.
+may share one pump, as on a busy loop, and a follower without clients saves and answers before its
+pump. A crash may fall on any `Boundary`. A damaged block that reaches the loop stops the node. A
+paused machine does nothing while its disk and its peers go on, and then gets everything at once.
+Relies on `disk`, which forgets what was not durable.
 """
 
 from __future__ import annotations
@@ -22,12 +23,16 @@ from bitnexus.cluster.simulation.record import describe, describe_save
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.messages import (
+    Append,
     AppendReply,
+    Heartbeat,
     HeartbeatReply,
     decode_message,
     encode_message,
 )
 from bitnexus.consensus.raft import Raft
+from bitnexus.node.member.channel import channel_of
+from bitnexus.node.member.effects import Effects, Envelope
 from bitnexus.node.member.replica import Replica
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Lookup, RecentIndex
@@ -47,13 +52,14 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.channel import Channel
-    from bitnexus.node.member.effects import Effects
     from bitnexus.node.member.mempool import QueueLimits
     from bitnexus.storage.errors import NoSpaceError, StorageError
 
 BUSY: Final = 0.15
 """How often an input waits for the next turn of the loop."""
 TURN_US: Final = 2_000
+LATER_US: Final = 10_000
+"""So long at most a follower without clients puts off its pump."""
 IDLE_US: Final = 200_000
 """A replica is pumped at least this often, for what it offers again by itself."""
 TOLD_US: Final = 200
@@ -114,6 +120,7 @@ class Machine:
         self._answers: list[Callable[[], None]] = []
         self._is_pumping = False
         self._has_other_news = True
+        self._has_blocks = False  # that were taken or saved without a pump
         self.reads = DiskReads(
             self, world.watch, world.trace, random, later=self._later, wake=self._wake
         )
@@ -352,7 +359,11 @@ class Machine:
             text = f"{name} → {self.name} {describe(message)}"
             self._world.trace.line(self._queue.now_us, text)
         self._world.watch.contacts.heard(self, source, message, term)
-        self._wake_for_answer()
+        is_beat = isinstance(message, Heartbeat) and not self.running.raft.has_committed
+        if (is_beat or isinstance(message, Append)) and self.running.only_follows:
+            self._follow(has_blocks=not is_beat)
+        else:
+            self._wake_for_answer()
 
     def advance(self) -> None:
         """The replica's clocks move on, before it takes a message or a call."""
@@ -393,6 +404,20 @@ class Machine:
         else:
             self._pump()
 
+    def _follow(self, *, has_blocks: bool) -> None:
+        """The short way of a node's loop: save and answer now, and pump later if there is news."""
+        self._world.trace.coverage["answers without a pump"] += 1
+        life = self.life
+        messages, save = self.running.raft.take_urgent()
+        envelopes = tuple(Envelope(target, channel_of(one), one) for target, one in messages)
+        self._carry_out(
+            Effects(envelopes, save, (), (), (), has_new_members=False, more=False), life
+        )
+        if life == self.life:
+            self._world.watch.look(self)
+            self._has_blocks |= has_blocks
+            self._plan_timer()
+
     def _plan_pump(self, delay_us: int) -> None:
         self._pump_planned = True
         self._later(delay_us, self._planned_pump)
@@ -417,7 +442,7 @@ class Machine:
         self._is_pumping = True
         effects = replica.pump()
         self._is_pumping = False
-        self._has_other_news = effects.more
+        self._has_other_news, self._has_blocks = effects.more, False
         if is_needless:
             self._world.watch.does_nothing(self, effects, applied_index)
         if log.applied_index > applied_index and self._crashes_at(Boundary.APPLIED):
@@ -478,7 +503,9 @@ class Machine:
     def _plan_timer(self) -> None:
         """One timer is out; one that comes too early looks again, one too late is overtaken."""
         wait_us = self.clock.wait_us(self.running.wake_us())
-        due_us = self._queue.now_us + min(max(wait_us, 1), IDLE_US)
+        due_us = self._queue.now_us + min(
+            max(wait_us, 1), LATER_US if self._has_blocks else IDLE_US
+        )
         if self._timer_due_us is None or due_us < self._timer_due_us:
             self._timer_due_us = due_us
             self._later(due_us - self._queue.now_us, partial(self._timer, due_us))
@@ -489,7 +516,9 @@ class Machine:
         self._timer_due_us = None
         if self.is_paused:
             self._queue.at(self.paused_until_us, partial(self._resume, self.life))
-        elif self.running.wake_us() <= self.clock.mono_us() or self._random.random() < BUSY:
+            return
+        is_due = self._has_blocks or self.running.wake_us() <= self.clock.mono_us()
+        if is_due or self._random.random() < BUSY:
             self._pump()
         else:
             self._plan_timer()
@@ -519,7 +548,10 @@ class Machine:
         self.running.saved(save)
         if self._world.trace.is_readable:
             self._world.trace.line(self._queue.now_us, f"{self.name} {describe_save(save)}")
-        self._wake_for_answer()
+        if self.running.only_follows:
+            self._follow(has_blocks=True)
+        else:
+            self._wake_for_answer()
 
     def _refused(self, save: Save, error: NoSpaceError) -> None:
         self._world.trace.coverage["saves refused: NoSpaceError"] += 1

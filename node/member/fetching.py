@@ -76,6 +76,14 @@ class Fetching:
     def _is_behind_seeds(self) -> bool:
         return self._raft.log.commit_index < self._seeds_index
 
+    @property
+    def rests(self) -> bool:
+        """Whether nothing is to be fetched, repaired or served, as nearly always."""
+        raft = self._raft
+        if self._envelopes or self._servings or not self.block_repair.is_idle:
+            return False
+        return self._catch_up.rests(raft.log.commit_index, raft.fetch_through, raft.leader)
+
     def note_members(self) -> bool:
         """Whether the latest or the committed membership is another than at the last call."""
         log = self._raft.log

@@ -5,6 +5,9 @@ Order of travel: call or message → `Replica` (pure) → `Effects` → writer t
 `Replica` → receipts. One save is under way at a time, in a thread of its own; while it runs the
 loop goes on, and what comes meanwhile joins the next save. Everything else runs on the asyncio
 loop, in short turns. An exception in here is a broken invariant or a failed disk: the node stops.
+
+A follower without clients takes a short way (`_follow`): it saves and acknowledges blocks at once,
+and applies them when its timer calls, within `WATCH_US`.
 """
 
 from __future__ import annotations
@@ -13,13 +16,16 @@ import asyncio
 import time
 from collections import Counter
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
 
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.messages import (
+    Append,
     AppendReply,
+    Heartbeat,
     HeartbeatReply,
     InvalidMessageError,
     decode_message,
@@ -42,7 +48,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.changes import Change
-    from bitnexus.consensus.messages import Heartbeat, MemberId
+    from bitnexus.consensus.messages import MemberId
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.admission import Admission
     from bitnexus.node.member.effects import Effects
@@ -58,13 +64,14 @@ _log = structlog.get_logger("loop")
 SUBMITTED_PER_PUMP: Final = 2_000
 """Transactions taken in one turn of the loop, some 2 µs each; a larger call is taken whole."""
 WATCH_US: Final = 10_000
-"""While blocks are applied, this loop looks so often whether it is held up."""
+"""While blocks come, this loop looks so often whether it is held up, and does what may wait."""
 IDLE_US: Final = 120_000
 """The same of an idle one: a heartbeat comes sooner, so that it need not wake up for this alone."""
 NANOS_PER_MICRO: Final = 1_000
 MICROS_PER_MILLI: Final = 1_000
 MILLIS_PER_SECOND: Final = 1_000
 MICROS_PER_SECOND: Final = 1_000_000
+_SIZE_BYTES: Final = attrgetter("size_bytes")
 
 
 class MemberLoop:
@@ -135,8 +142,9 @@ class MemberLoop:
         self._has_read = False  # what waited in the sockets when a timeout was over
         self._timer: asyncio.TimerHandle | None = None
         self._due_us = NEVER_US  # when that timer is to call
-        self._applied_before = 0  # what was applied when it last did
-        self._has_news = False  # of a commit, for followers
+        self._work_us = NEVER_US  # when the replica has something to do, as of the last pump
+        self._is_busy = False  # whether a block was applied since that timer last called
+        self._has_news = False  # for which a pump may wait: see `_pump_later`
 
     @property
     def applied_index(self) -> int:
@@ -237,13 +245,26 @@ class MemberLoop:
         except InvalidMessageError:
             self.dropped["undecodable"] += 1
             return
-        if self._running:
-            self._replica.advance(*_clocks())
-            self._replica.receive(source, message)
-            self._news.received(source, message)
-            if isinstance(message, AppendReply | HeartbeatReply):
-                self._wake_for_answer(has_saved=isinstance(message, AppendReply))
-            else:
+        if not self._running:
+            return
+        now_us, wall_us = _clocks()
+        self._replica.advance(now_us, wall_us)
+        self._replica.receive(source, message)
+        match message:
+            case Heartbeat() if self._only_follows and not self._replica.raft.has_committed:
+                self._follow()
+                self._note_stall(now_us)
+                self._work_us = self._replica.wake_us()
+                self._sleep(now_us)
+            case Append() if self._only_follows:
+                self._follow()
+                self._pump_later()
+            case HeartbeatReply():
+                self._wake_for_answer(has_saved=False)
+            case AppendReply():
+                self._wake_for_answer(has_saved=True)
+            case _:
+                self._news.received(source, message)
                 self._wake()
 
     def unreachable(self, peer: MemberId) -> None:
@@ -322,6 +343,24 @@ class MemberLoop:
             self._pump_scheduled = True
             self._loop.call_soon(self._pump_once)
 
+    def _pump_later(self) -> None:
+        """Within `WATCH_US`: for a commit to be told or applied, if nobody waits for that."""
+        if not self._has_news:
+            self._has_news = True
+            self._sleep(_clocks()[0])
+
+    @property
+    def _only_follows(self) -> bool:
+        return not self._applied_waiters and self._replica.only_follows
+
+    def _follow(self) -> None:
+        """What a follower's leader waits for, without a pump and its turn of the loop."""
+        messages, save = self._replica.raft.take_urgent()
+        for target, message in messages:
+            self._send(target, channel_of(message), encode_message(message))
+        if save is not None:
+            self._saver.save(save)
+
     def _wake_for_answer(self, *, has_saved: bool) -> None:
         """Most answers to a leader change nothing: of a lone block's three, one commits it.
 
@@ -330,9 +369,8 @@ class MemberLoop:
         """
         if not self._replica.awaits_others or self._news.is_awaited:
             self._wake()
-        elif has_saved and not self._has_news:
-            self._has_news = True
-            self._sleep(_clocks()[0])
+        elif has_saved:
+            self._pump_later()
 
     def _pump_once(self) -> None:
         """Before a timeout runs out, what waits in the sockets is read.
@@ -354,13 +392,14 @@ class MemberLoop:
             self._pump(now_us, wall_us)
 
     def _pump(self, now_us: int, wall_us: int) -> None:
+        replica = self._replica
         with self._guard:
             self._has_news = False
-            applied_before = self._replica.applied_index
-            self._replica.tick(now_us, wall_us)
+            applied_before = replica.applied_index
+            replica.tick(now_us, wall_us)
             if has_taken := bool(self._submitted):
-                self._replica.submit(*self._take_submitted())
-            effects = self._replica.pump()
+                replica.submit(*self._take_submitted())
+            effects = replica.pump()
             for target, channel, message in effects.envelopes:
                 if not self._news.holds(target, message):
                     self._send(target, channel, encode_message(message))
@@ -369,16 +408,18 @@ class MemberLoop:
                 self._on_members()
             if has_taken or self._seen.waiting:
                 self._note_load(now_us)
-            if self._replica.applied_index > applied_before:
-                self._on_applied(self._replica.applied_index)
+            if (applied := replica.applied_index) > applied_before:
+                self._is_busy = True
+                self._on_applied(applied)
                 _release(self._applied_waiters)
-            if self._replica.raft.leader != self._leader_seen:
+            if replica.raft.leader != self._leader_seen:
+                self._leader_seen = replica.raft.leader
                 _release(self._leader_waiters)
-            self._leader_seen = self._replica.raft.leader
-            if self._replica.obstacle != self._obstacle_seen:
+            if replica.obstacle != self._obstacle_seen:
                 self._note_obstacle()
             if effects.more:
                 self._wake()
+            self._work_us = replica.wake_us()
             self._sleep(now_us)
 
     def _begin_disk_work(self, effects: Effects) -> None:
@@ -438,10 +479,9 @@ class MemberLoop:
 
         Between blocks a timer that runs already and is early enough stays, and looks again.
         """
-        is_idle = not self._has_news and self._replica.applied_index == self._applied_before
-        longest_us = IDLE_US if is_idle else WATCH_US
-        due_us = min(self._replica.wake_us(), now_us + longest_us)
-        if self._due_us <= due_us and not is_idle:
+        is_busy = self._is_busy or self._has_news
+        due_us = min(self._work_us, now_us + (WATCH_US if is_busy else IDLE_US))
+        if is_busy and self._due_us <= due_us:
             return
         if self._timer is not None:
             self._timer.cancel()
@@ -453,12 +493,11 @@ class MemberLoop:
     def _wake_up(self) -> None:
         now_us, _ = _clocks()
         self._note_stall(now_us)
-        self._due_us = NEVER_US
-        self._applied_before = self._replica.applied_index
-        if self._has_news or now_us >= self._replica.wake_us():
-            self._wake()
-        else:
+        self._due_us, self._is_busy = NEVER_US, False
+        if not self._has_news and now_us < self._work_us:
             self._sleep(now_us)
+        elif not self._pump_scheduled:
+            self._pump_once()
 
     def _note_stall(self, now_us: int) -> None:
         """By how much the timer is late shows how long this loop stood still."""
@@ -473,12 +512,16 @@ class MemberLoop:
             _log.error("takes_no_part", reason=self._obstacle_seen)
 
     def _on_saved(self, save: Save) -> None:
-        self._disk_space.note_saved(sum(block.size_bytes for block in save.blocks))
         if self._running:
             with self._guard:
                 self._replica.advance(*_clocks())
                 self._replica.saved(save)
-            self._wake_for_answer(has_saved=True)
+                if self._only_follows:
+                    self._follow()
+                    self._pump_later()
+                else:
+                    self._wake_for_answer(has_saved=True)
+        self._disk_space.note_saved(sum(map(_SIZE_BYTES, save.blocks)))
 
     def _on_refused(self, save: Save, shortage: NoSpaceError) -> None:
         self._run(lambda: self._replica.refused(save, shortage))

@@ -157,7 +157,7 @@ MEMBERSHIP_DEFECTS = (
         "a learner believes in a lost leader",
         (Raft, "_campaign", believes_in_lost_leader),
         found_by="not the members that are wanted",
-        first_seed=32,
+        first_seed=6,
     ),
     defect(
         "those that are gone are asked again and again",

@@ -1,7 +1,8 @@
 """A node may sleep until its replica's `wake_us`: a pump before then changes nothing.
 
 Whole clusters live through their faults twice: as ever, and with a further pump of a machine
-whenever something comes to it before its replica has anything due.
+whenever something comes to it before its replica has anything due. So a heartbeat that a follower
+answers without a pump leaves nothing undone; after blocks that it takes so, a pump is due.
 """
 
 import pytest
@@ -45,7 +46,7 @@ class Visits:
 
     def _visit(self, machine, replica):
         machine.advance()
-        is_due = machine.clock.mono_us() >= replica.wake_us()
+        is_due = machine._has_blocks or machine.clock.mono_us() >= replica.wake_us()
         if is_due or id(machine) not in self._resting:
             return
         self.count += 1

@@ -1,7 +1,14 @@
 """The replica: exactly once, over retries, forwarding, failover and restarts, in virtual time."""
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.consensus.messages import Append, AppendReply, Forward, ForwardRefusal
+from bitnexus.consensus.messages import (
+    Append,
+    AppendReply,
+    BlocksRequest,
+    Forward,
+    ForwardRefusal,
+    Heartbeat,
+)
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
@@ -474,3 +481,31 @@ def test_clients_who_come_back_share_a_block(network, leader):
     again = network.submit(follower, *map(transaction, range(10, 17)))
     network.settle()
     assert (sealed + 1, 7) == (leader.blocks_sealed, len(again))
+
+
+def test_a_follower_only_follows_while_nobody_else_waits_for_it(network, leader):
+    """Neither a client that submits or reads, nor a member that asks for blocks."""
+    follower, other = network.followers()
+    network.run_for(100_000)
+    assert (False, True) == (leader.only_follows, follower.only_follows)
+    for begin in (
+        lambda: network.submit(follower, transaction(1)),
+        lambda: follower.read(lambda _index: None),
+        lambda: follower.receive(other.raft.member, BlocksRequest(1, 1)),
+        lambda: follower.receive(other.raft.member, BlocksRequest(99, 99)),
+    ):
+        begin()
+        assert not follower.only_follows
+        network.run_for(100_000)
+        assert follower.only_follows
+    follower.receive(leader.raft.member, Heartbeat(leader.raft.term, 0, 1, fetch_through=99))
+    assert not follower.only_follows
+
+
+def test_a_follower_does_more_than_follow_after_a_change_of_leader(network, leader):
+    """Whoever waits for a leader hears of it by a pump."""
+    follower, other = network.followers()
+    follower.receive(other.raft.member, Heartbeat(leader.raft.term + 1, 0, 1, 0))
+    assert not follower.only_follows
+    follower.pump()
+    assert follower.only_follows

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from bitnexus.consensus.messages import AppendReply, encode_message
-from bitnexus.consensus.ready import NEVER_US, HardState, Save
+from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, encode_message
+from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.effects import Effects, Load
 from bitnexus.node.runtime.loop import WATCH_US, MemberLoop
@@ -150,13 +150,11 @@ async def test_an_idle_loop_sleeps_until_something_is_due():
     """It looks now and then whether it is held up, and pumps nothing for that."""
     replica = Sleeping()
     async with running(replica) as loop:
-        pumps = replica.pumps
-        assert pumps > 0
         for due_us, more in ((NEVER_US, 0), (0, 1)):
             replica.seal_us = due_us
+            loop._pump_once()
+            pumps = replica.pumps
             loop._wake_up()
-            for _ in range(TURNS):
-                await asyncio.sleep(0)
             assert pumps + more == replica.pumps
 
 
@@ -236,6 +234,7 @@ class Leading(Sleeping):
     """A leader that hears of saves, and may have something to do after each."""
 
     awaits_others = True
+    only_follows = False
 
     def receive(self, _source, _message):
         """Takes it."""
@@ -261,3 +260,71 @@ async def test_an_answer_that_changes_nothing_waits_for_the_timer(awaits_others)
         loop._wake_up()  # as the timer does
         await asyncio.sleep(0)
         assert pumps + 1 == replica.pumps
+
+
+LEADER = bytes(32)
+APPEND = encode_message(Append(1, 0, 0, bytes(32), 0, ()))
+HEARTBEAT = encode_message(Heartbeat(1, 0, 1, 0))
+SAVE = Save(HardState(), None, ())
+
+
+class Following(Leading):
+    """A follower without clients, whose core has an answer and a save whenever it is asked."""
+
+    awaits_others = False
+    only_follows = True
+
+    def __init__(self):
+        super().__init__()
+        self.raft.has_committed = False
+        self.raft.take_urgent = lambda: ((Outgoing(LEADER, AppendReply(1, 1)),), SAVE)
+
+
+@asynccontextmanager
+async def following():
+    """The loop of such a follower, and what it has sent and begun to save."""
+    replica, done = Following(), []
+    async with running(replica) as loop:
+        loop._send = lambda target, _channel, _raw: done.append(target)
+        loop._saver.save = done.append
+        replica.pumps = 0
+        yield loop, replica, done
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("raw", [APPEND, None, HEARTBEAT], ids=["append", "saved", "heartbeat"])
+async def test_a_follower_without_clients_answers_before_any_pump(raw):
+    """Blocks are applied when the timer calls, soon; a heartbeat leaves nothing to do."""
+    async with following() as (loop, replica, done):
+        loop._on_saved(SAVE) if raw is None else loop.receive(LEADER, raw)
+        assert ([LEADER, SAVE], 0, False) == (done, replica.pumps, loop._pump_scheduled)
+        if raw is not HEARTBEAT:
+            assert loop._due_us <= time.monotonic_ns() // 1_000 + WATCH_US + 1_000
+        loop._wake_up()
+        assert (raw is not HEARTBEAT) == replica.pumps
+
+
+@pytest.mark.asyncio
+async def test_a_heartbeat_puts_the_election_off_without_a_pump():
+    """The loop would else wake up, and pump, when the former timeout ends."""
+    async with following() as (loop, replica, _):
+        replica.seal_us = 0
+        loop._pump_once()
+        replica.seal_us = NEVER_US
+        loop.receive(LEADER, HEARTBEAT)
+        loop._wake_up()
+        assert 1 == replica.pumps
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("why", ["a client", "a stream of blocks", "a commit"])
+async def test_a_follower_for_whom_somebody_waits_pumps_at_once(why):
+    """Also for the heartbeat that tells of a commit: it may be the last for a while."""
+    async with following() as (loop, replica, done):
+        replica.only_follows = why != "a client"
+        replica.raft.has_committed = why == "a commit"
+        waiting = asyncio.create_task(loop.wait_applied(-(why != "a stream of blocks")))
+        await asyncio.sleep(0)
+        loop.receive(LEADER, HEARTBEAT if why == "a commit" else APPEND)
+        assert ([], True) == (done, loop._pump_scheduled)
+        waiting.cancel()
