@@ -190,15 +190,10 @@ class RecentIndex:
         ids = ids_of(block)
         start = block.index << POSITION_BITS
         places = range(start, start + len(ids))
-        own = ids
-        if len(set(ids)) < len(ids) or not self._places.keys().isdisjoint(ids):
-            self.doubled = self._duplicate(ids, places)
-            pairs = [*zip(ids, places, strict=True)]
-            fresh = {one: place for one, place in reversed(pairs) if one not in self._places}
-            self._places.update(fresh)
-            own = list(fresh)
-        else:
-            self._places.update(zip(ids, places, strict=True))
+        own, known = ids, len(self._places)
+        firsts = list(map(self._places.setdefault, ids, places))
+        if len(self._places) < known + len(ids):
+            own = self._note_doubled([*zip(ids, firsts, places, strict=True)])
         entry = _Entry(block.index, own, block.size_bytes, block.transactions)
         self._entries.append(entry)
         self._unread.append(entry)
@@ -305,16 +300,13 @@ class RecentIndex:
         found = (user for user in self._histories if user > after and user.startswith(prefix))
         return nsmallest(limit, found)
 
-    def _duplicate(self, ids: Sequence[bytes], places: Sequence[int]) -> DuplicateTransactionError:
-        """Find the first id of a block that is already known."""
-        known = self._places.copy()
-        for transaction_id, place in zip(ids, places, strict=True):
-            first = known.setdefault(transaction_id, place)
-            if first != place:
-                return DuplicateTransactionError(
-                    transaction_id, first=_unpack(first), second=_unpack(place)
-                )
-        raise AssertionError("called where an id is there twice")
+    def _note_doubled(self, rows: Sequence[tuple[bytes, int, int]]) -> list[bytes]:
+        """Take a block's ids, each with its first place and this one; return those that are new."""
+        doubled, first, second = next(row for row in rows if row[1] != row[2])
+        self.doubled = DuplicateTransactionError(
+            doubled, first=_unpack(first), second=_unpack(second)
+        )
+        return [one for one, first, place in rows if first == place]
 
 
 class Lookup:
