@@ -285,11 +285,6 @@ class Raft:
         return not self.log.has_unsaved(self.log.last_index) and self.leadership.awaits_followers
 
     @property
-    def only_follows(self) -> bool:
-        """Whether this member has a leader, and no answer to a read for its caller."""
-        return self.leadership is None and self.leader is not None and not self._reads
-
-    @property
     def _has_saved_term(self) -> bool:
         return self._send_after_save.durable.term == self.term
 

@@ -161,7 +161,9 @@ class Replica:
     def only_follows(self) -> bool:
         """Whether none but the leader waits for this follower: see `Raft.take_urgent`."""
         raft = self.raft
-        if not raft.only_follows or (raft.leader, raft.term) != (self._leader, self._leader_term):
+        if raft.leadership is not None or raft.leader is None:
+            return False
+        if (raft.leader, raft.term) != (self._leader, self._leader_term):
             return False
         return not (self._pending or self._barriers) and self.fetching.rests
 

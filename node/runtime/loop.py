@@ -65,6 +65,8 @@ SUBMITTED_PER_PUMP: Final = 2_000
 """Transactions taken in one turn of the loop, some 2 µs each; a larger call is taken whole."""
 WATCH_US: Final = 10_000
 """While blocks come, this loop looks so often whether it is held up, and does what may wait."""
+PUT_OFF_BLOCKS: Final = 4
+"""So many committed blocks may wait for that: far fewer than make a node unready."""
 IDLE_US: Final = 120_000
 """The same of an idle one: a heartbeat comes sooner, so that it need not wake up for this alone."""
 NANOS_PER_MICRO: Final = 1_000
@@ -306,6 +308,8 @@ class MemberLoop:
     async def wait_applied(self, beyond: int) -> int:
         """Waits until more than `beyond` is applied; how far that is."""
         while self._replica.applied_index <= beyond:
+            if self._has_news:
+                self._wake()  # it may be here already
             await _wait_among(self._applied_waiters)
         return self._replica.applied_index
 
@@ -351,7 +355,10 @@ class MemberLoop:
 
     @property
     def _only_follows(self) -> bool:
-        return not self._applied_waiters and self._replica.only_follows
+        if self._applied_waiters or not self._replica.only_follows:
+            return False
+        log = self._replica.raft.log
+        return log.commit_index - log.applied_index <= PUT_OFF_BLOCKS
 
     def _follow(self) -> None:
         """What a follower's leader waits for, without a pump and its turn of the loop."""

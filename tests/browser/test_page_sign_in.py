@@ -93,6 +93,7 @@ def test_a_late_refusal_changes_nothing(page, guard, is_back):
         page.evaluate("""async () => {
             const page = document.querySelector("script[type=module]").src;
             const { ask } = await import(page.replace("/page.", "/calls."));
+            window.ask = ask;
             window.late = ask("late").catch((problem) => problem.status);
         }""")
     let_in("somebody-else")
@@ -103,6 +104,8 @@ def test_a_late_refusal_changes_nothing(page, guard, is_back):
         expect(page.get_by_text("you may: read, record")).to_be_visible()
     held[0].fulfill(status=401)
     assert 401 == page.evaluate("window.late")
+    if not is_back:  # nor does one that begins now, without a token
+        assert 401 == page.evaluate("window.ask('api/v1/access').catch((one) => one.status)")
     page.evaluate("new Promise(requestAnimationFrame)")
     assert is_back != page.get_by_text("no longer does").is_visible()
     assert is_back == page.get_by_text("you may: read, record").is_visible()

@@ -509,3 +509,12 @@ def test_a_follower_does_more_than_follow_after_a_change_of_leader(network, lead
     assert not follower.only_follows
     follower.pump()
     assert follower.only_follows
+
+
+def test_a_deposed_leader_has_nothing_to_seal(network, leader):
+    """A time to seal that has passed would wake its loop again and again."""
+    other, _ = network.followers()
+    leader.seal_us = network.now_us
+    leader.receive(other.raft.member, Heartbeat(leader.raft.term + 1, 0, 1, 0))
+    leader.pump()
+    assert leader.wake_us() > network.now_us

@@ -212,6 +212,19 @@ async def test_a_peer_that_falls_silent_is_given_up(members):
 
 
 @pytest.mark.asyncio
+async def test_the_other_side_waits_for_a_ping_that_is_late(members):
+    """It drops a connection after the time that a ping names, which must outlast the next one."""
+    first, second = await members.open(), await members.open()
+    second.meet(first)
+    first.meet(second)
+    assert second.id == await soon(first.ups.get())
+    for link in first.transport._peers[second.id].links.values():
+        options = (zmq.HEARTBEAT_TTL, zmq.HEARTBEAT_IVL, zmq.HEARTBEAT_TIMEOUT)
+        told_ms, interval_ms, late_ms = map(link._push.getsockopt, options)
+        assert told_ms >= interval_ms + late_ms
+
+
+@pytest.mark.asyncio
 async def test_closing_does_not_wait_for_a_silent_peer(members):
     """What is queued for a peer that takes nothing does not hold a node that stops."""
     first, second = await members.open(), await members.open()

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, encode_message
+from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, ReadRequest, encode_message
 from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.effects import Effects, Load
-from bitnexus.node.runtime.loop import WATCH_US, MemberLoop
+from bitnexus.node.runtime.loop import IDLE_US, PUT_OFF_BLOCKS, WATCH_US, MemberLoop
 from bitnexus.storage.lmdb.environment import Room
 
 WAITS = 50
@@ -277,6 +277,7 @@ class Following(Leading):
     def __init__(self):
         super().__init__()
         self.raft.has_committed = False
+        self.raft.log = SimpleNamespace(commit_index=PUT_OFF_BLOCKS, applied_index=0)
         self.raft.take_urgent = lambda: ((Outgoing(LEADER, AppendReply(1, 1)),), SAVE)
 
 
@@ -305,26 +306,93 @@ async def test_a_follower_without_clients_answers_before_any_pump(raw):
 
 
 @pytest.mark.asyncio
-async def test_a_heartbeat_puts_the_election_off_without_a_pump():
+async def test_a_heartbeat_puts_the_timer_off_and_shows_a_stall():
     """The loop would else wake up, and pump, when the former timeout ends."""
     async with following() as (loop, replica, _):
         replica.seal_us = 0
         loop._pump_once()
         replica.seal_us = NEVER_US
+        loop._due_us -= 500_000
+        timer = loop._timer
         loop.receive(LEADER, HEARTBEAT)
+        assert timer.cancelled()
+        assert loop.take_worst_stall_us() >= 400_000
         loop._wake_up()
         assert 1 == replica.pumps
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("why", ["a client", "a stream of blocks", "a commit"])
-async def test_a_follower_for_whom_somebody_waits_pumps_at_once(why):
-    """Also for the heartbeat that tells of a commit: it may be the last for a while."""
+@pytest.mark.parametrize("raw", [APPEND, None], ids=["append", "saved"])
+@pytest.mark.parametrize("why", ["a client", "a stream of blocks", "many blocks"])
+async def test_a_follower_for_whom_somebody_waits_pumps_at_once(why, raw):
+    """So does one that would soon be too far behind to count as ready."""
     async with following() as (loop, replica, done):
         replica.only_follows = why != "a client"
-        replica.raft.has_committed = why == "a commit"
+        replica.raft.log.commit_index += why == "many blocks"
         waiting = asyncio.create_task(loop.wait_applied(-(why != "a stream of blocks")))
         await asyncio.sleep(0)
-        loop.receive(LEADER, HEARTBEAT if why == "a commit" else APPEND)
+        loop._on_saved(SAVE) if raw is None else loop.receive(LEADER, raw)
         assert ([], True) == (done, loop._pump_scheduled)
         waiting.cancel()
+
+
+@pytest.mark.asyncio
+async def test_the_heartbeat_that_tells_of_a_commit_is_pumped_for():
+    """It may be the last news for a while."""
+    async with following() as (loop, replica, done):
+        replica.raft.has_committed = True
+        loop.receive(LEADER, HEARTBEAT)
+        assert ([], True) == (done, loop._pump_scheduled)
+
+
+@pytest.mark.asyncio
+async def test_a_client_that_begins_to_wait_ends_the_delay():
+    """Its block may be committed and saved here; the timer never calls."""
+    async with following() as (loop, replica, _):
+        loop.receive(LEADER, APPEND)
+        loop._timer.cancel()
+        waiting = asyncio.create_task(loop.wait_applied(0))
+        for _ in range(TURNS):
+            await asyncio.sleep(0)
+        assert 1 == replica.pumps
+        waiting.cancel()
+
+
+@pytest.mark.asyncio
+async def test_the_loop_watches_closely_after_a_block_and_then_rests(monkeypatch):
+    """Stalls are seen while it is busy, and an idle node does not wake up for that."""
+    monkeypatch.setattr("bitnexus.node.runtime.loop._clocks", lambda: (0, 0))
+    replica = Gathering()
+    async with running(replica) as loop:
+        replica.wake_us = lambda: NEVER_US
+        replica.committed, loop._due_us = 1, NEVER_US
+        loop._pump_once()
+        assert WATCH_US == loop._due_us
+        loop._wake_up()
+        assert IDLE_US == loop._due_us
+
+
+@pytest.mark.asyncio
+async def test_the_timer_lets_no_timeout_run_out_before_sockets_are_read():
+    """It is the timer that calls first after a pause."""
+    async with following() as (loop, replica, _):
+        loop._work_us, replica.has_timed_out = 0, True
+        loop._wake_up()
+        assert (0, True) == (replica.pumps, loop._pump_scheduled)
+
+
+@pytest.mark.asyncio
+async def test_a_follower_that_asks_for_a_read_hears_of_commits_at_once():
+    """It has a client who waits."""
+    async with running(Leading()) as loop:
+        assert not loop._news.is_awaited
+        loop.receive(bytes(32), encode_message(ReadRequest(1, 1)))
+        assert loop._news.is_awaited
+
+
+@pytest.mark.asyncio
+async def test_what_is_saved_counts_towards_the_next_look_at_the_disk():
+    """A second may be too long to wait for that."""
+    async with following() as (loop, _, _):
+        loop._on_saved(Save(HardState(), None, (SimpleNamespace(size_bytes=300),) * 2))
+        assert 600 == loop._disk_space._saved_bytes
