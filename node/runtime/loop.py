@@ -83,6 +83,12 @@ class MemberLoop:
     """What the replica held when that was last looked at, and that with what was on its way."""
     _answered_before = 0
     """How many transactions it had answered by then."""
+    _work_us = NEVER_US
+    """When it has something to do, as of the last pump or heartbeat."""
+    _is_busy = False
+    """Whether a block was applied since the timer last called."""
+    _has_news = False
+    """Whether something has happened for which a pump may wait: see `_pump_later`."""
     free_bytes = 0
     """The free space on the disk at the last check."""
 
@@ -144,9 +150,6 @@ class MemberLoop:
         self._has_read = False  # what waited in the sockets when a timeout was over
         self._timer: asyncio.TimerHandle | None = None
         self._due_us = NEVER_US  # when that timer is to call
-        self._work_us = NEVER_US  # when the replica has something to do, as of the last pump
-        self._is_busy = False  # whether a block was applied since that timer last called
-        self._has_news = False  # for which a pump may wait: see `_pump_later`
 
     @property
     def applied_index(self) -> int:

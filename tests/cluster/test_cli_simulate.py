@@ -69,7 +69,7 @@ def command_of_the_small_run(defect, campaign):
 def test_the_command_of_the_small_run_gives_it_again(tmp_path):
     """It fails only while the defect is in."""
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
-    campaign = f"simulate --seeds 8:10 --minutes 0.2 --workers 1 --json --trace-dir {tmp_path}"
+    campaign = f"simulate --seeds 4:6 --minutes 0.2 --workers 1 --json --trace-dir {tmp_path}"
     command = command_of_the_small_run(defect, campaign)
     assert command.count("--without") > 10
     assert ExitCode.OK == CliRunner().invoke(app, command).exit_code

@@ -165,7 +165,7 @@ DEFECTS = (
         "chaos",
         3,
         340,
-        first_seed=418,
+        first_seed=439,
     ),
     Defect(
         "a new leader seals no block of its term",
@@ -209,7 +209,7 @@ DEFECTS = (
         "chaos",
         3,
         90,
-        first_seed=97,
+        first_seed=180,
     ),
     Defect(
         "appends of older terms are taken",
@@ -295,7 +295,7 @@ DEFECTS = (
         "network",
         3,
         60,
-        first_seed=18,
+        first_seed=30,
     ),
     Defect(
         "a known id gets a receipt whatever its content",

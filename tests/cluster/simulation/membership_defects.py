@@ -74,7 +74,7 @@ MEMBERSHIP_DEFECTS = (
         (Leadership, "next_commit_index", replaced(counts_learners)),
         found_by="durable on|not the members that are wanted",
         seeds=80,
-        first_seed=32,
+        first_seed=66,
         seconds=5.0,
     ),
     defect(
@@ -101,7 +101,7 @@ MEMBERSHIP_DEFECTS = (
         (bitnexus.consensus.membership.history.Roster, "append", keeps_truncated),
         found_by="another roster",
         seeds=60,
-        first_seed=20,
+        first_seed=24,
     ),
     defect(
         "a leader seals while it hands over",
@@ -109,7 +109,7 @@ MEMBERSHIP_DEFECTS = (
         found_by="while it hands over",
         nodes=5,
         seeds=80,
-        first_seed=1601,
+        first_seed=1607,
     ),
     defect(
         "a successor gets votes whatever its log",
@@ -118,7 +118,7 @@ MEMBERSHIP_DEFECTS = (
         found_by="is behind its own|Leader Completeness",
         nodes=5,
         seeds=60,
-        first_seed=31,
+        first_seed=54,
     ),
     defect(
         "fetched blocks are not verified",
@@ -177,6 +177,6 @@ MEMBERSHIP_DEFECTS = (
         "a leader that moved tells those it does not hear nothing",
         (Leadership, "_heartbeat", tells_the_silent_nothing),
         found_by="not the members that are wanted|no read",
-        first_seed=10,
+        first_seed=23,
     ),
 )
