@@ -8,10 +8,8 @@ blocks to send, and on `quorum` for what a majority has reached.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple, assert_never
 
-from bitnexus.consensus.block import Block
 from bitnexus.consensus.learners import Round
 from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
@@ -46,8 +44,6 @@ NO_REPLY: Final = 0
 """The round of a heartbeat that only spreads the commit index."""
 
 _NEVER_US: Final = -(1 << 62)
-_IS_DISK_FULL: Final = attrgetter("is_disk_full")
-_SIZE_BYTES: Final = attrgetter("size_bytes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +182,7 @@ class Leadership:
 
     def majority_has_room(self, now_us: int) -> bool:
         """Whether a majority in contact, this member included, has room for users' blocks."""
-        if not any(map(_IS_DISK_FULL, self.followers.values())):
+        if not any(follower.is_disk_full for follower in self.followers.values()):
             return True
         return self._is_majority(
             self._log.roster.latest,
@@ -346,8 +342,8 @@ class Leadership:
 
     def messages(self, now_us: int) -> list[Outgoing]:
         """Everything that should leave now: confirmed reads, appends, heartbeats, commit news."""
-        out = self._confirm_reads() if self._read_round is not None else []
-        new_round = bool(self._waiting) and self._start_read_round()
+        out = self._confirm_reads()
+        new_round = self._start_read_round()
         if new_round:
             out += self._confirm_reads()
         appended = set()
@@ -368,7 +364,7 @@ class Leadership:
             out += [Outgoing(m, self._heartbeat(m, self._round, now_us)) for m in self.followers]
         else:
             out += self._commit_news(appended, now_us)
-        return out if self.transfer is None else out + self._ask_successor(is_due=is_due)
+        return out + self._ask_successor(is_due=is_due)
 
     @property
     def awaits_followers(self) -> bool:
@@ -446,7 +442,7 @@ class Leadership:
         progress.sent(
             last_index=previous.index + len(blocks),
             blocks=len(blocks),
-            size_bytes=sum(map(_SIZE_BYTES, blocks)),
+            size_bytes=sum(block.size_bytes for block in blocks),
             now_us=now_us,
         )
         return Append(
@@ -455,7 +451,7 @@ class Leadership:
             previous_term=previous.term,
             previous_hash=previous.hash,
             commit_index=self._log.commit_index,
-            blocks=tuple(map(Block.encode, blocks)),
+            blocks=tuple(block.encode() for block in blocks),
         )
 
     def _heartbeat(self, member: MemberId, contact_round: int, now_us: int) -> Heartbeat:

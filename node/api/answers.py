@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from bitnexus.node.zmq_port.messages import Recorded
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_POSITIONS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
+_POSITION_TEXTS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)
 
 
@@ -89,7 +89,7 @@ def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
         end = f',"block_hash":"{hash_text(block_hash)}","timestamp":"{time}"}}{after}'
         own = ['{"id":"', "", middle, "", end] * len(run)
         own[1::5] = uuid_texts([receipt.id for receipt in run])
-        own[3::5] = [_POSITIONS[receipt.position] for receipt in run]
+        own[3::5] = [_POSITION_TEXTS[receipt.position] for receipt in run]
         parts += own
     return parts
 

@@ -24,14 +24,14 @@ _RANDOM_MASK: Final = (1 << 62) - 1
 _HEAD_VERSION: Final = 0x7 << _COUNTER_BITS
 _VARIANT: Final = 0b10 << 62
 _WITH_VARIANT: Final = bytes(byte & 0x3F | 0x80 for byte in range(256))
-"""For the first byte of an id's second half."""
+"""A table for `translate`: it sets the variant's two bits in a random byte."""
 _RANDOM_BYTES: Final = 10
 _POOL_BYTES: Final = 400 * _RANDOM_BYTES
 """Entropy is fetched for many ids at once: a system call for each would cost more than all else."""
 _MANY: Final = 8
 _NANOS_PER_MILLI: Final = 1_000_000
 _pack_halves: Final = Struct(">QQ").pack
-_pack_head: Final = Struct(">Q8s").pack
+_pack_with_tail: Final = Struct(">Q8s").pack
 
 
 class Uuid7Source:
@@ -83,7 +83,7 @@ class Uuid7Source:
         # All at once: one by one they took a sixth of the time of reading a batch.
         tails = bytearray(self._entropy(8 * (count - 1)))
         tails[::8] = tails[::8].translate(_WITH_VARIANT)
-        ids += map(_pack_head, heads, unpack("8s" * (count - 1), tails))
+        ids += map(_pack_with_tail, heads, unpack("8s" * (count - 1), tails))
         self._last_ms, self._counter = end - 1 >> _COUNTER_BITS, end - 1 & _COUNTER_MASK
         return ids
 

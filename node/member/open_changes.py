@@ -26,9 +26,8 @@ class OpenChanges:
 
     def settle(self, applied: Block) -> None:
         """Takes the next applied block: a change in another block of that index is lost."""
-        if not self._open:
-            return
         settled = [waiting for waiting in self._open if waiting[0].index <= applied.index]
-        self._open = [waiting for waiting in self._open if waiting not in settled]
+        if settled:
+            self._open = [waiting for waiting in self._open if waiting not in settled]
         for block, on_settled in settled:
             on_settled(block.hash == applied.hash)

@@ -78,7 +78,6 @@ RECENT_TRANSACTIONS: Final = 500_000
 FORWARDS_PER_PUMP: Final = 4
 RESEND_US: Final = 1_000_000
 """An unsettled transaction is offered again after this, then after twice as long, and so on."""
-_NOTHING: Final = Effects((), None, (), (), (), has_new_members=False, more=False)
 
 
 class Replica:
@@ -360,42 +359,29 @@ class Replica:
         """Does all that is possible without waiting; returns what the server must do next."""
         self._pumped_us = self._now_us
         self._note_leader()
-        has_more = self._send_forwards() if self._leadership is None else self._seal()
-        if has_reads := bool(self._barriers):
-            self._ask_read()
-        fetched = _NOTHING if self.fetching.rests else self._fetch()
+        has_more = self._seal() or self._send_forwards()
+        self._ask_read()
+        # While the index is behind, nothing is fetched.
+        if self._recent.transactions < RECENT_TRANSACTIONS:
+            has_more = self.fetching.go_on(self._now_us) or has_more
+        repairs = self.fetching.take_repairs(self._now_us)
         ready = self.raft.ready()
         for block in ready.committed:
             self._apply(block)
         for read in ready.reads:
             self._barriers.settle(read)
-        if has_reads:
-            self._barriers.release(self.applied_index)
+        self._barriers.release(self.applied_index)
         for target, message in ready.messages:
             self._envelopes.append(Envelope(target, channel_of(message), message))
-        self._envelopes, envelopes = [], (*self._envelopes, *fetched.envelopes)
+        self._envelopes, envelopes = [], (*self._envelopes, *self.fetching.take_envelopes())
         recorded, self._recorded = tuple(self._recorded), []
         has_new_members = self.fetching.note_members()
         if ready.committed:  # there may be more of them, and room for more to be sealed
             has_more = has_more or self.raft.has_committed or bool(self._mempool)
         if ready.reads:  # others may have waited behind them
             has_more = has_more or self._barriers.has_waiting
-        servings, repairs, has_more = fetched.servings, fetched.repairs, has_more or fetched.more
-        return Effects(
-            envelopes, ready.save, recorded, servings, repairs, has_new_members, has_more
-        )
-
-    def _fetch(self) -> Effects:
-        """Takes and asks for blocks of other members, unless the index is behind; serves theirs."""
-        fetching = self.fetching
-        has_more = self._recent.transactions < RECENT_TRANSACTIONS and fetching.go_on(self._now_us)
-        repairs = fetching.take_repairs(self._now_us)
-        return _NOTHING._replace(
-            envelopes=tuple(fetching.take_envelopes()),
-            servings=fetching.take_servings(),
-            repairs=repairs,
-            more=has_more,
-        )
+        servings, save = self.fetching.take_servings(), ready.save
+        return Effects(envelopes, save, recorded, servings, repairs, has_new_members, has_more)
 
     # Leadership
 
@@ -408,7 +394,7 @@ class Replica:
             self._leadership = leadership
             self._mempool.clear()
             self._tail.clear()
-            self._pace, self.seal_us = Pace(), NEVER_US
+            self._pace = Pace()
             if leadership is not None:
                 self._tail.update(unapplied_ids(self.raft.log))
         self._leader, self._leader_term = leader, self.raft.term
@@ -506,7 +492,7 @@ class Replica:
 
         True if some are left for the next turn of the loop.
         """
-        if self._leader is None or not self._forward_queue:
+        if self._leadership is not None or self._leader is None or not self._forward_queue:
             return False
         for _ in range(FORWARDS_PER_PUMP):
             forward = self._forward_queue.take()

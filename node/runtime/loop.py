@@ -16,7 +16,6 @@ import asyncio
 import time
 from collections import Counter
 from functools import partial
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
@@ -66,14 +65,13 @@ SUBMITTED_PER_PUMP: Final = 2_000
 WATCH_US: Final = 10_000
 """While blocks come, this loop looks so often whether it is held up, and does what may wait."""
 PUT_OFF_BLOCKS: Final = 4
-"""So many committed blocks may wait for that: far fewer than make a node unready."""
+"""Committed blocks that a follower may leave to its timer: far fewer than make it unready."""
 IDLE_US: Final = 120_000
 """The same of an idle one: a heartbeat comes sooner, so that it need not wake up for this alone."""
 NANOS_PER_MICRO: Final = 1_000
 MICROS_PER_MILLI: Final = 1_000
 MILLIS_PER_SECOND: Final = 1_000
 MICROS_PER_SECOND: Final = 1_000_000
-_SIZE_BYTES: Final = attrgetter("size_bytes")
 
 
 class MemberLoop:
@@ -364,7 +362,7 @@ class MemberLoop:
         return log.commit_index - log.applied_index <= PUT_OFF_BLOCKS
 
     def _follow(self) -> None:
-        """What a follower's leader waits for, without a pump and its turn of the loop."""
+        """Sends a follower's answers and starts its save, without a pump."""
         messages, save = self._replica.raft.take_urgent()
         for target, message in messages:
             self._send(target, channel_of(message), encode_message(message))
@@ -531,7 +529,7 @@ class MemberLoop:
                     self._pump_later()
                 else:
                     self._wake_for_answer(has_saved=True)
-        self._disk_space.note_saved(sum(map(_SIZE_BYTES, save.blocks)))
+        self._disk_space.note_saved(sum(block.size_bytes for block in save.blocks))
 
     def _on_refused(self, save: Save, shortage: NoSpaceError) -> None:
         self._run(lambda: self._replica.refused(save, shortage))

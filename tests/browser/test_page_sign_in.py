@@ -88,7 +88,7 @@ def test_a_late_refusal_changes_nothing(page, guard, is_back):
     token.press("Enter")
     expect(page.get_by_role("heading", name="Signed head")).to_be_visible()
     held = []
-    page.route("**/late", lambda route: held.append(route))  # noqa: PLW0108 - it takes no builtin
+    page.route("**/late", lambda route: held.append(route))  # noqa: PLW0108 - Playwright refuses builtins
     with page.expect_request("**/late"):
         page.evaluate("""async () => {
             const page = document.querySelector("script[type=module]").src;
