@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import asynccontextmanager
-from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
@@ -90,21 +89,25 @@ class Stage:
     async def rest(self) -> None:
         """Wait until every node is ready, nobody's transaction is under way and all are indexed.
 
-        What is indexed later takes the machine from the load that comes next.
+        What is indexed later takes the machine from the load that comes next. A follower is ready
+        while it is a few blocks behind, so each is held to what any of them has applied.
 
         Raises:
             BenchError: they do not come to rest.
         """
-        for name in self.urls:
-            is_at_rest = partial(self._is_at_rest, name)
-            await wait_until(is_at_rest, what=f"{name} rests", timeout_s=_REST_TIMEOUT_S)
+        await wait_until(self._is_at_rest, what="the nodes rest", timeout_s=_REST_TIMEOUT_S)
 
-    async def _is_at_rest(self, name: str) -> bool:
-        if not await self.is_ready(name):
-            return False
-        metrics = await self.metrics(name)
-        is_indexed = metrics["indexed_index"] >= metrics["applied_index"]
-        return is_indexed and not any(metrics[queue] for queue in _QUEUES)
+    async def _is_at_rest(self) -> bool:
+        applied, indexed = [], []
+        for name in self.urls:
+            if not await self.is_ready(name):
+                return False
+            metrics = await self.metrics(name)
+            applied.append(metrics["applied_index"])
+            indexed.append(metrics["indexed_index"])
+            if min(indexed) < max(applied) or any(metrics[queue] for queue in _QUEUES):
+                return False
+        return True
 
     async def fill(self, transactions: int) -> None:
         url = await self.leader_url() + SUBMIT_PATH

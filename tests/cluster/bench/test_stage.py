@@ -1,0 +1,43 @@
+"""When a cluster that is measured counts as resting."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from bitnexus.cluster.bench.stage import Stage
+
+pytestmark = pytest.mark.asyncio
+
+
+class CatchingUp(Stage):
+    """Three ready nodes at block 7; one tells the next of `steps` each time that it is asked."""
+
+    def __init__(self, late, steps):
+        names = ["node1", "node2", "node3"]
+        super().__init__(SimpleNamespace(names=names, urls=names, client_urls=names))
+        self._late, self.steps = late, steps
+
+    async def is_ready(self, name):
+        return name in self.urls
+
+    async def metrics(self, name):
+        applied, indexed, waiting = self.steps.pop(0) if name == self._late else (7, 7, 0)
+        return {
+            "applied_index": applied,
+            "indexed_index": indexed,
+            "transactions_queued": 0,
+            "transactions_waiting": waiting,
+        }
+
+
+@pytest.mark.parametrize("late", ["node1", "node3"])
+@pytest.mark.parametrize(
+    "before", [(5, 5, 0), (7, 5, 0), (7, 7, 1)], ids=["not applied", "not indexed", "under way"]
+)
+async def test_nodes_rest_once_each_has_indexed_what_any_has_applied(late, before):
+    """A restarted node that indexed its first blocks later took a core from the next failover."""
+    stage = CatchingUp(late, [before, (7, 7, 0)])
+
+    await stage.rest()
+
+    assert [] == stage.steps
