@@ -95,19 +95,33 @@ class Stage:
         Raises:
             BenchError: they do not come to rest.
         """
-        await wait_until(self._is_at_rest, what="the nodes rest", timeout_s=_REST_TIMEOUT_S)
+        busy = ""
 
-    async def _is_at_rest(self) -> bool:
-        applied, indexed = [], []
+        async def is_at_rest() -> bool:
+            nonlocal busy
+            busy = await self._find_busy()
+            return not busy
+
+        try:
+            await wait_until(is_at_rest, what="the nodes rest", timeout_s=_REST_TIMEOUT_S)
+        except BenchError as error:
+            raise BenchError(f"{error}: {busy}" if busy else str(error)) from None
+
+    async def _find_busy(self) -> str:
+        """Which node does not rest, and why; empty if all do."""
+        applied, indexed = 0.0, {}
         for name in self.urls:
             if not await self.is_ready(name):
-                return False
+                return f"{name} is not ready"
             metrics = await self.metrics(name)
-            applied.append(metrics["applied_index"])
-            indexed.append(metrics["indexed_index"])
-            if min(indexed) < max(applied) or any(metrics[queue] for queue in _QUEUES):
-                return False
-        return True
+            if any(metrics[queue] for queue in _QUEUES):
+                return f"{name} has transactions under way"
+            applied = max(applied, metrics["applied_index"])
+            indexed[name] = metrics["indexed_index"]
+            for late, index in indexed.items():
+                if index < applied:
+                    return f"{late} has indexed block {index:.0f} of {applied:.0f}"
+        return ""
 
     async def fill(self, transactions: int) -> None:
         url = await self.leader_url() + SUBMIT_PATH

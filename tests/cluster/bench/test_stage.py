@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import Stage
 
 pytestmark = pytest.mark.asyncio
@@ -41,3 +42,10 @@ async def test_nodes_rest_once_each_has_indexed_what_any_has_applied(late, befor
     await stage.rest()
 
     assert [] == stage.steps
+
+
+async def test_the_node_that_does_not_rest_is_named(monkeypatch):
+    monkeypatch.setattr("bitnexus.cluster.bench.stage._REST_TIMEOUT_S", 0)
+
+    with pytest.raises(BenchError, match="node1 has indexed block 5 of 7"):
+        await CatchingUp("node1", [(5, 5, 0)] * 2).rest()
