@@ -1,13 +1,18 @@
 """The loop of one member: it carries everything between peers, disk, clock and `Replica`.
 
-Nothing runs here until something comes or is due: the replica says when that is.
 Order of travel: call or message → `Replica` (pure) → `Effects` → writer thread (LMDB, fsync) →
 `Replica` → receipts. One save is under way at a time, in a thread of its own; while it runs the
 loop goes on, and what comes meanwhile joins the next save. Everything else runs on the asyncio
 loop, in short turns. An exception in here is a broken invariant or a failed disk: the node stops.
 
-A follower without clients takes a short way (`_follow`): it saves and acknowledges blocks at once,
-and applies them when its timer calls, within `WATCH_US`.
+A *pump* lets the replica do all that it can, and carries out what it returns. Nothing runs until
+something comes or is due (`node.runtime.loop_timer`). Each input is followed by a pump in the same
+turn of the loop (`_wake`), but for two cases in which no client waits for one:
+
+- A follower without clients saves blocks and answers its leader at once (`_follow`).
+- A leader gets an answer that commits nothing new (`_wake_for_answer`).
+
+There the pump is left to the timer, 10 ms at most, so that one pump serves several inputs.
 """
 
 from __future__ import annotations
@@ -30,16 +35,17 @@ from bitnexus.consensus.messages import (
     decode_message,
     encode_message,
 )
-from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.block_repair import LookAgain
 from bitnexus.node.member.channel import Channel, channel_of
-from bitnexus.node.member.effects import Load
 from bitnexus.node.outcomes import NodeFailedError
 from bitnexus.node.runtime.chain_reads import ChainReads
 from bitnexus.node.runtime.clock_alarm import ClockLog
 from bitnexus.node.runtime.commit_news import CommitNews
 from bitnexus.node.runtime.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.failure_guard import FailureGuard
+from bitnexus.node.runtime.futures import Waiters
+from bitnexus.node.runtime.loop_timer import LoopTimer
+from bitnexus.node.runtime.submit_queue import SubmitQueue
 from bitnexus.node.runtime.writer import SavingThread
 
 if TYPE_CHECKING:
@@ -62,31 +68,14 @@ _log = structlog.get_logger("loop")
 
 SUBMITTED_PER_PUMP: Final = 2_000
 """Transactions taken in one turn of the loop, some 2 µs each; a larger call is taken whole."""
-WATCH_US: Final = 10_000
-"""While blocks come, this loop looks so often whether it is held up, and does what may wait."""
 PUT_OFF_BLOCKS: Final = 4
 """Committed blocks that a follower may leave to its timer: far fewer than make it unready."""
-IDLE_US: Final = 120_000
-"""The same of an idle one: a heartbeat comes sooner, so that it need not wake up for this alone."""
 NANOS_PER_MICRO: Final = 1_000
-MICROS_PER_MILLI: Final = 1_000
-MILLIS_PER_SECOND: Final = 1_000
-MICROS_PER_SECOND: Final = 1_000_000
 
 
 class MemberLoop:
     """Drives a replica. Lives on the asyncio loop on which it is started."""
 
-    _held = _seen = Load(0, 0, 0)
-    """What the replica held when that was last looked at, and that with what was on its way."""
-    _answered_before = 0
-    """How many transactions it had answered by then."""
-    _work_us = NEVER_US
-    """When it has something to do, as of the last pump or heartbeat."""
-    _is_busy = False
-    """Whether a block was applied since the timer last called."""
-    _has_news = False
-    """Whether something has happened for which a pump may wait: see `_pump_later`."""
     free_bytes = 0
     """The free space on the disk at the last check."""
 
@@ -137,17 +126,14 @@ class MemberLoop:
             self._look_for_room, on_room=self._on_room, on_failure=self._fail
         )
         self._clocks = ClockLog(replica.raft)
-        self._submitted: list[Submission] = []
-        self._submitted_count = self._submitted_bytes = self._worst_stall_us = 0
-        self._admission = admission
-        self._applied_waiters: dict[asyncio.Future[None], None] = {}
-        self._leader_waiters: dict[asyncio.Future[None], None] = {}
+        self._submitted = SubmitQueue(replica, admission)
+        self._timer = LoopTimer(self._on_due, clock_us=_now_us)
+        self._applied_waiters = Waiters()
+        self._leader_waiters = Waiters()
         self._leader_seen: MemberId | None = None
         self._obstacle_seen: str | None = None
         self._pump_scheduled = self._running = False
         self._has_read = False  # what waited in the sockets when a timeout was over
-        self._timer: asyncio.TimerHandle | None = None
-        self._due_us = NEVER_US  # when that timer is to call
 
     @property
     def applied_index(self) -> int:
@@ -159,8 +145,7 @@ class MemberLoop:
 
         So much of a stall is seen as outlasts the time for which the loop meant to sleep.
         """
-        worst_us, self._worst_stall_us = self._worst_stall_us, 0
-        return worst_us
+        return self._timer.take_worst_stall_us()
 
     def start(self, send: Callable[[MemberId, Channel, bytes], bool]) -> None:
         """Begins to take part; `send` never waits, and False from it is a lost message."""
@@ -185,7 +170,7 @@ class MemberLoop:
 
     async def wait_leader_news(self) -> None:
         """Waits until someone else leads than now, or nobody does."""
-        await _wait_among(self._leader_waiters)
+        await self._leader_waiters.wait()
 
     def forget_read(self, number: int) -> None:
         """Nobody waits for that read any more."""
@@ -196,8 +181,7 @@ class MemberLoop:
         """Takes no further part. A save under way still ends."""
         self._running = False
         self._news.close()
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
 
     async def close(self) -> None:
         """Waits for the save and the read under way, so that the chain can be closed."""
@@ -208,26 +192,23 @@ class MemberLoop:
     @property
     def is_overloaded(self) -> bool:
         """Whether a transaction submitted now would wait too long."""
-        return self._admission.refuses(self._load)
+        return self._submitted.is_overloaded
 
     is_crowded = is_overloaded  # its former name
 
     @property
     def wait_us(self) -> int:
         """How long a transaction submitted now would wait, where more wait than fit a block."""
-        return self._admission.wait_us(self._load)
+        return self._submitted.wait_us
 
     def submit(self, submission: Submission) -> None:
         """Takes a client's transactions, at the next pump; once it has stopped, nothing.
 
         Whether they would wait too long was to be asked before they were read: see `is_overloaded`.
         """
-        if not self._running:
-            return
-        self._submitted.append(submission)
-        self._submitted_count += len(submission.ids)
-        self._submitted_bytes += sum(map(len, submission.transactions))
-        self._wake()
+        if self._running:
+            self._submitted.add(submission)
+            self._wake()
 
     def read(self, on_applied: Callable[[int], None]) -> int | None:
         """Takes a client's linearizable read; see `Replica.read`. None where nothing runs."""
@@ -256,12 +237,11 @@ class MemberLoop:
         match message:
             case Heartbeat() if self._only_follows and not self._replica.raft.has_committed:
                 self._follow()
-                self._note_stall(now_us)
-                self._work_us = self._replica.wake_us()
-                self._sleep(now_us)
+                self._timer.note_stall(now_us)
+                self._timer.set(now_us, work_us=self._replica.wake_us())
             case Append() if self._only_follows:
                 self._follow()
-                self._pump_later()
+                self._timer.defer()
             case HeartbeatReply():
                 self._wake_for_answer(has_saved=False)
             case AppendReply():
@@ -309,9 +289,9 @@ class MemberLoop:
     async def wait_applied(self, beyond: int) -> int:
         """Waits until more than `beyond` is applied; how far that is."""
         while self._replica.applied_index <= beyond:
-            if self._has_news:
+            if self._timer.has_deferred_work:
                 self._wake()  # it may be here already
-            await _wait_among(self._applied_waiters)
+            await self._applied_waiters.wait()
         return self._replica.applied_index
 
     def _call(self, work: Callable[[], Value]) -> Value:
@@ -348,11 +328,9 @@ class MemberLoop:
             self._pump_scheduled = True
             self._loop.call_soon(self._pump_once)
 
-    def _pump_later(self) -> None:
-        """Within `WATCH_US`: for a commit to be told or applied, if nobody waits for that."""
-        if not self._has_news:
-            self._has_news = True
-            self._sleep(_clocks()[0])
+    def _on_due(self) -> None:
+        if not self._pump_scheduled:
+            self._pump_once()
 
     @property
     def _only_follows(self) -> bool:
@@ -372,13 +350,13 @@ class MemberLoop:
     def _wake_for_answer(self, *, has_saved: bool) -> None:
         """Most answers to a leader change nothing: of a lone block's three, one commits it.
 
-        Somebody has saved blocks, or just follows. To tell followers of a commit may wait for
-        `WATCH_US`, unless they have clients who wait.
+        Somebody has saved blocks, or just follows. To tell followers of a commit may wait for the
+        timer, unless they have clients who wait.
         """
         if not self._replica.awaits_others or self._news.is_awaited:
             self._wake()
         elif has_saved:
-            self._pump_later()
+            self._timer.defer()
 
     def _pump_once(self) -> None:
         """Before a timeout runs out, what waits in the sockets is read.
@@ -391,7 +369,7 @@ class MemberLoop:
         if not self._running:
             return
         now_us, wall_us = _clocks()
-        self._note_stall(now_us)
+        self._timer.note_stall(now_us)
         self._has_read = not self._has_read and self._replica.raft.has_timed_out(now_us)
         if self._has_read:
             self._pump_scheduled = True
@@ -402,33 +380,36 @@ class MemberLoop:
     def _pump(self, now_us: int, wall_us: int) -> None:
         replica = self._replica
         with self._guard:
-            self._has_news = False
             applied_before = replica.applied_index
             replica.tick(now_us, wall_us)
-            if has_taken := bool(self._submitted):
-                replica.submit(*self._take_submitted())
+            has_more = self._submitted.hand_over(SUBMITTED_PER_PUMP)
             effects = replica.pump()
             for target, channel, message in effects.envelopes:
                 if not self._news.holds(target, message):
                     self._send(target, channel, encode_message(message))
             self._begin_disk_work(effects)
-            if effects.has_new_members:
-                self._on_members()
-            if has_taken or self._seen.waiting:
-                self._note_load(now_us)
-            if (applied := replica.applied_index) > applied_before:
-                self._is_busy = True
-                self._on_applied(applied)
-                _release(self._applied_waiters)
-            if replica.raft.leader != self._leader_seen:
-                self._leader_seen = replica.raft.leader
-                _release(self._leader_waiters)
-            if replica.obstacle != self._obstacle_seen:
-                self._note_obstacle()
-            if effects.more:
+            self._submitted.measure(now_us)
+            has_applied = replica.applied_index > applied_before
+            self._tell_changes(has_applied=has_applied, has_new_members=effects.has_new_members)
+            if has_more or effects.more:
                 self._wake()
-            self._work_us = replica.wake_us()
-            self._sleep(now_us)
+            self._timer.pumped(now_us, work_us=replica.wake_us(), has_applied=has_applied)
+
+    def _tell_changes(self, *, has_applied: bool, has_new_members: bool) -> None:
+        """Tells the rest of the node what a pump has changed."""
+        replica = self._replica
+        if has_new_members:
+            self._on_members()
+        if has_applied:
+            self._on_applied(replica.applied_index)
+            self._applied_waiters.release()
+        if replica.raft.leader != self._leader_seen:
+            self._leader_seen = replica.raft.leader
+            self._leader_waiters.release()
+        if (obstacle := replica.obstacle) != self._obstacle_seen:
+            self._obstacle_seen = obstacle
+            if obstacle is not None:  # removed or CORRUPT, it goes on running
+                _log.error("takes_no_part", reason=obstacle)
 
     def _begin_disk_work(self, effects: Effects) -> None:
         """All of it in threads; a save first."""
@@ -452,73 +433,6 @@ class MemberLoop:
     def _tell_commit(self, target: MemberId, news: Heartbeat) -> None:
         self._send(target, channel_of(news), encode_message(news))
 
-    @property
-    def _load(self) -> Load:
-        """What the replica holds, and what it is still to be given."""
-        held = self._held
-        waiting = held.waiting + self._submitted_count + self._admission.arriving()
-        return Load(held.queued, waiting, held.waiting_bytes + self._submitted_bytes)
-
-    def _note_load(self, now_us: int) -> None:
-        """What waits now; how many were answered since tells how fast this node is."""
-        answered = self._replica.transactions_answered
-        self._held = self._replica.load
-        self._seen = self._load
-        self._admission.observe(now_us, self._seen, answered - self._answered_before)
-        self._answered_before = answered
-
-    def _take_submitted(self) -> list[Submission]:
-        """What was submitted since the last pump, or as much of it as one turn has time for."""
-        count = transactions = 0
-        for submission in self._submitted:
-            count += 1
-            transactions += len(submission.transactions)
-            if transactions >= SUBMITTED_PER_PUMP:
-                break
-        taken, self._submitted = self._submitted[:count], self._submitted[count:]
-        self._submitted_count -= transactions
-        self._submitted_bytes -= sum(sum(map(len, one.transactions)) for one in taken)
-        if self._submitted:
-            self._wake()
-        return taken
-
-    def _sleep(self, now_us: int) -> None:
-        """Until something is due, if nothing comes before; and not for long, to notice stalls.
-
-        Between blocks a timer that runs already and is early enough stays, and looks again.
-        """
-        is_busy = self._is_busy or self._has_news
-        due_us = min(self._work_us, now_us + (WATCH_US if is_busy else IDLE_US))
-        if is_busy and self._due_us <= due_us:
-            return
-        if self._timer is not None:
-            self._timer.cancel()
-        now_us, _ = _clocks()
-        wait_s = _timer_s(due_us - now_us)
-        self._due_us = now_us + int(wait_s * MICROS_PER_SECOND)
-        self._timer = self._loop.call_later(wait_s, self._wake_up)
-
-    def _wake_up(self) -> None:
-        now_us, _ = _clocks()
-        self._note_stall(now_us)
-        self._due_us, self._is_busy = NEVER_US, False
-        if not self._has_news and now_us < self._work_us:
-            self._sleep(now_us)
-        elif not self._pump_scheduled:
-            self._pump_once()
-
-    def _note_stall(self, now_us: int) -> None:
-        """By how much the timer is late shows how long this loop stood still."""
-        if now_us > self._due_us:
-            self._worst_stall_us = max(self._worst_stall_us, now_us - self._due_us)
-            self._due_us = now_us  # what is told is not told again
-
-    def _note_obstacle(self) -> None:
-        """Log once why this member takes no part: removed or CORRUPT, it goes on running."""
-        self._obstacle_seen = self._replica.obstacle
-        if self._obstacle_seen is not None:
-            _log.error("takes_no_part", reason=self._obstacle_seen)
-
     def _on_saved(self, save: Save) -> None:
         if self._running:
             with self._guard:
@@ -526,7 +440,7 @@ class MemberLoop:
                 self._replica.saved(save)
                 if self._only_follows:
                     self._follow()
-                    self._pump_later()
+                    self._timer.defer()
                 else:
                     self._wake_for_answer(has_saved=True)
         self._disk_space.note_saved(sum(block.size_bytes for block in save.blocks))
@@ -565,34 +479,13 @@ class MemberLoop:
             self._on_repaired()
 
     def _on_unrepaired(self, index: int, shortage: NoSpaceError) -> None:
-        self._run(lambda: self._replica.block_repair.unwritten(index, _clocks()[0]))
+        self._run(lambda: self._replica.block_repair.unwritten(index, _now_us()))
         _log.error("no_room_for_repair", index=index, shortage=str(shortage))
 
 
-async def _wait_among(waiters: dict[asyncio.Future[None], None]) -> None:
-    """Waits until all of them are released; who gives up before that leaves nothing behind."""
-    waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    waiters[waiter] = None
-    try:
-        await waiter
-    finally:
-        waiters.pop(waiter, None)  # it may have been released since it was cancelled
-
-
-def _release(waiters: dict[asyncio.Future[None], None]) -> None:
-    """Wakes all of them, in the order in which they came."""
-    for waiter in waiters:
-        if not waiter.done():
-            waiter.set_result(None)
-    waiters.clear()
-
-
-def _timer_s(wait_us: int) -> float:
-    """The time to wait, in whole milliseconds: uvloop's timers know no shorter ones.
-
-    It rounds to the nearest, so what is left of a wait would fire at once, again and again.
-    """
-    return max(1, -(-wait_us // MICROS_PER_MILLI)) / MILLIS_PER_SECOND
+def _now_us() -> int:
+    """The monotonic clock."""
+    return time.monotonic_ns() // NANOS_PER_MICRO
 
 
 def _clocks() -> tuple[int, int]:

@@ -13,7 +13,8 @@ from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, ReadRequ
 from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.effects import Effects, Load
-from bitnexus.node.runtime.loop import IDLE_US, PUT_OFF_BLOCKS, WATCH_US, MemberLoop
+from bitnexus.node.runtime.loop import PUT_OFF_BLOCKS, MemberLoop
+from bitnexus.node.runtime.loop_timer import IDLE_US, WATCH_US
 from bitnexus.storage.lmdb.environment import Room
 
 WAITS = 50
@@ -154,7 +155,7 @@ async def test_an_idle_loop_sleeps_until_something_is_due():
             replica.seal_us = due_us
             loop._pump_once()
             pumps = replica.pumps
-            loop._wake_up()
+            loop._timer._call()
             assert pumps + more == replica.pumps
 
 
@@ -249,15 +250,17 @@ async def test_an_answer_that_changes_nothing_waits_for_the_timer(awaits_others)
     """Of a majority's three answers to a lone submit one lets its client hear."""
     replica = Leading()
     async with running(replica) as loop:
-        loop._wake_up()  # nothing was applied of late
+        loop._timer._call()  # nothing was applied of late
         pumps, replica.awaits_others = replica.pumps, awaits_others
         loop.receive(bytes(32), encode_message(AppendReply(1, 1)))
         loop._on_saved(Save(HardState(), None, ()))
         await asyncio.sleep(0)
         assert pumps + (not awaits_others) == replica.pumps
         soon_us = time.monotonic_ns() // 1_000 + WATCH_US + 1_000
-        assert not awaits_others or loop._due_us <= soon_us, "slow followers wait for a heartbeat"
-        loop._wake_up()  # as the timer does
+        assert not awaits_others or loop._timer._due_us <= soon_us, (
+            "slow followers wait for a heartbeat"
+        )
+        loop._timer._call()  # as the timer does
         await asyncio.sleep(0)
         assert pumps + 1 == replica.pumps
 
@@ -300,8 +303,8 @@ async def test_a_follower_without_clients_answers_before_any_pump(raw):
         loop._on_saved(SAVE) if raw is None else loop.receive(LEADER, raw)
         assert ([LEADER, SAVE], 0, False) == (done, replica.pumps, loop._pump_scheduled)
         if raw is not HEARTBEAT:
-            assert loop._due_us <= time.monotonic_ns() // 1_000 + WATCH_US + 1_000
-        loop._wake_up()
+            assert loop._timer._due_us <= time.monotonic_ns() // 1_000 + WATCH_US + 1_000
+        loop._timer._call()
         assert (raw is not HEARTBEAT) == replica.pumps
 
 
@@ -312,12 +315,12 @@ async def test_a_heartbeat_puts_the_timer_off_and_shows_a_stall():
         replica.seal_us = 0
         loop._pump_once()
         replica.seal_us = NEVER_US
-        loop._due_us -= 500_000
-        timer = loop._timer
+        loop._timer._due_us -= 500_000
+        timer = loop._timer._handle
         loop.receive(LEADER, HEARTBEAT)
         assert timer.cancelled()
         assert loop.take_worst_stall_us() >= 400_000
-        loop._wake_up()
+        loop._timer._call()
         assert 1 == replica.pumps
 
 
@@ -361,23 +364,24 @@ async def test_a_client_that_begins_to_wait_ends_the_delay():
 @pytest.mark.asyncio
 async def test_the_loop_watches_closely_after_a_block_and_then_rests(monkeypatch):
     """Stalls are seen while it is busy, and an idle node does not wake up for that."""
-    monkeypatch.setattr("bitnexus.node.runtime.loop._clocks", lambda: (0, 0))
+    stopped = SimpleNamespace(monotonic_ns=lambda: 0, time_ns=lambda: 0)
+    monkeypatch.setattr("bitnexus.node.runtime.loop.time", stopped)
     replica = Gathering()
     async with running(replica) as loop:
         replica.wake_us = lambda: NEVER_US
-        replica.committed, loop._due_us = 1, NEVER_US
+        replica.committed, loop._timer._due_us = 1, NEVER_US
         loop._pump_once()
-        assert WATCH_US == loop._due_us
-        loop._wake_up()
-        assert IDLE_US == loop._due_us
+        assert WATCH_US == loop._timer._due_us
+        loop._timer._call()
+        assert IDLE_US == loop._timer._due_us
 
 
 @pytest.mark.asyncio
 async def test_the_timer_lets_no_timeout_run_out_before_sockets_are_read():
     """It is the timer that calls first after a pause."""
     async with following() as (loop, replica, _):
-        loop._work_us, replica.has_timed_out = 0, True
-        loop._wake_up()
+        loop._timer._work_us, replica.has_timed_out = 0, True
+        loop._timer._call()
         assert (0, True) == (replica.pumps, loop._pump_scheduled)
 
 

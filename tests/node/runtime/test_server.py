@@ -26,7 +26,8 @@ from bitnexus.node.outcomes import (
     TransactionState,
     Wait,
 )
-from bitnexus.node.runtime.loop import IDLE_US, MemberLoop
+from bitnexus.node.runtime.loop import MemberLoop
+from bitnexus.node.runtime.loop_timer import IDLE_US
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import BlockNotFoundError, StorageFailedError
 from tests.node.real_nodes import cluster_folders, start_all
@@ -381,8 +382,8 @@ async def test_timed_out_reads_leave_nothing_behind(tmp_path):
 async def test_a_stall_of_the_loop_shows_once(node):
     """A timer that comes half a second late is the worst stall, until somebody has read it."""
     await node.read_barrier(timeout_s=10.0)
-    node._loop._due_us -= 500_000 + IDLE_US  # it was not due yet
-    node._loop._wake_up()
+    node._loop._timer._due_us -= 500_000 + IDLE_US  # it was not due yet
+    node._loop._timer._call()
 
     assert node.metrics["loop_stall_worst_us"] >= 400_000
     assert node.metrics["loop_stall_worst_us"] < 400_000
