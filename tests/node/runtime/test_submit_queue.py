@@ -1,0 +1,179 @@
+"""What waits for a pump: submissions, with their slices and their load, and coroutines."""
+
+import asyncio
+
+import pytest
+
+from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.effects import Load
+from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.outcomes import Wait
+from bitnexus.node.runtime.futures import Waiters
+from bitnexus.node.runtime.loop import SUBMITTED_PER_PUMP
+from bitnexus.node.runtime.submit_queue import SubmitQueue
+from tests.node.runtime.test_loop_timers import TURNS, Gathering, running
+
+SIZE_BYTES = 10
+
+
+class Holding:
+    """A replica that holds what it is given until it is told to answer."""
+
+    def __init__(self):
+        self.given = []
+        self.held = self.transactions_answered = 0
+
+    @property
+    def load(self):
+        """What is not answered."""
+        return Load(0, self.held, self.held * SIZE_BYTES)
+
+    def submit(self, *submissions):
+        """Notes how many transactions each has."""
+        counts = [len(one.transactions) for one in submissions]
+        self.given.append(counts)
+        self.held += sum(counts)
+
+    def answer(self, count):
+        """So many are settled."""
+        self.held -= count
+        self.transactions_answered += count
+
+
+class Observing:
+    """An admission control that notes what it is told."""
+
+    def __init__(self):
+        self.observed = []
+        self.unread = 0
+        self.judged = None
+
+    def arriving(self):
+        """What the servers have not read."""
+        return self.unread
+
+    def observe(self, now_us, load, answered):
+        """Notes a measurement."""
+        self.observed.append((now_us, load.waiting, answered))
+
+    def refuses(self, load):
+        """Notes the load, and refuses nothing."""
+        self.judged = load
+        return False
+
+
+def queue_of(*counts):
+    """A queue with submissions of so many transactions, its replica and its admission control."""
+    replica, admission = Holding(), Observing()
+    queue = SubmitQueue(replica, admission)
+    for count in counts:
+        queue.add(Submission([bytes(SIZE_BYTES)] * count, wait=Wait.COMMITTED))
+    return queue, replica, admission
+
+
+@pytest.mark.parametrize(
+    ("counts", "slices"),
+    [
+        ((1, 3), [[1, 3]]),
+        ((1, 3, 2), [[1, 3], [2]]),
+        ((3, 2, 1), [[3, 2], [1]]),
+        ((9, 1, 8), [[9], [1, 8]]),
+    ],
+)
+def test_a_slice_ends_with_the_submission_that_fills_it(counts, slices):
+    """None is split or overtaken, and the caller hears whether some stay."""
+    queue, replica, _ = queue_of(*counts)
+
+    stay = [queue.hand_over(4) for _ in slices]
+
+    assert slices == replica.given
+    assert [True] * (len(slices) - 1) + [False] == stay
+
+
+def test_a_transaction_counts_once_from_its_arrival_until_its_answer():
+    """Bytes that stayed counted would make an idle node look as if a full block waited."""
+    queue, replica, admission = queue_of(2, 2, 1)
+
+    for now_us in range(3):
+        assert not queue.is_overloaded
+        assert Load(0, 5, 5 * SIZE_BYTES) == admission.judged
+        queue.hand_over(4)
+        queue.measure(now_us)
+    replica.answer(5)
+    queue.measure(3)
+
+    assert not queue.is_overloaded
+    assert Load(0, 0, 0) == admission.judged
+
+
+def test_what_the_servers_have_not_read_counts_as_waiting():
+    queue, _, admission = queue_of(2)
+    admission.unread = 7
+
+    assert not queue.is_overloaded
+    assert Load(0, 9, 2 * SIZE_BYTES) == admission.judged
+
+
+def test_the_load_is_measured_until_all_is_answered():
+    """Each answer counts once, and a pump of an idle node measures nothing."""
+    queue, replica, admission = queue_of(5)
+
+    for now_us, answered in enumerate((0, 2, 3, 0)):
+        queue.hand_over(10)
+        replica.answer(answered)
+        queue.measure(now_us)
+
+    assert [(0, 5, 0), (1, 3, 2), (2, 0, 3)] == admission.observed
+
+
+async def some_turns():
+    """Lets all run that needs no timer."""
+    for _ in range(TURNS):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.asyncio
+async def test_the_loop_pumps_again_for_submissions_that_stay():
+    """Nothing else may come, and the timer does not call for them."""
+    replica, holding = Gathering(), Holding()
+    replica.submit, replica.wake_us = holding.submit, lambda: NEVER_US
+    async with running(replica) as loop:
+        for count in (SUBMITTED_PER_PUMP, 1):
+            loop.submit(Submission([bytes(SIZE_BYTES)] * count, wait=Wait.COMMITTED))
+        await some_turns()
+
+        assert [[SUBMITTED_PER_PUMP], [1]] == holding.given
+
+
+@pytest.mark.asyncio
+async def test_a_pump_tells_of_a_new_leader_once():
+    replica = Gathering()
+    async with running(replica) as loop:
+        for leader, is_news in ((b"a", True), (b"a", False), (None, True)):
+            news = asyncio.create_task(loop.wait_leader_news())
+            await some_turns()
+            replica.raft.leader = leader
+            loop._pump_once()
+            await some_turns()
+
+            assert is_news == news.done()
+            news.cancel()
+
+
+@pytest.mark.asyncio
+async def test_waiters_wake_in_their_order_past_one_that_has_just_given_up():
+    """Its future is cancelled, but its task has not run since; an error would stop the node."""
+    waiters, woken = Waiters(), []
+
+    async def wait(number):
+        await waiters.wait()
+        woken.append(number)
+
+    tasks = [asyncio.create_task(wait(number)) for number in range(3)]
+    await some_turns()
+    tasks[1].cancel()
+
+    waiters.release()
+
+    await asyncio.wait(tasks)
+    assert [0, 2] == woken
