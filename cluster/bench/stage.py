@@ -95,33 +95,27 @@ class Stage:
         Raises:
             BenchError: they do not come to rest.
         """
-        busy = ""
+        indexed = {name: await self._wait_for_rest(name) for name in self.urls}
+        newest = max(indexed.values())
+        for name, index in indexed.items():
+            if index < newest:
+                await self._wait_for_rest(name, least_index=newest)
+
+    async def _wait_for_rest(self, name: str, *, least_index: float = 0) -> float:
+        """Wait for one node; how far it has indexed then."""
+        indexed = 0.0
 
         async def is_at_rest() -> bool:
-            nonlocal busy
-            busy = await self._find_busy()
-            return not busy
-
-        try:
-            await wait_until(is_at_rest, what="the nodes rest", timeout_s=_REST_TIMEOUT_S)
-        except BenchError as error:
-            raise BenchError(f"{error}: {busy}" if busy else str(error)) from None
-
-    async def _find_busy(self) -> str:
-        """Which node does not rest, and why; empty if all do."""
-        applied, indexed = 0.0, {}
-        for name in self.urls:
+            nonlocal indexed
             if not await self.is_ready(name):
-                return f"{name} is not ready"
+                return False
             metrics = await self.metrics(name)
-            if any(metrics[queue] for queue in _QUEUES):
-                return f"{name} has transactions under way"
-            applied = max(applied, metrics["applied_index"])
-            indexed[name] = metrics["indexed_index"]
-            for late, index in indexed.items():
-                if index < applied:
-                    return f"{late} has indexed block {index:.0f} of {applied:.0f}"
-        return ""
+            indexed = metrics["indexed_index"]
+            is_indexed = indexed >= max(least_index, metrics["applied_index"])
+            return is_indexed and not any(metrics[queue] for queue in _QUEUES)
+
+        await wait_until(is_at_rest, what=f"{name} rests", timeout_s=_REST_TIMEOUT_S)
+        return indexed
 
     async def fill(self, transactions: int) -> None:
         url = await self.leader_url() + SUBMIT_PATH
