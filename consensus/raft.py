@@ -186,7 +186,8 @@ class Raft:
     def step(self, source: MemberId, message: RaftMessage) -> None:
         """Takes one message from the authenticated member `source`.
 
-        A faulty message is dropped and counted in `dropped`; it never raises.
+        A faulty message is dropped and counted in `dropped`. Nothing is raised but what the chain
+        raises where a damaged block is needed to check the message.
         """
         if source == self.member or not self._knows(source):
             self.dropped["stranger"] += 1

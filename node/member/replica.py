@@ -464,11 +464,12 @@ class Replica:
             if log.last_index - log.commit_index >= limit:
                 return False  # a commit ends the wait, whether this member's disk is slow or not
             if not is_full:
+                to_apply = 1 if self.raft.has_committed else 0  # in this very pump
                 due_us = self._pace.due_us(
                     self._now_us,
                     queued=len(self._mempool),
                     on_their_way=len(self._tail),
-                    under_way=log.last_index - log.commit_index + self.raft.has_committed,
+                    under_way=log.last_index - log.commit_index + to_apply,
                     decoding=self._decoding(),
                 )
                 if due_us > self._now_us:

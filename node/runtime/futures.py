@@ -28,7 +28,7 @@ def resolver(future: asyncio.Future[Value]) -> Callable[[Value], None]:
 
 
 class Waiters:
-    """Coroutines that wait for the next of some events; who gives up leaves nothing behind."""
+    """Coroutines that wait for the next `release`; one that is cancelled is forgotten."""
 
     def __init__(self) -> None:
         """Nobody waits."""

@@ -6,13 +6,14 @@ loop goes on, and what comes meanwhile joins the next save. Everything else runs
 loop, in short turns. An exception in here is a broken invariant or a failed disk: the node stops.
 
 A *pump* lets the replica do all that it can, and carries out what it returns. Nothing runs until
-something comes or is due (`node.runtime.loop_timer`). Each input is followed by a pump in the same
-turn of the loop (`_wake`), but for two cases in which no client waits for one:
+something comes or is due (`node.runtime.loop_timer`). Each input is followed by a pump (`_wake`),
+but for the traffic of replication in two states in which no client would gain by one:
 
-- A follower without clients saves blocks and answers its leader at once (`_follow`).
-- A leader gets an answer that commits nothing new (`_wake_for_answer`).
+    `_only_follows`  a follower without clients: it answers and saves at once, without a pump
+    `_only_waits`    a leader that can do nothing until its next answer comes
 
-There the pump is left to the timer, 10 ms at most, so that one pump serves several inputs.
+There a heartbeat or its answer needs no pump at all. A block, its acknowledgement or its save needs
+one, to apply blocks or to tell of a commit: the timer brings it within 10 ms, once for all of them.
 """
 
 from __future__ import annotations
@@ -133,7 +134,6 @@ class MemberLoop:
         self._leader_seen: MemberId | None = None
         self._obstacle_seen: str | None = None
         self._pump_scheduled = self._running = False
-        self._has_read = False  # what waited in the sockets when a timeout was over
 
     @property
     def applied_index(self) -> int:
@@ -235,17 +235,14 @@ class MemberLoop:
         self._replica.advance(now_us, wall_us)
         self._replica.receive(source, message)
         match message:
+            case Append() | AppendReply():
+                self._after_blocks()
             case Heartbeat() if self._only_follows and not self._replica.raft.has_committed:
-                self._follow()
+                self._answer_and_save()
                 self._timer.note_stall(now_us)
-                self._timer.set(now_us, work_us=self._replica.wake_us())
-            case Append() if self._only_follows:
-                self._follow()
-                self._timer.defer()
-            case HeartbeatReply():
-                self._wake_for_answer(has_saved=False)
-            case AppendReply():
-                self._wake_for_answer(has_saved=True)
+                self._timer.set(now_us, work_us=self._replica.wake_us())  # the election is later
+            case HeartbeatReply() if self._only_waits:
+                pass
             case _:
                 self._news.received(source, message)
                 self._wake()
@@ -334,48 +331,53 @@ class MemberLoop:
 
     @property
     def _only_follows(self) -> bool:
+        """Who streams blocks is a client too; and a follower must not fall far behind."""
         if self._applied_waiters or not self._replica.only_follows:
             return False
         log = self._replica.raft.log
         return log.commit_index - log.applied_index <= PUT_OFF_BLOCKS
 
-    def _follow(self) -> None:
-        """Sends a follower's answers and starts its save, without a pump."""
+    @property
+    def _only_waits(self) -> bool:
+        """Followers whose clients wait are told of a commit at once."""
+        return self._replica.awaits_others and not self._news.is_awaited
+
+    def _after_blocks(self) -> None:
+        """Blocks have come, were acknowledged, or are saved: a pump follows, now or soon."""
+        if self._only_follows:
+            self._answer_and_save()
+            self._timer.defer()
+        elif self._only_waits:
+            self._timer.defer()
+        else:
+            self._wake()
+
+    def _answer_and_save(self) -> None:
+        """The part of a follower's pump for which its leader waits."""
         messages, save = self._replica.raft.take_urgent()
         for target, message in messages:
             self._send(target, channel_of(message), encode_message(message))
         if save is not None:
             self._saver.save(save)
 
-    def _wake_for_answer(self, *, has_saved: bool) -> None:
-        """Most answers to a leader change nothing: of a lone block's three, one commits it.
-
-        Somebody has saved blocks, or just follows. To tell followers of a commit may wait for the
-        timer, unless they have clients who wait.
-        """
-        if not self._replica.awaits_others or self._news.is_awaited:
-            self._wake()
-        elif has_saved:
-            self._timer.defer()
-
-    def _pump_once(self) -> None:
+    def _pump_once(self, *, has_read_sockets: bool = False) -> None:
         """Before a timeout runs out, what waits in the sockets is read.
 
         Else a member that was held up would take its own pause for the silence of others, whose
-        messages lie unread. One turn of the loop reads the sockets; and once only, for where every
-        turn is that long nothing would ever be pumped.
+        messages lie unread. They are read once only, for where every turn of the loop is that long
+        nothing would ever be pumped.
         """
         self._pump_scheduled = False
         if not self._running:
             return
         now_us, wall_us = _clocks()
         self._timer.note_stall(now_us)
-        self._has_read = not self._has_read and self._replica.raft.has_timed_out(now_us)
-        if self._has_read:
-            self._pump_scheduled = True
-            self._loop.call_soon(self._loop.call_soon, self._pump_once)
-        else:
+        if has_read_sockets or not self._replica.raft.has_timed_out(now_us):
             self._pump(now_us, wall_us)
+        else:
+            self._pump_scheduled = True
+            again = partial(self._pump_once, has_read_sockets=True)
+            self._loop.call_soon(self._loop.call_soon, again)  # a whole turn lies in between
 
     def _pump(self, now_us: int, wall_us: int) -> None:
         replica = self._replica
@@ -438,11 +440,7 @@ class MemberLoop:
             with self._guard:
                 self._replica.advance(*_clocks())
                 self._replica.saved(save)
-                if self._only_follows:
-                    self._follow()
-                    self._timer.defer()
-                else:
-                    self._wake_for_answer(has_saved=True)
+                self._after_blocks()
         self._disk_space.note_saved(sum(block.size_bytes for block in save.blocks))
 
     def _on_refused(self, save: Save, shortage: NoSpaceError) -> None:

@@ -27,7 +27,7 @@ class LoopTimer:
     """The one timer of a member's loop."""
 
     def __init__(self, on_due: Callable[[], None], *, clock_us: Callable[[], int]) -> None:
-        """Calls `on_due` when work is due, which is to end with `set`. Nothing runs before that."""
+        """`on_due` is called when work is due, and must lead to a call of `pumped`."""
         self._on_due = on_due
         self._clock_us = clock_us
         self._work_us = NEVER_US
@@ -59,7 +59,7 @@ class LoopTimer:
             self._arm(self._clock_us())
 
     def cancel(self) -> None:
-        """It does not call until it is set again."""
+        """Withdraws the next call, as a loop does that stops."""
         if self._handle is not None:
             self._handle.cancel()
 

@@ -54,7 +54,7 @@ class Committing:
         self.applied_index = 0
         self.obstacle = None
         self.raft = SimpleNamespace(
-            leader=None, is_disk_full=False, has_timed_out=lambda _now_us: False
+            leader=None, is_disk_full=False, wrong_clocks={}, has_timed_out=lambda _now_us: False
         )
         self.seal_us = NEVER_US
         self.is_stalled = False

@@ -32,7 +32,10 @@ class Gathering:
         self.load = Load(0, 0, 0)
         self.transactions_answered = 0
         self.raft = SimpleNamespace(
-            leader=None, is_disk_full=False, has_timed_out=lambda _now_us: self.has_timed_out
+            leader=None,
+            is_disk_full=False,
+            wrong_clocks={},
+            has_timed_out=lambda _now_us: self.has_timed_out,
         )
         self.has_timed_out = False
         self.seal_us = NEVER_US
@@ -215,6 +218,7 @@ async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
         replica.committed = 1
         loop._pump_once()
         (outcome,) = await asyncio.gather(task, return_exceptions=True)
+        assert loop._running, "it has not failed"
         assert isinstance(outcome, asyncio.CancelledError)
 
 
