@@ -45,7 +45,13 @@ from bitnexus.node.runtime.commit_news import CommitNews
 from bitnexus.node.runtime.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.failure_guard import FailureGuard
 from bitnexus.node.runtime.futures import Waiters
-from bitnexus.node.runtime.loop_timer import LoopTimer
+from bitnexus.node.runtime.loop_timer import (  # noqa: F401 - programs import the constants here
+    IDLE_US,
+    MICROS_PER_MILLI,
+    MILLIS_PER_SECOND,
+    WATCH_US,
+    LoopTimer,
+)
 from bitnexus.node.runtime.submit_queue import SubmitQueue
 from bitnexus.node.runtime.writer import SavingThread
 

@@ -19,8 +19,8 @@ WATCH_US: Final = 10_000
 """While blocks come, the timer calls so often: to notice stalls, and for work that may wait."""
 IDLE_US: Final = 120_000
 """The same without blocks. A heartbeat comes sooner, so a member hardly wakes up for this alone."""
-_MICROS_PER_MILLI: Final = 1_000
-_MILLIS_PER_SECOND: Final = 1_000
+MICROS_PER_MILLI: Final = 1_000
+MILLIS_PER_SECOND: Final = 1_000
 
 
 class LoopTimer:
@@ -83,10 +83,10 @@ class LoopTimer:
         self.cancel()
         now_us = self._clock_us()  # the work before this call took its time
         # uvloop rounds to the nearest millisecond: the rest of a wait would fire again and again.
-        wait_ms = max(1, -((now_us - due_us) // _MICROS_PER_MILLI))
-        self._due_us = now_us + wait_ms * _MICROS_PER_MILLI
+        wait_ms = max(1, -((now_us - due_us) // MICROS_PER_MILLI))
+        self._due_us = now_us + wait_ms * MICROS_PER_MILLI
         loop = asyncio.get_running_loop()
-        self._handle = loop.call_later(wait_ms / _MILLIS_PER_SECOND, self._call)
+        self._handle = loop.call_later(wait_ms / MILLIS_PER_SECOND, self._call)
 
     def _call(self) -> None:
         now_us = self._clock_us()
