@@ -139,7 +139,7 @@ class LoadPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     answer_p99_ms: float | None = None
     """Of accepted work from when it was sent: the part of its latency that is the server's."""
     stall_ms: float | None = None
-    """By how much the latest tick of any node's loop came late meanwhile."""
+    """By how much the timer of any node's loop was late at worst meanwhile."""
     elections: int | None = None
     """How often the cluster had to elect a leader meanwhile."""
     memory_mib: float | None = None

@@ -337,7 +337,7 @@ class MemberLoop:
 
     @property
     def _only_follows(self) -> bool:
-        """Who streams blocks is a client too; and a follower must not fall far behind."""
+        """Not while a client waits for applied blocks, or many are committed and not applied."""
         if self._applied_waiters or not self._replica.only_follows:
             return False
         log = self._replica.raft.log
@@ -345,7 +345,7 @@ class MemberLoop:
 
     @property
     def _only_waits(self) -> bool:
-        """Followers whose clients wait are told of a commit at once."""
+        """Not while a follower has clients: it must hear of each commit at once."""
         return self._replica.awaits_others and not self._news.is_awaited
 
     def _after_blocks(self) -> None:

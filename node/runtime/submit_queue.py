@@ -25,7 +25,7 @@ class SubmitQueue:
         self._admission = admission
         self._waiting: list[Submission] = []
         self._count = self._size_bytes = 0
-        """Of the transactions of those that wait."""
+        """How many transactions the waiting submissions have, and how large they are together."""
         self._held = Load(0, 0, 0)
         """What the replica held at the last measurement."""
         self._answered = 0
@@ -53,11 +53,7 @@ class SubmitQueue:
         """Gives the replica submissions until it has so many transactions; True if some stay."""
         if not self._waiting:
             return False
-        if self._count <= transactions:
-            taken, self._waiting = self._waiting, []
-            self._count = self._size_bytes = 0
-        else:
-            taken = self._take(transactions)
+        taken = self._take(transactions)
         self._is_under_load = True
         self._replica.submit(*taken)
         return bool(self._waiting)
@@ -73,9 +69,11 @@ class SubmitQueue:
         self._admission.observe(now_us, load, self._answered - before)
 
     def _take(self, transactions: int) -> list[Submission]:
-        left, calls = self._count - transactions, 0
-        while self._count > left:
+        """Takes the oldest submissions out, up to the one that makes so many transactions."""
+        calls = 0
+        while transactions > 0 and calls < len(self._waiting):
             submission = self._waiting[calls]
+            transactions -= len(submission.ids)
             self._count -= len(submission.ids)
             self._size_bytes -= _size_of(submission)
             calls += 1
