@@ -291,8 +291,8 @@ async def test_running_out_of_descriptors_puts_a_link_off(members, monkeypatch):
             raise zmq.ZMQError(errno.EMFILE)
         return opened(hub, kind)
 
+    monkeypatch.setattr(SocketHub, "socket", scarce)  # first: links reopen while that is closing
     await second.transport.close()
-    monkeypatch.setattr(SocketHub, "socket", scarce)
     await until(lambda: refusals == 0)
     back = await members.open(identity=second.identity, bind=address)
     back.meet(first)
