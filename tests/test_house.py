@@ -100,18 +100,16 @@ def sources() -> tuple[Source, ...]:
 
 @cache
 def requirements(group: str) -> tuple[Requirement, ...]:
-    """One list of requirements: the dependencies with the client's, an extra, or a group."""
+    """One list of requirements: the dependencies, the client's, an extra, or a group."""
     project, client = (
         tomllib.loads((ROOT / name).read_text()) for name in ("pyproject.toml", CLIENT)
     )
     lists = {
         "client": client["project"]["dependencies"],
+        "dependencies": project["project"]["dependencies"],
         **project["project"]["optional-dependencies"],
         **project["dependency-groups"],
     }
-    own = f"{client['project']['name']}=={client['project']['version']}"
-    others = [each for each in project["project"]["dependencies"] if each != own]
-    lists["dependencies"] = [*others, *lists["client"]]
     return tuple(Requirement(each) for each in lists[group])
 
 
@@ -167,12 +165,11 @@ def test_a_lock_answers_pyproject(lock: str) -> None:
 
 
 def test_the_version_is_the_same_everywhere() -> None:
-    """Both distributions have it, and one wants just that of the other."""
+    """Both distributions have the version that the program reports."""
     ledger, client = (
         tomllib.loads((ROOT / name).read_text())["project"] for name in ("pyproject.toml", CLIENT)
     )
     assert VERSION == ledger["version"] == client["version"]
-    assert f"{client['name']}=={VERSION}" in ledger["dependencies"]
 
 
 def test_every_imported_library_is_a_requirement() -> None:

@@ -18,10 +18,7 @@ OLDEST_PYTHON: Final = "3.11"
 RUNTIME: Final = "requirements.lock"
 
 RECIPES: Final[dict[str, tuple[str, ...]]] = {
-    RUNTIME: (
-        *("pyproject.toml", "--group", "build"),
-        *("--no-emit-package", "bitnexus-ledger-client"),  # installed from the checkout
-    ),
+    RUNTIME: ("pyproject.toml", "--group", "build"),
     "requirements-postgres.lock": ("--group", "postgres", "--constraints", RUNTIME),
     "requirements-test.lock": ("--group", "test", "--constraints", RUNTIME),
     "requirements-control.lock": ("--group", "control", "--no-deps"),
