@@ -162,6 +162,22 @@ async def test_totals_of_a_long_history_are_whole_or_in_parts(stage, monkeypatch
     assert ["150", "51"] == [part["totals"][0]["amount"] for part in parts]
 
 
+@pytest.mark.parametrize("period", [{}, {"to": "2030-01-01"}])
+@pytest.mark.asyncio
+async def test_totals_exclude_blocks_applied_after_the_read_index(stage, monkeypatch, period):
+    seal(stage, {"amount": "1"}, {"amount": "2"})
+
+    async def confirm_then_apply_another(*, timeout_s):
+        read_index = stage.node.applied_index
+        seal(stage, {"amount": "4"})
+        return read_index
+
+    monkeypatch.setattr(stage.node, "read_barrier", confirm_then_apply_another)
+    page = (await stage.get(f"{TOTALS}/ada", **period)).json()
+    assert (2, 3) == (page["read_index"], stage.node.applied_index)
+    assert [("3", 2)] == [(one["amount"], one["transactions"]) for one in page["totals"]]
+
+
 USERS = "/api/v1/ledger/users"
 NAMES = ["Zoe", "ada", "adam", "bob", "shop-1", "shop-2", "\u00e9ve"]
 

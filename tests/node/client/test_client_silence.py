@@ -142,16 +142,25 @@ async def test_a_node_that_waits_for_the_leader_is_not_given_up():
 
 
 async def test_a_frozen_node_is_not_asked_between_the_attempts_of_an_election():
-    no_leader = [problem(503, "no-leader")] * 2
+    no_leader = problem(503, "no-leader")
     async with (
         Frozen() as frozen,
-        ScriptedNode(*no_leader, committed) as second,
-        LedgerClient([frozen.url, second.url]) as client,
+        ScriptedNode(no_leader, committed) as second,
+        ScriptedNode(no_leader) as third,
+        LedgerClient([frozen.url, second.url, third.url]) as client,
     ):
-        client._nodes.silence_s = 0.01
+        client._nodes.silence_s = ATTEMPT_S  # a slow machine must not cause a hedged request
         watch_pauses(client)
-        async with asyncio.timeout(AT_ONCE_S):
-            await record(client)
+        asked, attempt = [], client._nodes.attempt
+
+        def note_attempt(url, *arguments):
+            asked.append(url)
+            return attempt(url, *arguments)
+
+        client._nodes.attempt = note_attempt
+        client._nodes.heard(1, silent=[0])
+        await record(client)
+    assert [second.url, third.url, second.url] == asked
 
 
 async def test_where_all_are_frozen_the_call_ends_in_time():
