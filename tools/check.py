@@ -1,18 +1,15 @@
-"""Every quality gate in one command: `python -m tools.check [all | static | packages | tests]`.
+"""Runs the quality gates: `python -m tools.check [all | static | packages | tests]`.
 
-`static` is ruff, its formatter and mypy. `tests` without arguments is every suite, real clusters
-and a real PostgreSQL included, with some cases of each long search; `tests --thorough` has all.
-What races against the clock, real clusters and nodes, runs in two parts beside each other. What can
-wait runs beside those, two at a time and at a low priority, and four at a time once they are over:
-some of it waits for a browser or for a second to pass. All but the first part are heard at the end.
-Files are in memory where there is room, or each commit would wait for a disk. What has failed runs
-once more, alone, and fails the whole if it fails again. What then passes is named: it is a fault
-all the same, of the test or of the product. The tests of consensus/ are measured: they must run at
-least 95 % of its branches, and of its lines. `tests ARGS...` is plain `pytest ARGS...`. `all`, the
-default, is `static` and then `tests`, which do not start where the former failed. `packages`
-installs the project in fresh environments, which takes long: see `tools.packages`.
+- `static` runs ruff, its formatter and mypy.
+- `tests` runs every suite once, and then checks that the tests of consensus/ cover 95 % of its
+  lines and branches. A failed test is never retried. `tests --thorough` adds all cases of the long
+  searches, and `tests ARGS...` is `pytest ARGS...`.
+- `all`, the default, runs `static` and, if that passes, `tests`.
+- `packages` installs the project in fresh environments; see `tools.packages`.
 
-Relies on the environment that `./tools/dev check` and `./tools/dev test` make.
+Suites with real nodes depend on timeouts, so two processes run them at normal priority. The other
+suites run concurrently at low priority, and their output is printed at the end. Temporary files go
+to tmpfs if it has enough space, because every commit would otherwise wait for the disk.
 """
 
 from __future__ import annotations
@@ -67,10 +64,9 @@ pages are tested on one cluster that runs until the last test is over."""
 
 
 def suite(*paths: str) -> tuple[str, ...]:
-    """A pytest of its own, which keeps in mind what has failed and names its slowest tests."""
-    cache = paths[0].replace("/", "_")
-    kept = ("-o", f"cache_dir=.pytest_cache/{cache}", "-o", "tmp_path_retention_policy=failed")
-    return ("pytest", "--durations=40", "--durations-min=5", *kept, *paths)
+    """Return the command for one pytest process, which also lists its slowest tests."""
+    options = ("-p", "no:cacheprovider", "-o", "tmp_path_retention_policy=failed")
+    return ("pytest", "--durations=40", "--durations-min=5", *options, *paths)
 
 
 BESIDE: Final = (
@@ -84,9 +80,6 @@ BESIDE: Final = (
 """The longest first, so that none is left alone at the end."""
 NODES: Final = suite("tests/node", *(f"--ignore={folder}" for folder in OFFLINE))
 REST: Final = suite("tests", *(f"--ignore={folder}" for folder in ("tests/node", *APART, *LATE)))
-AGAIN: Final = ("--last-failed", "--last-failed-no-failures=none", "--maxfail=1")
-TESTS_FAILED: Final = 1
-"""The exit status of pytest where all of them ran."""
 
 STATIC_GATES: Final = (
     ("ruff", "check", "."),
@@ -221,16 +214,7 @@ def check_tests(arguments: list[str]) -> bool:
         print(output, end="")
         tell(command, status, seconds)
         statuses[command] = status
-    verdicts = [status == 0 or passes_alone(gate, status) for gate, status in statuses.items()]
-    return all(verdicts) and check_coverage()
-
-
-def passes_alone(gate: Sequence[str], status: int) -> bool:
-    """Run again, with nothing beside it, what has failed in a gate of tests."""
-    if status != TESTS_FAILED or not run(*gate[gate.index("pytest") :], *AGAIN):
-        return False
-    print("passed alone after a failure beside others: each is a fault of the test or the product")
-    return True
+    return not any(statuses.values()) and check_coverage()
 
 
 @contextmanager

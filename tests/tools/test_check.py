@@ -164,49 +164,20 @@ def test_failed_tests_are_red(monkeypatch, capsys, tools, part):
 
 
 @pytest.mark.parametrize("part", ALL_TESTS)
-@pytest.mark.parametrize(("status", "expected"), [(1, 0), (2, 1), (-9, 1)])
-def test_failed_parallel_tests_run_again_alone(monkeypatch, capsys, tools, part, status, expected):
-    """It is named if it passes then. A run that did not come to its end is red at once."""
+@pytest.mark.parametrize("status", [1, 2, -9])
+def test_a_suite_that_fails_once_fails_the_run(monkeypatch, tools, part, status):
+    """The suite would pass a second time, so a retry would hide the failure."""
     tools.status = status
 
     def fail_once(*command):
-        tools.failing = {part} if command[-len(check.AGAIN) :] != check.AGAIN else set()
+        tools.failing = set() if part in tools.ran else {part}
         return tools(*command)
 
-    def fail_once_beside(*command, niceness):
-        return fail_once(*command), ""
-
     monkeypatch.setattr(check, "tool", fail_once)
-    monkeypatch.setattr(check, "tool_beside", fail_once_beside)
+    monkeypatch.setattr(check, "tool_beside", lambda *command, **_: (fail_once(*command), ""))
 
-    assert expected == main(monkeypatch, "tests")
-    again = " ".join((part.removeprefix("coverage run -m "), *check.AGAIN))
-    assert [again][: status == 1] == tools.ran[len(ALL_TESTS) :]
-    assert ("passed alone" in capsys.readouterr().out) == (status == 1)
-
-
-def test_only_what_has_failed_runs_again(tmp_path):
-    """A real pytest: one test of two fails at first, and then alone; a third time nothing does."""
-    (tmp_path / "test_it.py").write_text(
-        "from pathlib import Path\n"
-        "def test_always(): print('ran always')\n"
-        "def test_second_time():\n"
-        "    print('ran second')\n"
-        "    file = Path(__file__).with_name('seen')\n"
-        "    file.write_text(file.read_text() + 'x' if file.exists() else 'x')\n"
-        "    assert file.read_text() == 'xx'\n"
-    )
-    command = [sys.executable, *"-m pytest -sq -c /dev/null --rootdir . -o cache_dir=kept".split()]
-
-    def run(*options):
-        done = subprocess.run(
-            [*command, *options], capture_output=True, text=True, check=False, cwd=tmp_path
-        )
-        return done.returncode, re.findall(r"ran (\w+)", done.stdout.partition("FAILURES")[0])
-
-    assert (check.TESTS_FAILED, ["always", "second"]) == run()
-    assert (0, ["second"]) == run(*check.AGAIN)
-    assert (5, []) == run(*check.AGAIN)
+    assert 1 == main(monkeypatch, "tests")
+    assert ALL_TESTS == sorted(tools.ran)
 
 
 def test_parallel_check_has_low_priority_and_keeps_its_output():
