@@ -31,8 +31,10 @@ from bitnexus.node.identity import (
     unused_file,
 )
 from bitnexus.node.outcomes import LostChainError
+from bitnexus.node.peers.disk_ids import create_disk_id
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError, StoreMissingError
+from bitnexus.storage.lmdb.environment import has_environment
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -165,8 +167,11 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
         LostChainError: the node has no chain of its own, and there has been one.
         StorageError: the chain cannot be opened.
         IdentityError: that the key is in use cannot be written down.
+        OSError: the disk ID of a new chain cannot be saved.
     """
     key = config.identity_file
+    if is_unused(key) and not has_environment(config.chain_dir):
+        create_disk_id(config.data_dir)
     try:
         chain = ChainStore.open(
             config.chain_dir,
@@ -185,13 +190,15 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
         log.info("chain_migrated", path=str(chain.path), from_version=chain.migrated_from)
     try:
         own = load_identity(key).public_key
-        if not remembers(chain, own) and not is_unused(key):
-            whose = "was restored from a backup" if chain.is_restored else "is another member's"
-            raise lost_chain(config, f"the chain {whose}")
+        if not remembers(chain, own):
+            if not is_unused(key):
+                whose = "was restored from a backup" if chain.is_restored else "is another member's"
+                raise lost_chain(config, f"the chain {whose}")
+            create_disk_id(config.data_dir)
         if chain.owner != own:
             chain.take_up(own)
         mark_used(key)
-    except (IdentityError, LostChainError, StorageError):
+    except (IdentityError, LostChainError, OSError, StorageError):
         chain.close()
         raise
     return chain

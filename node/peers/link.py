@@ -63,12 +63,14 @@ class Link:
         identity: Identity,
         on_change: Callable[[Link], None],
         on_obstacle: Callable[[str], None],
+        hello: Callable[[], bytes] | None = None,
     ) -> None:
         """Open nothing yet: see `follow`.
 
         `on_change` hears when `connected` turned true, and when it turned false because the
         connection broke: not when this side closes it. `on_obstacle` hears each time that no socket
-        can be had, or none for this endpoint, with the cause.
+        can be had, or none for this endpoint, with the cause. `hello` returns the message that
+        precedes all others on each new connection.
         """
         self._hub = hub
         self._settings = settings
@@ -77,6 +79,8 @@ class Link:
         self._identity = identity
         self._on_change = on_change
         self._on_obstacle = on_obstacle
+        self._hello = hello
+        self._needs_hello = False
         self._endpoint: str | None = None
         self._retry_ms = _RECONNECT_MS
         self._retry: asyncio.TimerHandle | None = None
@@ -95,6 +99,16 @@ class Link:
 
     def send(self, message: bytes) -> bool:
         """Queue a message; False where there is no connection or no room."""
+        if self._needs_hello and not self._send_hello():
+            return False
+        return self._send(message)
+
+    def _send_hello(self) -> bool:
+        assert self._hello is not None
+        self._needs_hello = not self._send(self._hello())
+        return not self._needs_hello
+
+    def _send(self, message: bytes) -> bool:
         push = self._push
         if push is None:
             return False
@@ -119,6 +133,7 @@ class Link:
         """Begin to connect to the endpoint; where that cannot be, later to the next one."""
         assert self._endpoint is not None, "a route leads somewhere"
         events = _EVENTS | zmq.EVENT_CONNECT_RETRIED if self._route.changes else _EVENTS
+        self._needs_hello = self._hello is not None
         try:
             self._push = _push(self._hub, self._settings, self._identity)
             self._push.setsockopt(zmq.CURVE_SERVERKEY, self._server_key)
@@ -138,6 +153,8 @@ class Link:
             self.connected = True
             self._retry_ms = _RECONNECT_MS
             self._route.reached()
+            if self._needs_hello:
+                self._send_hello()
         elif event == zmq.EVENT_DISCONNECTED:
             self._give_up()
         else:

@@ -31,6 +31,8 @@ class Report(Message, frozen=True):
     alarms: tuple[str, ...]
     """Its own, without what it says of other members."""
     version: str
+    disk_id: str = ""
+    """See `node.peers.disk_ids`."""
 
 
 _KIND: Final = slice(1, 8)

@@ -159,6 +159,7 @@ class Transport:
         on_disconnect: Callable[[MemberId], None],
         on_failure: Callable[[BaseException], None],
         on_connect: Callable[[MemberId], None] | None = None,
+        hello: Callable[[MemberId], bytes] | None = None,
         look_up: LookUp = look_up,
     ) -> None:
         """Open nothing yet: see `start`.
@@ -172,6 +173,7 @@ class Transport:
                 called for a connection that this side closes.
             on_failure: takes the exception that must stop the node.
             on_connect: both channels to a peer are open, for the first time or again.
+            hello: returns the payload to send first on each new connection to a peer.
             look_up: finds the numbers of peers' names; called in threads, where it may block.
         """
         assert len(cluster_id) == CLUSTER_ID_BYTES
@@ -182,6 +184,7 @@ class Transport:
         self._on_message = on_message
         self._on_disconnect = on_disconnect
         self._on_connect = on_connect
+        self._hello = hello
         self._look_up = look_up
         self._guard = FailureGuard(on_failure)
         self._authenticator = ZapAuthenticator()
@@ -388,6 +391,7 @@ class Transport:
         peer.route = Route(
             hub, self._resolver, address, on_endpoints=peer.follow, on_obstacle=on_obstacle
         )
+        hello = self._hello
         peer.links = {
             channel: Link(
                 hub,
@@ -397,6 +401,7 @@ class Transport:
                 identity=self._identity,
                 on_change=partial(self._on_change, member, peer, channel),
                 on_obstacle=on_obstacle,
+                hello=None if hello is None else lambda: self._cluster_id + hello(member),
             )
             for channel, settings in _CHANNEL_SETTINGS.items()
         }

@@ -41,6 +41,7 @@ from bitnexus.node.outcomes import (
     TransactionState,
     Wait,
 )
+from bitnexus.node.peers.disk_ids import KeyReuseGuard
 from bitnexus.node.peers.report import Report
 from bitnexus.node.peers.transport import Transport
 from bitnexus.node.proofs.make import Proving
@@ -108,6 +109,7 @@ class Node:
         Raises:
             ConfigError, GenesisError, IdentityError: the node is not set up right.
             DataFolderInUseError: another process runs on the folder.
+            LostChainError: the node's key has run with data that this directory lacks.
             StorageError: the chain cannot be opened.
             TransportError: the peer address cannot be bound.
             NodeFailedError: it was stopped, or failed, while it started.
@@ -500,6 +502,9 @@ class Node:
         config = self.config
         own = self._bootstrap.member(self._raft.log)
         check_name(config, own)
+        self._key_guard = KeyReuseGuard(
+            config, term=self._chain.hard_state.term, name_of=self._peer_name, on_refused=self.fail
+        )
         self._transport = Transport(
             identity=self._bootstrap.identity,
             cluster_id=self._bootstrap.incarnation(self._raft.log.roster.incarnations),
@@ -507,6 +512,7 @@ class Node:
             on_message=self._on_message,
             on_disconnect=self._loop.unreachable,
             on_connect=self._on_connect,
+            hello=self._key_guard.hello,
             on_failure=self.fail,
         )
         self._watch = MembersWatch(
@@ -546,8 +552,12 @@ class Node:
         peers = {key: member.peer for key, member in self._replica.fetching.peers.items()}
         self._transport.set_peers(peers, self._replica.fetching.former_places)
 
+    def _peer_name(self, peer: MemberId) -> str:
+        member = self._replica.fetching.peers.get(peer)
+        return peer.hex() if member is None else member.name
+
     def _on_message(self, peer: MemberId, raw: bytes) -> None:
-        if not self._watch.receive(peer, raw):
+        if not self._key_guard.receive(peer, raw) and not self._watch.receive(peer, raw):
             self._loop.receive(peer, raw)
 
     def _on_connect(self, peer: MemberId) -> None:
@@ -564,6 +574,7 @@ class Node:
             shortage=self._replica.shortage,
             alarms=self._own_alarms,
             version=VERSION,
+            disk_id=self._key_guard.disk_id,
         )
 
     def _leave(self) -> None:

@@ -1,0 +1,183 @@
+"""Detects a node that runs under a member's key without that member's data.
+
+Such a node has forgotten its votes and the blocks it acknowledged, so it can undo a commit. A copy
+of a data directory taken before the first start looks like a new node, and only the peers can
+detect the difference:
+
+1. A node draws a random disk ID when it begins its chain, and saves it before it contacts a peer.
+2. Each member saves the first disk ID that it receives from each key.
+3. The first message on every connection is a `Hello` with the ID that the sender has saved for the
+   receiver. If that is not the receiver's ID, the receiver stops for good. So it never handles a
+   Raft message from a peer that knows its earlier disk.
+
+No node waits for a `Hello`, and older versions drop the message. A node that began its chain under
+an older version, or whose file is lost or damaged, has the empty ID and is never refused.
+"""
+
+from __future__ import annotations
+
+import secrets
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from bitnexus.consensus.messages import Message
+from bitnexus.node.files.staged import sync_folder, write_whole
+from bitnexus.node.outcomes import LostChainError
+from bitnexus.node.peers.report import decode_report
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.node.config import NodeConfig
+
+DISK_IDS_FILE: Final = "disk-ids"
+"""In the data directory: one line of JSON, then one line with the SHA-256 of the first."""
+_ID_BYTES: Final = 16
+
+
+class Hello(Message, frozen=True):
+    """The first message on a connection between members."""
+
+    disk_id: str
+    receiver_disk_id: str | None
+    """The ID that the sender has saved for the receiver; None if it has never met the key."""
+
+
+_KIND: Final = slice(1, 7)
+_HELLO: Final = b"\xa5Hello"
+"""The msgpack encoding of the tag, which follows the array's length."""
+
+
+class _DiskIds(msgspec.Struct):
+    """The content of the file. `peers` maps public keys in hex to disk IDs."""
+
+    own: str = ""
+    peers: dict[str, str] = {}
+    refused_by: str | None = None
+
+
+def create_disk_id(data_dir: Path) -> None:
+    """Save a new disk ID for a node that is about to begin its chain; raises OSError."""
+    _save(data_dir, _DiskIds(own=secrets.token_hex(_ID_BYTES)))
+
+
+class KeyReuseGuard:
+    """Exchanges disk IDs with the peers, and stops this node if its key has run on another disk."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        *,
+        term: int,
+        name_of: Callable[[MemberId], str],
+        on_refused: Callable[[LostChainError], None],
+    ) -> None:
+        """Load the saved IDs. `term` is the node's durable term at its start.
+
+        Raises:
+            LostChainError: a peer has refused this data directory before.
+        """
+        import structlog  # noqa: PLC0415 - offline commands import this module, and do not log
+
+        self._log = structlog.get_logger("node")
+        self._config = config
+        self._is_new = term == 0
+        self._name_of = name_of
+        self._on_refused = on_refused
+        self._ids = self._load()
+        self._met = {bytes.fromhex(key) for key in self._ids.peers}
+        self._is_saved = True
+        if self._ids.refused_by is not None:
+            raise self._refusal()
+
+    @property
+    def disk_id(self) -> str:
+        """This node's disk ID."""
+        return self._ids.own
+
+    def hello(self, peer: MemberId) -> bytes:
+        """Return the encoded first message for a connection to `peer`."""
+        return msgspec.msgpack.encode(Hello(self._ids.own, self._ids.peers.get(peer.hex())))
+
+    def receive(self, peer: MemberId, raw: bytes) -> bool:
+        """Inspect a message from `peer`; return True if it is a `Hello`, which is then handled."""
+        if raw[_KIND] != _HELLO:
+            # Version 0.2 sends no Hello, but its report shows that the key has run.
+            if peer not in self._met and (report := decode_report(raw)) is not None:
+                self._remember(peer, report.disk_id)
+            return False
+        try:
+            hello = msgspec.msgpack.decode(raw, type=Hello)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return False
+        if self._is_other_disk(hello.receiver_disk_id):
+            self._ids.refused_by = self._name_of(peer)
+            self._persist()
+            self._on_refused(self._refusal())
+        else:
+            self._remember(peer, hello.disk_id)
+        return True
+
+    def _is_other_disk(self, remembered: str | None) -> bool:
+        if remembered is None or not self._ids.own:
+            return False
+        if not remembered:
+            # The peer met this key under an older version. That may have been this disk, during a
+            # downgrade, unless this disk had not seen any term when the node started.
+            return self._is_new
+        return remembered != self._ids.own
+
+    def _remember(self, peer: MemberId, disk_id: str) -> None:
+        """Save the first ID of a peer, before any of its votes or acknowledgements counts."""
+        first = self._ids.peers.setdefault(peer.hex(), disk_id)
+        if first and disk_id and disk_id != first:
+            self._log.error(
+                "member_key_reused",
+                member=self._name_of(peer),
+                advice="the member was started without its data and will stop: replace the member",
+            )
+        if peer not in self._met or not self._is_saved:
+            self._met.add(peer)
+            self._persist()
+
+    def _persist(self) -> None:
+        """Write the file. This blocks the event loop, once for each member that ever joins."""
+        try:
+            _save(self._config.data_dir, self._ids)
+        except OSError as error:  # A full disk stops no node. The next Hello retries the write.
+            self._is_saved = False
+            self._log.warning("disk_ids_not_saved", error=str(error))
+        else:
+            self._is_saved = True
+
+    def _load(self) -> _DiskIds:
+        file = self._config.data_dir / DISK_IDS_FILE
+        try:
+            text, _, checksum = file.read_bytes().partition(b"\n")
+        except FileNotFoundError:
+            return _DiskIds()
+        if checksum.strip() != sha256(text).hexdigest().encode():
+            self._log.warning("disk_ids_damaged", file=str(file))
+            return _DiskIds()
+        return msgspec.json.decode(text, type=_DiskIds)
+
+    def _refusal(self) -> LostChainError:
+        name = self._config.name
+        return LostChainError(
+            f"{self._config.data_dir}: {self._ids.refused_by} reports that the key of {name} has "
+            "already run with another data directory. This directory lacks the votes and blocks "
+            "of that run, so starting it could lose acknowledged transactions. If the original "
+            "directory still exists, start the node there. Otherwise create a node with a new key "
+            f"(`bitnexus cluster add` or `bitnexus node init --join`) and run `bitnexus member "
+            f"replace {name} --file FILE`"
+        )
+
+
+def _save(data_dir: Path, ids: _DiskIds) -> None:
+    text = msgspec.json.encode(ids)
+    write_whole(data_dir / DISK_IDS_FILE, f"{text.decode()}\n{sha256(text).hexdigest()}\n")
+    sync_folder(data_dir)
