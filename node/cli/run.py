@@ -1,15 +1,14 @@
 """Runs one node as a process of its own: the node, its HTTP API, its log and its end.
 
 A node says by its exit code why it ended, so that a supervisor knows whether another start is of
-use. Log lines go to stderr as `key=value`. Relies on `node.runtime.node` and `node.http.server`;
-imports no command line, so that a node that crashed is back quickly.
+use. Log lines go to stderr through `node.log`. This module imports no command line, so that a node
+that crashed is back quickly.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import logging
 import signal
 import sys
 import time
@@ -28,7 +27,6 @@ from bitnexus.node.cli.errors import (
     ExitCode,
     exit_code_of,
     known_errors,
-    printable,
 )
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.config import load_config, split_address
@@ -36,6 +34,7 @@ from bitnexus.node.credentials import Credentials
 from bitnexus.node.files.file_systems import network_file_system
 from bitnexus.node.identity import load_identity
 from bitnexus.node.index.process_handle import IndexerFailedError
+from bitnexus.node.log import configure_log
 from bitnexus.node.outcomes import NodeFailedError
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.startup_repair.at_start import prepare_restart
@@ -70,7 +69,7 @@ def run_node(data_dir: Path) -> None:
             ExitCode.OPTIMISED,
         )
     config = load_config(data_dir)
-    _configure_log()
+    configure_log()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     keep_freed_memory()
     gc.freeze()
@@ -242,47 +241,3 @@ def _stop_asked() -> asyncio.Event:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, on_signal)
     return asked
-
-
-def _escape_controls(
-    _logger: object, _method: str, event: structlog.typing.EventDict
-) -> structlog.typing.EventDict:
-    """Write what a terminal might obey as an escape: others may have chosen the text.
-
-    Line breaks are for the renderer to escape.
-    """
-    return {
-        key: "\n".join(map(printable, value.split("\n"))) if isinstance(value, str) else value
-        for key, value in event.items()
-    }
-
-
-def _configure_log() -> None:
-    """One line of `key=value` for each event, also for what libraries say by `logging`."""
-    shared: list[structlog.typing.Processor] = [
-        structlog.contextvars.merge_contextvars,
-        structlog.stdlib.add_logger_name,
-        structlog.stdlib.add_log_level,
-        structlog.processors.TimeStamper(fmt="iso", utc=True),
-    ]
-    last: list[structlog.typing.Processor] = [
-        structlog.processors.format_exc_info,
-        _escape_controls,
-        structlog.stdlib.ProcessorFormatter.remove_processors_meta,
-        structlog.processors.LogfmtRenderer(
-            key_order=["timestamp", "level", "logger", "event"], drop_missing=True
-        ),
-    ]
-    structlog.configure(
-        processors=[*shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
-        wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
-        logger_factory=structlog.stdlib.LoggerFactory(),
-        cache_logger_on_first_use=True,
-    )
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(processors=last, foreign_pre_chain=shared)
-    )
-    root = logging.getLogger()
-    root.handlers = [handler]
-    root.setLevel(logging.INFO)
