@@ -103,6 +103,8 @@ class Raft:
         self._holds_back = False
         """Whether it had none for one that is sealed, when it was looked at last: they wait."""
         self.dropped: Counter[str] = Counter()
+        self.quorum_losses = 0
+        """How often this member stepped down because no majority responded."""
         commit_index = max(hard_state.commit_index, applied_index)
         self.log = Log(chain, commit_index=commit_index, applied_index=applied_index)
         assert self.log.last_term <= self.term, "a term is saved before its blocks"
@@ -284,6 +286,11 @@ class Raft:
         if self.leadership is None or self._messages or self.log.has_committed:
             return False
         return not self.log.has_unsaved(self.log.last_index) and self.leadership.awaits_followers
+
+    @property
+    def save_started_us(self) -> int | None:
+        """When the save in flight began, or None if no save is in flight."""
+        return self._send_after_save.started_us
 
     @property
     def _has_saved_term(self) -> bool:
@@ -639,6 +646,7 @@ class Raft:
         now_us = self._now_us
         saving_us = self._send_after_save.saving_us(now_us)
         if not leadership.in_contact(now_us=now_us, within_us=self.config.election_max_us):
+            self.quorum_losses += 1
             self._become_follower(self.term)
         elif self._save_is_slow() and leadership.is_overtaken(saving_us):
             self._transfer_leadership_at_once(leadership)

@@ -88,6 +88,11 @@ class SendAfterSave:
         """When `next_save` may try a refused save again; never if none was refused."""
         return min(self._retry_votes_at_us or NEVER_US, self._retry_blocks_at_us or NEVER_US)
 
+    @property
+    def started_us(self) -> int | None:
+        """When the save in flight began, or None if no save is in flight."""
+        return None if self._save is None else self._save_started_us
+
     def saving_us(self, now_us: int) -> int:
         """How long the present save has taken so far; 0 if none is under way."""
         return 0 if self._save is None else now_us - self._save_started_us

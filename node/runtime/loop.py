@@ -43,6 +43,7 @@ from bitnexus.node.runtime.chain_reads import ChainReads
 from bitnexus.node.runtime.clock_alarm import ClockLog
 from bitnexus.node.runtime.commit_news import CommitNews
 from bitnexus.node.runtime.disk_space import DiskSpaceMonitor
+from bitnexus.node.runtime.election_log import ElectionLog
 from bitnexus.node.runtime.failure_guard import FailureGuard
 from bitnexus.node.runtime.futures import Waiters
 from bitnexus.node.runtime.loop_timer import (  # noqa: F401 - programs import the constants here
@@ -128,16 +129,18 @@ class MemberLoop:
             on_unrepaired=self._on_unrepaired,
             on_failure=self._fail,
         )
+        self.save_durations = self._saver.durations
         self._news = CommitNews(self._tell_commit)
         self._disk_space = DiskSpaceMonitor(
             self._look_for_room, on_room=self._on_room, on_failure=self._fail
         )
         self._clocks = ClockLog(replica.raft)
+        self._elections = ElectionLog(replica.raft)
         self._submitted = SubmitQueue(replica, admission)
         self._timer = LoopTimer(self._on_due, clock_us=_now_us)
         self._applied_waiters = Waiters()
         self._leader_waiters = Waiters()
-        self._leader_seen: MemberId | None = None
+        self._leader_seen: tuple[int, MemberId | None] = (replica.raft.term, None)
         self._obstacle_seen: str | None = None
         self._pump_scheduled = self._running = False
 
@@ -175,7 +178,7 @@ class MemberLoop:
         self._call(lambda: self._replica.raft.transfer_leadership(target))
 
     async def wait_leader_news(self) -> None:
-        """Waits until someone else leads than now, or nobody does."""
+        """Waits until the term or the leader changes."""
         await self._leader_waiters.wait()
 
     def forget_read(self, number: int) -> None:
@@ -411,8 +414,9 @@ class MemberLoop:
         if has_applied:
             self._on_applied(replica.applied_index)
             self._applied_waiters.release()
-        if replica.raft.leader != self._leader_seen:
-            self._leader_seen = replica.raft.leader
+        if (leader := (replica.raft.term, replica.raft.leader)) != self._leader_seen:
+            self._leader_seen = leader
+            self._elections.update()
             self._leader_waiters.release()
         if (obstacle := replica.obstacle) != self._obstacle_seen:
             self._obstacle_seen = obstacle

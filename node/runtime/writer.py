@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import Block
 from bitnexus.node.runtime.failure_guard import FailureGuard
+from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.storage.errors import NoSpaceError
 
 if TYPE_CHECKING:
@@ -49,6 +51,8 @@ class SavingThread:
 
         After a failure nothing more is saved: what is on the disk is not known.
         """
+        self.durations = Histogram()
+        """The time that each successful save took."""
         self._chain = chain
         self._on_saved = on_saved
         self._on_refused = on_refused
@@ -108,6 +112,7 @@ class SavingThread:
             except NoSpaceError as shortage:
                 return partial(self._on_unrepaired, wanted.index, shortage)
             return partial(self._on_repaired, wanted.index, is_repaired)
+        started_s = time.monotonic()
         try:
             self._chain.save(
                 hard_state=wanted.hard_state,
@@ -116,4 +121,5 @@ class SavingThread:
             )
         except NoSpaceError as shortage:
             return partial(self._on_refused, wanted, shortage)
+        self.durations.observe(time.monotonic() - started_s)
         return partial(self._on_saved, wanted)

@@ -33,6 +33,7 @@ class Gathering:
         self.transactions_answered = 0
         self.raft = SimpleNamespace(
             leader=None,
+            term=0,
             is_disk_full=False,
             wrong_clocks={},
             has_timed_out=lambda _now_us: self.has_timed_out,
