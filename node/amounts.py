@@ -1,8 +1,8 @@
 """Reads the amount of money in a payload, exactly, by the rule of docs/money.md.
 
-`amount` is decimal text or a whole number, or `amount_cents` a whole number of hundredths, with the
-`currency` beside it. A number with a decimal point is no exact amount, and is not read as one.
-Relies on the standard library alone: nodes and clients both use it.
+`amount` is decimal text or an integer in the main unit of `currency`. `amount_cents` is an integer
+in its minor unit. A float is not an exact amount. `node/web/money.js` and the query in
+docs/postgresql.md implement the same rule.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from typing import Final, NamedTuple, TypeGuard
+
+from bitnexus.consensus.currencies import DECIMALS
 
 MAX_CURRENCY_LETTERS: Final = 64
 """Longer text is no currency."""
@@ -37,7 +39,7 @@ def amount_of(payload: object) -> Amount | None:
         cents = payload.get("amount_cents")
         if not _is_whole(cents):
             return None
-        value = Decimal(cents).scaleb(-2, EXACT)
+        value = Decimal(cents).scaleb(-DECIMALS.get((currency or "").upper(), 2), EXACT)
     return Amount(value, currency)
 
 

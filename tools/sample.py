@@ -2,8 +2,8 @@
 
 Each line is one transaction, `{"id", "user_id", "kind", "payload"}`: deposits, transfers and
 withdrawals, and reversals that name what they take back. A few accounts do most of the business
-(Zipf), memos come in many scripts, and payloads run from 50 bytes to 4 KB. Amounts are text, as
-docs/money.md has them.
+(Zipf), memos come in many scripts, and payloads run from 50 bytes to 4 KB. Amounts follow
+docs/money.md: they are text, money out is negative, and a reversal has the opposite sign.
 
 The same seed gives the same bytes on every machine: only `Random.random` and `getrandbits` are
 used, whose sequences Python promises to keep, and no float decides more than one integer. A longer
@@ -17,6 +17,7 @@ import json
 import sys
 import uuid
 from bisect import bisect_right
+from decimal import Decimal
 from itertools import accumulate
 from pathlib import Path
 from random import Random
@@ -114,12 +115,14 @@ def transactions(count: int, seed: int) -> Iterator[dict[str, Any]]:
         )
         if not draw.below(500):
             cents += BEYOND_FLOATS
-        payload = {"amount": f"{cents // 100}.{cents % 100:02}", "currency": "CHF"}
         if kind == "reversal" and last["kind"] == "reversal":
             kind = "deposit"
+        sign = "" if kind == "deposit" else "-"
+        payload = {"amount": f"{sign}{cents // 100}.{cents % 100:02}", "currency": "CHF"}
         if kind == "reversal":
             user_id = last["user_id"]
-            payload |= {"amount": last["payload"]["amount"], "reverses": last["id"]}
+            opposite = Decimal(last["payload"]["amount"]).copy_negate()
+            payload |= {"amount": str(opposite), "reverses": last["id"]}
         elif kind == "transfer":
             payload["to"] = draw.account()
         last = {

@@ -127,7 +127,8 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
         MAX_ADDED,
         None,
         "The most transactions that are added up; where there are more, `next` leads to the rest."
-        f" Without it the answer is whole, or refused where that takes more than {MAX_ADDED:,}",
+        f" Without it, a range of more than {MAX_ADDED:,} transactions or {MAX_SUMS:,} sums is"
+        " rejected",
     ),
     AFTER,
     *READ_PARAMETERS,
@@ -423,7 +424,8 @@ async def read_totals(api: ApiContext, asked: Asked) -> Reply:
         wanted = replace(wanted, until=min(wanted.until or end, end))
         totals, following = await _add_up(api, asked.source, wanted, limit or MAX_ADDED)
     if following is not None and limit is None:
-        detail = f"is needed: this takes more than {MAX_ADDED:,} transactions, or a shorter time"
+        advice = "Narrow `from` and `to`, or set `limit` and follow `next`."
+        detail = f"{_describe_exceeded_limit(totals)} {advice}"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.limit", detail)
     if not (totals or totals.without_amount):
         await refuse_other_spelling(api.node, user_id)
@@ -435,6 +437,16 @@ async def read_totals(api: ApiContext, asked: Asked) -> Reply:
         read_index=read_index,
     )
     return json_reply(_OK, page)
+
+
+def _describe_exceeded_limit(totals: Totals) -> str:
+    """Return a sentence that names the limit at which `_add_up` stopped."""
+    if len(totals) > MAX_SUMS:
+        return f"The range has more than {MAX_SUMS:,} combinations of kind and currency."
+    count = totals.without_amount + sum(total.transactions for total in totals.listed())
+    if count < MAX_ADDED:
+        return f"The search reached its scan limit after {count:,} transactions of this kind."
+    return f"The range has more than {MAX_ADDED:,} transactions."
 
 
 async def _add_up(

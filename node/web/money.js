@@ -2,8 +2,15 @@
 
 import { groupDigits } from "./words.js";
 
-const DECIMAL = /^[+-]?\d+(\.\d+)?$/;
+const DECIMAL = /^[+-]?\d{1,40}(\.\d{1,40})?$/;
 const CURRENCY = /^[A-Z]{3}$/;
+const MAX_CURRENCY_LETTERS = 64;
+/** The ISO 4217 currencies that do not have two decimals. `Intl` differs from the standard, for example for IQD. */
+const CODES_BY_DECIMALS = [
+  [0, /^(BIF|CLP|DJF|GNF|ISK|JPY|KMF|KRW|PYG|RWF|UGX|UYI|VND|VUV|XAF|XOF|XPF)$/i],
+  [3, /^(BHD|IQD|JOD|KWD|LYD|OMR|TND)$/i],
+  [4, /^(CLF|UYW)$/i],
+];
 
 /** Return `{amount, currency}` as text with grouped digits, or null where there is no amount. */
 export function amountOf(payload) {
@@ -17,15 +24,15 @@ export function amountOf(payload) {
 export function exactAmount(payload) {
   if (!isObject(payload)) return null;
   const { amount, amount_cents: cents, currency = null } = payload;
-  if (currency !== null && typeof currency !== "string") return null;
+  if (currency !== null && (typeof currency !== "string" || [...currency].length > MAX_CURRENCY_LETTERS)) return null;
   if (isWhole(amount) || (typeof amount === "string" && DECIMAL.test(amount))) return { name: "amount", decimal: String(amount) };
-  return isWhole(cents) ? { name: "amount_cents", decimal: shiftCents(String(cents)) } : null;
+  return isWhole(cents) ? { name: "amount_cents", decimal: fromMinorUnits(String(cents), decimalsOf(currency ?? "")) } : null;
 }
 
 /** Group the digits of a decimal, with as many after the point as its currency has at least. */
 export function showAmount(decimal, currency) {
   const [whole, fraction = ""] = decimal.replace("+", "").split(".");
-  const digits = fraction.padEnd(minorDigits(currency), "0");
+  const digits = fraction.padEnd(CURRENCY.test(currency) ? decimalsOf(currency) : 0, "0");
   const sign = whole.startsWith("-") ? "\u2212" : "";
   return sign + groupDigits(whole.replace("-", "") + (digits && `.${digits}`));
 }
@@ -36,13 +43,11 @@ const isObject = (value) => value !== null && typeof value === "object" && !Arra
 
 const isWhole = (value) => typeof value === "bigint" || Number.isSafeInteger(value);
 
-function shiftCents(text) {
-  const sign = text.startsWith("-") ? "-" : "";
-  const digits = text.replace("-", "").padStart(3, "0");
-  return `${sign}${digits.slice(0, -2)}.${digits.slice(-2)}`;
-}
+const decimalsOf = (currency) => CODES_BY_DECIMALS.find(([, codes]) => codes.test(currency))?.[0] ?? 2;
 
-function minorDigits(currency) {
-  if (!CURRENCY.test(currency)) return 0;
-  return new Intl.NumberFormat("en", { style: "currency", currency }).resolvedOptions().minimumFractionDigits;
+function fromMinorUnits(text, decimals) {
+  if (decimals === 0) return text;
+  const sign = text.startsWith("-") ? "-" : "";
+  const digits = text.replace("-", "").padStart(decimals + 1, "0");
+  return `${sign}${digits.slice(0, -decimals)}.${digits.slice(-decimals)}`;
 }

@@ -4,7 +4,7 @@
 import { html } from "./vendor/preact.js";
 import { amountOf } from "./money.js";
 import { Moment, TransactionLink, UserLink } from "./parts.js";
-import { day } from "./words.js";
+import { day, label } from "./words.js";
 
 const VERBS = new Map([
   ["deposit", "deposited"], ["withdrawal", "withdrew"], ["payment", "paid"], ["transfer", "transferred"],
@@ -24,5 +24,7 @@ export function Sentence({ transaction: { user_id: user, kind, payload }, at }) 
   }
   if (!VERBS.has(kind)) return plain;
   const to = kind === "transfer" && typeof payload.to === "string" && html` to <${UserLink} user=${payload.to} />`;
+  // "withdrew -50.00" would read as a deposit.
+  if (money.amount.startsWith("\u2212")) return html`${label(kind)} of ${sum} for <${UserLink} user=${user} />${to} ${date}`;
   return html`<${UserLink} user=${user} /> ${VERBS.get(kind)} ${sum}${to} ${date}`;
 }

@@ -43,14 +43,23 @@ export const Freshness = ({ answer }) => answer.isOld && html`
 export function Totals({ user, query }) {
   const path = `api/v1/ledger/totals/${encodeURIComponent(user)}`;
   const { answer, problem } = useAnswer(`totals ${user} ${JSON.stringify(query)}`, () => askFresh(path, query));
-  // A node adds up so many at most, and says what to ask for instead.
+  const overLimit = problem?.faults?.find((fault) => fault.path === "query.limit");
+  if (overLimit) {
+    // The first sentence names the limit. The second is advice for API clients.
+    const [limit] = overLimit.detail.split(". ");
+    return html`<p class="soft">No totals. ${limit}. Choose a shorter period, or run <code>bitnexus totals</code>.</p>`;
+  }
   if (problem?.status === 400) return html`<p class="soft">No totals: ${problem.message}.</p>`;
-  if (!answer || answer.totals.length === 0) return null;
+  if (!answer || (answer.totals.length === 0 && answer.without_amount === 0)) return null;
+  const leftOut = count(answer.without_amount, "transaction");
+  if (answer.totals.length === 0) return html`<p class="soft">No totals: ${leftOut} without an exact amount.</p>`;
   return html`
     <section class="cards" aria-label="Totals">${answer.totals.map((total) => html`
       <div class="card total" key=${`${total.kind} ${total.currency}`}>
         <b>${total.currency && html`<small>${total.currency}</small> `}${showAmount(total.amount, total.currency ?? "")}</b>
-        <span><bdi>${label(total.kind)}</bdi> · ${count(total.transactions, "transaction")}</span></div>`)}</section>`;
+        <span><bdi>${label(total.kind)}</bdi> · ${count(total.transactions, "transaction")}</span></div>`)}
+      ${answer.without_amount > 0 && html`<div class="card total left-out"><b>${leftOut} left out</b>
+        <span>The amount is missing, or is not decimal text or an integer</span></div>`}</section>`;
 }
 
 function Filters({ from, to, kind, onChoose }) {

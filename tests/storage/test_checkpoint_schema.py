@@ -3,11 +3,13 @@
 import asyncio
 import re
 from contextlib import asynccontextmanager
+from decimal import Decimal
 from random import Random
 
 import psycopg
 import pytest
 from psycopg import AsyncConnection, errors
+from psycopg.types.json import Jsonb
 
 from bitnexus.node.runtime.checkpointer import Checkpointer
 from bitnexus.storage.postgres import checkpoint
@@ -26,6 +28,7 @@ from bitnexus.storage.postgres.schema import (
     CheckpointSchemaError,
     installed_version,
 )
+from tests.node.money_cases import CASES, ONE_OF_EACH_CURRENCY
 from tests.storage.builders import ROOT
 
 pytestmark = pytest.mark.postgres
@@ -263,7 +266,23 @@ async def test_the_documented_queries_use_an_index_and_no_partition_in_vain(stor
         ({"transactions_user_history", "blocks_pkey"}, {"transactions_0", "blocks_0"}),
         ({"transactions_kind_history"}, {"transactions_0"}),
         ({"blocks_pkey"}, {"blocks_0"}),
+        ({"transactions_user_history"}, every),
     ] == found
+
+
+@pytest.mark.asyncio
+async def test_documented_totals_query_reads_the_same_amounts_as_the_node(store):
+    cases = dict(enumerate(CASES + ONE_OF_EACH_CURRENCY))
+    await fetch(store, f"SELECT bitnexus.make_partitions({NARROWEST})")
+    await store.connection.cursor().executemany(
+        "INSERT INTO bitnexus.transactions VALUES (gen_random_uuid(), 0, %s, 'alice', %s, %s, %s)",
+        [(case, str(case), Jsonb(payload), bytes(32)) for case, (payload, _) in cases.items()],
+    )
+    rows = await fetch(store, documented_queries()[-1])
+    assert {
+        case: (None, 0, 1) if amount is None else (Decimal(amount), 1, 0)
+        for case, (_, amount) in cases.items()
+    } == {int(kind): tuple(figures) for kind, _currency, *figures in rows}
 
 
 @pytest.mark.asyncio

@@ -18,7 +18,7 @@ from tools import sample
 
 ROOT = Path(__file__).resolve().parents[2]
 COUNT = 5_000
-GOLDEN_SHA256 = "9565edea6d3c5da7862240b946e26feb56c67138ee9cd12aa17d829da43b344a"
+GOLDEN_SHA256 = "046ce5d915e4be614d525bdde81cb51f51e5331f24b5818167e900dddcd9dde1"
 """Of the first thousand lines of seed 1. A change here changes every figure measured with them."""
 
 
@@ -140,7 +140,15 @@ def test_some_amounts_are_beyond_floats():
     amounts = [Decimal(line["payload"]["amount"]) for line in sample.transactions(2_000, seed=1)]
 
     assert any(round(Decimal(float(amount)), 2) != amount for amount in amounts)
-    assert min(amounts) > 0
+
+
+def test_money_out_is_negative_and_a_reversal_cancels_its_original(lines):
+    amounts = {line["id"]: Decimal(line["payload"]["amount"]) for line in lines}
+    for line in lines:
+        if line["kind"] == "reversal":
+            assert 0 == amounts[line["id"]] + amounts[line["payload"]["reverses"]]
+        else:
+            assert (line["kind"] == "deposit") == (amounts[line["id"]] > 0)
 
 
 def test_each_line_is_json_that_reads_back(lines):

@@ -158,8 +158,28 @@ async def test_totals_of_a_long_history_are_whole_or_in_parts(stage, monkeypatch
     stage.node.seal(raws[200:])
     problem = problem_of(await stage.get(f"{TOTALS}/ada"), 400, "invalid-request")
     assert ["query.limit"] == [one["path"] for one in problem["errors"]]
+    assert "more than 200 transactions" in problem["detail"]
     parts = await stage.pages(f"{TOTALS}/ada", limit="150")
     assert ["150", "51"] == [part["totals"][0]["amount"] for part in parts]
+
+
+@pytest.mark.asyncio
+async def test_too_many_sums_are_reported_as_the_limit(stage, monkeypatch):
+    monkeypatch.setattr("bitnexus.node.api.reads.MAX_SUMS", 2)
+    monkeypatch.setattr("bitnexus.node.api.reads.PIECE_ROWS", 1)
+    seal(stage, *[{"amount": 1, "currency": code} for code in ("CHF", "EUR", "JPY", "USD")])
+    problem = problem_of(await stage.get(f"{TOTALS}/ada"), 400, "invalid-request")
+    assert "more than 2 combinations of kind and currency" in problem["detail"]
+
+
+@pytest.mark.asyncio
+async def test_long_search_for_a_kind_is_reported_as_the_limit(stage, monkeypatch):
+    seal(stage, *[{"amount": 1}] * 4)
+    select = stage.node.select
+    monkeypatch.setattr("bitnexus.node.api.reads.MAX_ADDED", 200)
+    monkeypatch.setattr(stage.node, "select", lambda wanted, **_: select(wanted, limit=1))
+    problem = problem_of(await stage.get(f"{TOTALS}/ada", kind="payment"), 400, "invalid-request")
+    assert "scan limit after 2 transactions of this kind" in problem["detail"]
 
 
 @pytest.mark.parametrize("period", [{}, {"to": "2030-01-01"}])
