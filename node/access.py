@@ -13,6 +13,7 @@ were taken back.
     token = "sha256:<64 hex digits>"
     may = ["record", "read"]
     users = ["shop-*", "alice"]     # may be left out: then for all users
+    expires = 2027-03-01T00:00:00Z  # optional
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ import time
 import tomllib
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -48,6 +50,12 @@ _TOKEN_BYTES: Final = 32
 _DIGEST: Final = re.compile("sha256:([0-9a-f]{64})")
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _ANY_REST: Final = "*"
+STRICT_IDS: Final = " strict-ids"
+"""The entry of `users` that sets `Client.strict_ids`.
+
+It is not a key of its own because version 0.2 refuses a file with unknown keys, which would prevent
+a downgrade. No version records a new transaction for this user: the name begins with a space.
+"""
 _LOCK_TIMEOUT_S: Final = 10.0
 """How long to wait for other commands; each takes some milliseconds."""
 _LOCK_POLL_S: Final = 0.02
@@ -82,6 +90,13 @@ class Client(NamedTuple):
     """The users that it is held to; None: it is held to none."""
     rights_for_users: frozenset[Right] = frozenset()
     """What it may do with the data of these alone."""
+    strict_ids: bool = False
+    """Whether the client must send the key of each derived id. See `require_own_ids`."""
+    expires: datetime | None = None
+
+    def is_expired(self, now_s: float) -> bool:
+        """Return whether the token has expired at the given Unix time."""
+        return self.expires is not None and self.expires.timestamp() <= now_s
 
     @property
     def may(self) -> frozenset[Right]:
@@ -101,6 +116,7 @@ class _Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     token: str
     may: frozenset[Right]
     users: tuple[str, ...] | UnsetType = UNSET
+    expires: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
 
 
 def load_clients(file: Path) -> Mapping[bytes, Client]:
@@ -112,10 +128,19 @@ def load_clients(file: Path) -> Mapping[bytes, Client]:
     return _read_clients(read_toml(file), file)
 
 
-def add_client(file: Path, name: str, rights: frozenset[Right], users: Iterable[str] = ()) -> str:
+def add_client(
+    file: Path,
+    name: str,
+    rights: frozenset[Right],
+    users: Iterable[str] = (),
+    *,
+    strict_ids: bool = True,
+    expires: datetime | None = None,
+) -> str:
     """Add a client to an access file, made where there is none; return its new token.
 
-    With `users` it is held to those that these patterns name.
+    With `users` it is held to those that these patterns name. `strict_ids` applies only to a
+    client that has `users` and may record.
 
     Raises:
         ConfigError: the name will not do, or a pattern, or the file; nothing was changed.
@@ -123,7 +148,12 @@ def add_client(file: Path, name: str, rights: frozenset[Right], users: Iterable[
     """
     _check_name(name, file)
     token = _PREFIX + secrets.token_urlsafe(_TOKEN_BYTES)
-    entry = access_entry(name, token, rights, users)
+    patterns = list(users)
+    if patterns and strict_ids and Right.RECORD in rights:
+        patterns.append(STRICT_IDS)
+    entry = access_entry(name, token, rights, patterns)
+    if expires is not None:
+        entry += f"expires = {format_time(expires)}\n"
     _read_clients(tomllib.loads(entry), file)  # a pattern may be at fault
     file = file.resolve()  # a link stays one
     with _locked(file):
@@ -175,6 +205,27 @@ def access_entry(name: str, token: str, rights: frozenset[Right], users: Iterabl
     return f"[{name}]\n{dump_toml(values)}"
 
 
+def format_time(moment: datetime) -> str:
+    """Format a time as RFC 3339 in UTC, which is also a TOML date-time."""
+    return moment.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
+
+
+def clients_digest(clients: Mapping[bytes, Client]) -> bytes:
+    """Hash the content of an access file. Comments, layout and order do not affect the result."""
+    entries = [
+        (
+            token,
+            client.name,
+            sorted(client.may),
+            client.users and client.users.patterns,
+            client.strict_ids,
+            client.expires and client.expires.timestamp(),
+        )
+        for token, client in sorted(clients.items())
+    ]
+    return hashlib.sha256(msgspec.msgpack.encode(entries)).digest()
+
+
 def changes_between(
     before: Mapping[bytes, Client] | None, after: Mapping[bytes, Client] | None
 ) -> dict[str, str]:
@@ -189,6 +240,8 @@ def changes_between(
         "other_token": [name for name in both if old[name][0] != new[name][0]],
         "other_rights": [name for name in both if old[name][1].may != new[name][1].may],
         "other_users": [name for name in both if old[name][1].users != new[name][1].users],
+        "other_ids": [name for name in both if old[name][1].strict_ids != new[name][1].strict_ids],
+        "other_expiry": [name for name in both if old[name][1].expires != new[name][1].expires],
     }
     return {what: ",".join(names) for what, names in found.items() if names}
 
@@ -223,20 +276,22 @@ def _check_name(name: str, file: Path) -> None:
 
 def _client(name: str, entry: _Entry, file: Path) -> Client:
     if entry.users is UNSET:
-        return Client(name, entry.may)
+        return Client(name, entry.may, expires=entry.expires)
     if Right.ADMINISTER in entry.may:
         detail = "cannot go with the right to administer: who adds a member sees all users"
         raise ConfigError(file=file, key=f"{name}.users", detail=detail)
-    if not entry.users:
+    patterns = set(entry.users) - {STRICT_IDS}
+    if not patterns:
         detail = "names nobody: leave it out to let the client have all users"
         raise ConfigError(file=file, key=f"{name}.users", detail=detail)
     for position, pattern in enumerate(entry.users):
         if (fault := _pattern_fault(pattern)) is not None:
             detail = f"{pattern!r} {fault}"
             raise ConfigError(file=file, key=f"{name}.users[{position}]", detail=detail)
-    ids = frozenset(one for one in entry.users if not one.endswith(_ANY_REST))
-    prefixes = {one.removesuffix(_ANY_REST) for one in entry.users if one.endswith(_ANY_REST)}
-    return Client(name, frozenset(), Users(ids, tuple(sorted(prefixes))), entry.may)
+    ids = frozenset(one for one in patterns if not one.endswith(_ANY_REST))
+    prefixes = {one.removesuffix(_ANY_REST) for one in patterns if one.endswith(_ANY_REST)}
+    users = Users(ids, tuple(sorted(prefixes)))
+    return Client(name, frozenset(), users, entry.may, STRICT_IDS in entry.users, entry.expires)
 
 
 def _pattern_fault(pattern: str) -> str | None:

@@ -9,11 +9,12 @@ Relies on `node.http.tls`, which makes the TLS context of a certificate.
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import structlog
 
-from bitnexus.node.access import changes_between, load_clients
+from bitnexus.node.access import changes_between, clients_digest, load_clients
 from bitnexus.node.cli.errors import printable
 from bitnexus.node.config import ConfigError
 from bitnexus.node.files.modes import open_files, refuse_written_by_all
@@ -34,10 +35,18 @@ _Value = TypeVar("_Value")
 class Credentials:
     """Those of one node, as its files have them now."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, *, now_s: Callable[[], float] = time.time) -> None:
         """Read them; raises ConfigError where a file cannot be used."""
         access, certificate, key = config.access_file, config.tls_certificate, config.tls_key
         self._clients = _Kept(lambda: None if access is None else read_clients(access), access)
+        self._now_s = now_s
+        self.clients = self._clients.value
+        """The clients whose tokens have not expired, by token digest. None allows everyone."""
+        self.access_digest = b""
+        """The digest of the access file in force, or empty if the node has no access file."""
+        self._drop_expired()
+        if self._clients.value is not None:
+            self.access_digest = clients_digest(self._clients.value)
         if self.clients is not None:
             names = ",".join(client.name for client in self.clients.values())
             _log.info("credentials_read", clients=len(self.clients), names=names)
@@ -47,11 +56,6 @@ class Credentials:
         self._config = config
         self._open_files: tuple[str, ...] = ()
         self._look_at_modes()
-
-    @property
-    def clients(self) -> Mapping[bytes, Client] | None:
-        """Who is let in, by the digests of their tokens; None: everybody."""
-        return self._clients.value
 
     @property
     def tls(self) -> ssl.SSLContext | None:
@@ -71,12 +75,22 @@ class Credentials:
         self._look_at_modes()
         if self._tls.refresh():
             _log.info("certificate_renewed")
-        before = self.clients
-        if not self._clients.refresh():
-            return False
-        changes = changes_between(before, self.clients)
-        _log.info("credentials_renewed", clients=len(self.clients or ()), **changes)
-        return True
+        before = self._clients.value
+        is_renewed = self._clients.refresh()
+        if is_renewed and (clients := self._clients.value) is not None:
+            self.clients, self.access_digest = clients, clients_digest(clients)
+            changes = changes_between(before, clients)
+            _log.info("credentials_renewed", clients=len(clients), **changes)
+        return self._drop_expired() or is_renewed
+
+    def _drop_expired(self) -> bool:
+        """Remove expired tokens from `clients`. Return whether any token was removed."""
+        now_s, clients = self._now_s(), self.clients or {}
+        expired = [client.name for client in clients.values() if client.is_expired(now_s)]
+        if expired:
+            _log.warning("tokens_expired", names=",".join(expired))
+            self.clients = {key: one for key, one in clients.items() if not one.is_expired(now_s)}
+        return bool(expired)
 
     def _look_at_modes(self) -> None:
         before, self._open_files = self._open_files, open_files(self._config)

@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Meta
 
-from bitnexus.consensus.block import decode_transaction
+from bitnexus.consensus.block import decode_transaction, transaction_ids
 from bitnexus.node.access import ANYBODY, Client, Users
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.shapes import Shape
+from bitnexus.node.input.references import id_of_reference, is_uuid8
 from bitnexus.node.outcomes import ReceiptStatus, TransactionState
 from bitnexus.node.rights import Right
 
@@ -47,6 +48,45 @@ async def require_users(client: Client, submission: Submission) -> None:
             await asyncio.sleep(0)
         if decode_transaction(raw).user_id not in client.users:
             raise _other_users(client, f"{_path_of(submission, place)}.user_id")
+
+
+async def require_own_ids(
+    api: ApiContext, asked: Asked, submission: Submission, key: str | None, *, timeout_s: float
+) -> None:
+    """Raise ProblemError if a client with strict ids sends an id that may be another user's.
+
+    Anyone can compute the id behind a user's key, so a derived id is accepted only with its key
+    (`key` is the Idempotency-Key), or as a retry of a transaction of the client's own users. The
+    response is the same for an unused id and for the id of another user's transaction.
+    """
+    client, node = asked.client, api.node
+    if client.users is None or not client.strict_ids:
+        return
+    unproven = [
+        (place, identifier)
+        for place, identifier in enumerate(transaction_ids(submission.transactions))
+        if is_uuid8(identifier) and identifier not in submission.keyed_ids
+    ]
+    has_barrier, block = False, None
+    for place, identifier in unproven:
+        await api.fair.take(asked.source)
+        user_id = decode_transaction(submission.transactions[place]).user_id
+        if key is not None and identifier == id_of_reference(user_id, key):
+            continue
+        if not has_barrier:  # This node may not have applied the first attempt yet.
+            await node.read_barrier(timeout_s=timeout_s)
+            has_barrier = True
+        receipt = (await node.receipt_status(identifier)).receipt
+        if receipt is not None:
+            if block is None or block.index != receipt.index:
+                block = await node.block(receipt.index)
+            if decode_transaction(block.transactions[receipt.position]).user_id in client.users:
+                continue
+        detail = (
+            f"is a derived id (UUID version 8), which {client.name} may send only with its key. "
+            "Send `key` or an Idempotency-Key header, or use a UUID of another version"
+        )
+        raise fault_error(ProblemKind.FORBIDDEN, f"{_path_of(submission, place)}.id", detail)
 
 
 def refuse_held(client: Client, detail: str) -> None:

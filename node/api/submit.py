@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, TypeGuard
 
 from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body
-from bitnexus.node.api.authorization import require_users
+from bitnexus.node.api.authorization import require_own_ids, require_users
 from bitnexus.node.api.problems import (
     ProblemError,
     full_problem,
@@ -80,6 +80,7 @@ async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
             submission = await read_with_key(asked.body, key)
     api.bodies.note_read(len(asked.body), len(submission.transactions))
     await require_users(asked.client, submission)
+    await require_own_ids(api, asked, submission, key, timeout_s=timeout_s)
     await settle_doubts(node, submission.doubts, timeout_s=timeout_s)
     outcomes = await node.submit(submission.transactions, wait=wait, timeout_s=timeout_s)
     if key is not None:

@@ -38,6 +38,7 @@ from bitnexus.node.input.exact_numbers import (
     have_floats,
     may_change,
 )
+from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.rules import Doubt
 from bitnexus.node.input.user_names import are_taken, name_fault
 
@@ -67,6 +68,7 @@ class _Incoming(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     kind: str
     payload: Any
     id: UUID | UnsetType | None = UNSET
+    key: str | UnsetType | None = UNSET
 
 
 class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -112,6 +114,7 @@ class _Either(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     kind: str | UnsetType = UNSET
     payload: Any = UNSET
     id: UUID | UnsetType | None = UNSET
+    key: str | UnsetType | None = UNSET
     transactions: list[msgspec.Raw] | UnsetType = UNSET
 
 
@@ -156,6 +159,20 @@ class Submission(msgspec.Struct, frozen=True):
     transactions: list[bytes]
     order: tuple[int, ...] | None = None
     doubts: tuple[Doubt, ...] = ()
+    keyed_ids: frozenset[bytes] = frozenset()
+    """The ids that were derived from a `key` in the body."""
+
+
+class _Notes(NamedTuple):
+    """Collects `Submission.doubts` and `Submission.keyed_ids` while a body is decoded."""
+
+    doubts: list[Doubt]
+    keyed_ids: set[bytes]
+
+    def add_to(self, submission: Submission) -> Submission:
+        return msgspec.structs.replace(
+            submission, doubts=tuple(self.doubts), keyed_ids=frozenset(self.keyed_ids)
+        )
 
 
 async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Submission:
@@ -205,9 +222,9 @@ def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None,
         raise (yield from _explain_body(body, error)) from None
     if head.transactions is UNSET:
         assert isinstance(head, _Either)
-        doubts: list[Doubt] = []
-        transaction = _read_single(head, body, new_ids, doubts)
-        return Submission(is_batch=False, transactions=[transaction], doubts=tuple(doubts))
+        notes = _Notes([], set())
+        transaction = _read_single(head, body, new_ids, notes)
+        return notes.add_to(Submission(is_batch=False, transactions=[transaction]))
     if isinstance(head, _Either):
         _refuse_both(head)
     return (yield from _read_batch(head.transactions, body, new_ids))
@@ -241,7 +258,7 @@ def _may_have_nul(text: bytes) -> bool:
 
 
 def _read_single(
-    head: _Either, body: bytes, new_ids: Callable[[int], list[bytes]], doubts: list[Doubt]
+    head: _Either, body: bytes, new_ids: Callable[[int], list[bytes]], notes: _Notes
 ) -> bytes:
     for name in ("user_id", "kind", "payload"):
         if getattr(head, name) is UNSET:
@@ -251,8 +268,8 @@ def _read_single(
         raise _duplicate(body, "$", _SINGLE_DEPTH)
     assert isinstance(head.user_id, str)
     assert isinstance(head.kind, str)
-    incoming = _Incoming(head.user_id, head.kind, head.payload, head.id)
-    return _encode(incoming, body, "$", new_ids, doubts)
+    incoming = _Incoming(head.user_id, head.kind, head.payload, head.id, head.key)
+    return _encode(incoming, body, "$", new_ids, notes)
 
 
 def read_plain_singles(
@@ -277,7 +294,7 @@ def read_plain_singles(
 
 def _refuse_both(head: _Either) -> None:
     """Refuse a body that is a batch and a transaction at once."""
-    for name in ("user_id", "kind", "payload", "id"):
+    for name in ("user_id", "kind", "payload", "id", "key"):
         if getattr(head, name) is not UNSET:
             detail = "must not stand beside `transactions`"
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", detail)
@@ -289,7 +306,7 @@ def _read_batch(
     check_batch(len(texts))
     quotes = count_quotes(b'"transactions"')
     transactions: list[bytes] = []
-    doubts: list[Doubt] = []
+    notes = _Notes([], set())
     for first, part in _slices(texts, len(body)):
         if first:
             yield
@@ -301,12 +318,12 @@ def _read_batch(
         incoming = _decode_slice(first, part)
         quotes += count_quotes(_ENCODER.encode(incoming))
         transactions += [
-            _encode(one, bytes(text), f"$.transactions[{position}]", new_ids, doubts)
+            _encode(one, bytes(text), f"$.transactions[{position}]", new_ids, notes)
             for position, (one, text) in enumerate(zip(incoming, part, strict=True), first)
         ]
     if quotes != count_quotes(body):
         raise _find_duplicate(texts)
-    return without_repeats(transactions, tuple(doubts))
+    return notes.add_to(without_repeats(transactions))
 
 
 def check_batch(count: int, size_bytes: int = 0) -> None:
@@ -402,13 +419,17 @@ def _encode(
     text: bytes,
     path: str,
     new_ids: Callable[[int], list[bytes]],
-    doubts: list[Doubt],
+    notes: _Notes,
 ) -> bytes:
-    """Return the canonical bytes of a transaction, whose text is `text`; may add to `doubts`."""
+    """Return the canonical bytes of a transaction, whose text is `text`; may add to `notes`."""
     if incoming.kind in RESERVED_KINDS:
         detail = f"{incoming.kind} is recorded by the cluster itself alone"
         raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.kind", detail)
-    identifier = incoming.id.bytes if incoming.id else new_ids(1)[0]
+    if isinstance(incoming.key, str):
+        identifier = _id_from_key(incoming, incoming.key, path)
+        notes.keyed_ids.add(identifier)
+    else:
+        identifier = incoming.id.bytes if incoming.id else new_ids(1)[0]
     try:
         raw = encode_transaction(
             transaction_id=identifier,
@@ -421,10 +442,21 @@ def _encode(
         raise fault_error(kind, f"{path}.{error.field}", error.detail) from None
     doubt = _doubt(incoming, text, path, identifier)
     if doubt is not None:
-        if not incoming.id:
+        if not incoming.id and not incoming.key:
             raise doubt.error
-        doubts.append(doubt)
+        notes.doubts.append(doubt)
     return raw
+
+
+def _id_from_key(incoming: _Incoming, key: str, path: str) -> bytes:
+    """Derive the id from the user and the key. An `id` sent with the key must be equal to it."""
+    if not key:
+        raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.key", "must not be empty")
+    identifier = id_of_reference(incoming.user_id, key)
+    if incoming.id and incoming.id.bytes != identifier:
+        detail = "is not the id derived from `user_id` and `key`. Send only one of `id` and `key`"
+        raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.id", detail)
+    return identifier
 
 
 def _doubt(incoming: _Incoming, text: bytes, path: str, identifier: bytes) -> Doubt | None:
@@ -451,11 +483,11 @@ def _is_too_large(incoming: _Incoming) -> bool:
         return False
 
 
-def without_repeats(transactions: list[bytes], doubts: tuple[Doubt, ...] = ()) -> Submission:
+def without_repeats(transactions: list[bytes]) -> Submission:
     """Fold transactions that were sent twice into one; refuse an id with two contents."""
     ids = transaction_ids(transactions)
     if len(set(ids)) == len(ids):
-        return Submission(is_batch=True, transactions=transactions, doubts=doubts)
+        return Submission(is_batch=True, transactions=transactions)
     places: dict[bytes, int] = {}
     unique: list[bytes] = []
     order: list[int] = []
@@ -468,7 +500,7 @@ def without_repeats(transactions: list[bytes], doubts: tuple[Doubt, ...] = ()) -
             path = f"$.transactions[{position}].id"
             raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
         order.append(place)
-    return Submission(is_batch=True, transactions=unique, order=tuple(order), doubts=doubts)
+    return Submission(is_batch=True, transactions=unique, order=tuple(order))
 
 
 def _find_duplicate(texts: list[msgspec.Raw]) -> ProblemError:

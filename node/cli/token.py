@@ -6,12 +6,15 @@ alone, and never shown. Relies on `node.access` and on libsodium.
 
 from __future__ import annotations
 
+import re
+import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import naming, write_new
 from bitnexus.node.cli.node_options import CLIENT_KEY_VARIABLE, TOKEN_VARIABLE, JsonOption
 from bitnexus.node.cli.output import print_table, tell, write_json
@@ -22,6 +25,16 @@ token_app = typer.Typer(no_args_is_help=True, help="The tokens by which HTTP kno
 
 ClientArgument = Annotated[str, typer.Argument(metavar="CLIENT", help="What the client is called.")]
 FileOption = Annotated[Path, typer.Option(help="The access file of the nodes.")]
+CopyToOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="TARGET",
+        help="Replace this access file, locally or over ssh, keeping its owner and mode. May be "
+        "repeated. {host} and {name} expand to each node directory next to --file: "
+        "'root@{host}:/var/lib/bitnexus/node/access.toml'.",
+        show_default=False,
+    ),
+]
 client_key_app = typer.Typer(
     no_args_is_help=True, help="The key by which a client port knows a client."
 )
@@ -43,51 +56,81 @@ def new(
             show_default=False,
         ),
     ] = None,
+    any_id: Annotated[
+        bool,
+        typer.Option(
+            "--any-id",
+            help="With --user: accept derived ids without their key, as 0.2 importers send them. "
+            "The token can then probe and take the ids of other users.",
+        ),
+    ] = False,
+    expires: Annotated[
+        str | None,
+        typer.Option(
+            metavar="WHEN",
+            help="When the token stops working: 90d, 12h, 2027-03-01 (00:00 UTC) or an RFC 3339 "
+            "time. (default: never)",
+            show_default=False,
+        ),
+    ] = None,
     file: Annotated[
         Path, typer.Option(help="The access file of the nodes; made where there is none.")
     ] = Path("access.toml"),
+    copy_to: CopyToOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Make a token, show it this once, and add the client to the access file."""
-    from bitnexus.node.access import add_client
+    from bitnexus.node.access import add_client, format_time
 
+    end = None if expires is None else _parse_expiry(expires)
+    targets = _targets(file, copy_to)
     with naming(file, code=ExitCode.CONFIG):
-        token = add_client(file, name, frozenset(may), user or ())
-    tell(
-        {"client": name, "token": token, "file": str(file.absolute())},
-        f"The token of {name}, which is not shown again: {token}",
-        f"{file} lets it in: copy it to every node. Here, name it in {TOKEN_VARIABLE}.",
-        as_json=as_json,
-    )
+        token = add_client(
+            file, name, frozenset(may), user or (), strict_ids=not any_id, expires=end
+        )
+    document: dict[str, object] = {"client": name, "token": token}
+    lines = [f"The token of {name}, which is not shown again: {token}"]
+    if end is not None:
+        document["expires"] = format_time(end)
+        lines.append(f"It expires at {format_time(end)}.")
+    if not targets:
+        lines.append(
+            f"{file} lets it in: copy it to every node. Here, name it in {TOKEN_VARIABLE}."
+        )
+    _copy_and_report(file, targets, document, lines, as_json=as_json)
 
 
 @token_app.command("list")
 def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption = False) -> None:
     """Show the clients of the access file, what they may do, and with whose data."""
-    from bitnexus.node.access import load_clients
+    from bitnexus.node.access import format_time, load_clients
 
     with naming(file, code=ExitCode.CONFIG):
         clients = list(load_clients(file).values())
-    rows = [
-        (
-            one.name,
-            [right for right in Right if right in one.may],
-            None if one.users is None else one.users.patterns,
+    documents, rows = [], []
+    for client in clients:
+        may = [right for right in Right if right in client.may]
+        users = None if client.users is None else client.users.patterns
+        expires = None if client.expires is None else format_time(client.expires)
+        documents.append(
+            {
+                "client": client.name,
+                "may": may,
+                "users": users,
+                "strict_ids": client.strict_ids,
+                "expires": expires,
+            }
         )
-        for one in clients
-    ]
+        scope = "all" if users is None else ", ".join(map(repr, users))
+        if client.strict_ids:
+            scope += " (strict ids)"
+        if client.is_expired(time.time()):
+            expires = f"{expires} (expired)"
+        rows.append((client.name, ", ".join(may), scope, expires or "never"))
     if as_json:
-        write_json(
-            {"clients": [{"client": name, "may": may, "users": users} for name, may, users in rows]}
-        )
-        return
-    print_table(
-        ("client", "may", "users"),
-        [
-            (name, ", ".join(may), "all" if users is None else ", ".join(map(repr, users)))
-            for name, may, users in rows
-        ],
-    )
+        write_json({"clients": documents})
+    else:
+        print_table(("client", "may", "users", "expires"), rows)
 
 
 @token_app.command()
@@ -95,18 +138,81 @@ def remove(
     name: ClientArgument,
     *,
     file: FileOption = Path("access.toml"),
+    copy_to: CopyToOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Take a client off the access file: its token opens nothing once every node has the file."""
     from bitnexus.node.access import remove_client
 
+    targets = _targets(file, copy_to)
     with naming(file, code=ExitCode.CONFIG):
         remove_client(file, name)
-    tell(
-        {"client": name, "file": str(file.absolute())},
-        f"{name} is off {file}: copy it to every node, or {name} is still let in there.",
-        as_json=as_json,
+    line = f"{name} is off {file}: copy it to every node, or {name} is still let in there."
+    if targets:
+        line = f"Removed {name} from {file}."
+    _copy_and_report(file, targets, {"client": name}, [line], as_json=as_json)
+
+
+@token_app.command()
+def copy(
+    *, copy_to: CopyToOption, file: FileOption = Path("access.toml"), as_json: JsonOption = False
+) -> None:
+    """Copy the access file to the nodes, after an edit or a failed copy."""
+    _copy_and_report(file, _targets(file, copy_to), {}, [], as_json=as_json)
+
+
+def _parse_expiry(text: str) -> datetime:
+    """Parse the value of --expires. Raises CommandError if it is invalid or in the past."""
+    now = datetime.now(UTC)
+    try:
+        if duration := re.fullmatch(r"([0-9]+)([dh])", text):
+            end = now + timedelta(hours=int(duration[1]) * (24 if duration[2] == "d" else 1))
+        else:
+            is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", text)
+            end = datetime.fromisoformat(f"{text}T00:00Z" if is_date else text)
+        if end.tzinfo is not None and end.astimezone(UTC) > now:
+            return end
+    except (ValueError, OverflowError):
+        pass
+    detail = (
+        f"--expires: {text!r} is not a time in the future. "
+        "Use a form such as 90d, 12h, 2027-03-01 or 2027-03-01T12:00:00Z."
     )
+    raise CommandError(detail, ExitCode.USAGE)
+
+
+def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
+    """Check --copy-to before the access file changes, and return the target of each node."""
+    from bitnexus.node.access import load_clients
+    from bitnexus.node.cli.access_copy import expand_targets
+
+    if not copy_to:
+        return []
+    # The file must exist. A new file in the wrong directory would revoke every other token.
+    with naming(file, code=ExitCode.CONFIG):
+        load_clients(file)
+    return expand_targets(file, copy_to)
+
+
+def _copy_and_report(
+    file: Path, targets: list[str], document: dict[str, object], lines: list[str], *, as_json: bool
+) -> None:
+    """Copy the file and print the result. A new token is printed even if a copy fails."""
+    from bitnexus.node.cli.access_copy import copy_access_file
+
+    errors = copy_access_file(file, targets)
+    copied = [target for target in targets if target not in errors]
+    document = document | {"file": str(file.absolute())}
+    if targets:
+        document |= {"copied": copied, "not_copied": errors}
+    tell(document, *lines, *(f"Copied {file} to {target}" for target in copied), as_json=as_json)
+    if errors:
+        failed = ", ".join(f"{target} ({error})" for target, error in errors.items())
+        detail = (
+            f"{file} was not copied to {failed}. These nodes still accept their old tokens. "
+            "Fix the cause and run `bitnexus token copy` with the same --file and --copy-to."
+        )
+        raise CommandError(detail, ExitCode.FAILED)
 
 
 @client_key_app.command("new")

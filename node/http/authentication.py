@@ -88,7 +88,7 @@ class Authentication:
         detail = "a token is needed, as a bearer or as the password of Basic authentication"
         error = ""
         if fields.values(b"authorization"):
-            detail, error = "the token that was shown is not known here", "invalid_token"
+            detail, error = "the token is unknown, revoked or expired", "invalid_token"
         challenges = [self._bearer(error)]
         if not fields.values(_SCRIPT):
             basic = f'Basic realm="{self._realm}", charset="UTF-8"'.encode("ascii")

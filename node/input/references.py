@@ -24,6 +24,11 @@ def uuid8(digest: bytes) -> bytes:
     return bytes(raw)
 
 
+def is_uuid8(identifier: bytes) -> bool:
+    """Return whether an id has the form of a derived id (UUID version 8)."""
+    return identifier[6] & 0xF0 == _VERSION_8 and identifier[8] & 0xC0 == _VARIANT
+
+
 def id_of_reference(user_id: str, reference: str) -> bytes:
     """The id that follows from a user and a reference of their own, wherever it comes from."""
     text = msgspec.msgpack.encode(("reference", user_id, reference))

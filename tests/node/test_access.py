@@ -266,14 +266,16 @@ def test_clients_are_listed_and_removed(tmp_path):
     add_client(file, "ops", ALL_RIGHTS)
     add_client(file, "shop", frozenset({Right.RECORD}), ["shop-*", "a\x1b[2J"])
     shown = run("token", "list", "--file", file)
-    assert ["client  may                       users", "ops     record, read, administer  all"] == [
-        line.rstrip() for line in shown.stdout.splitlines()[:2]
+    assert ["client may users expires", "ops record, read, administer all never"] == [
+        " ".join(line.split()) for line in shown.stdout.splitlines()[:2]
     ]
     assert r"'a\x1b[2J', 'shop-*'" in shown.stdout
     assert {
         "clients": [
-            {"client": "ops", "may": ["record", "read", "administer"], "users": None},
-            {"client": "shop", "may": ["record"], "users": ["a\x1b[2J", "shop-*"]},
+            {"client": "ops", "may": ["record", "read", "administer"], "users": None}
+            | {"strict_ids": False, "expires": None},
+            {"client": "shop", "may": ["record"], "users": ["a\x1b[2J", "shop-*"]}
+            | {"strict_ids": True, "expires": None},
         ]
     } == run("token", "list", "--file", file, "--json").document
     assert "ops is off" in run("token", "remove", "ops", "--file", file).stdout

@@ -77,6 +77,7 @@ def test_all_the_commands_are_there():
         ("token", "new"),
         ("token", "list"),
         ("token", "remove"),
+        ("token", "copy"),
         ("proof", "get"),
         ("proof", "verify"),
         ("proof", "checker"),
