@@ -12,6 +12,7 @@ import re
 import sys
 from copy import copy
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import typer
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     from typer.models import CommandInfo
 
 _NEGATIVE: Final = re.compile(r"-[0-9]+")
+_URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+_DASH_MEANS: Final = {("submit", "file"): Path("-"), ("statement", "output"): None}
+"""The path parameters that accept `-` for a standard stream, and the value the command gets."""
 
 
 def called_alone(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
@@ -82,6 +86,14 @@ class _AsGiven:
         wanted = param.type_descriptor.annotation
         if value is None:
             return () if param.multiple or param.nargs == -1 else None
+        if wanted in (Path, list[Path]):
+            if value == "-" and (ctx.command.name, param.name) in _DASH_MEANS:
+                return _DASH_MEANS[ctx.command.name, param.name]
+            for text in value if isinstance(value, list | tuple) else (value,):
+                if isinstance(text, str):
+                    _check_local_path(text, max(param.opts, key=len))
+        elif param.name == "copy_to" and isinstance(value, str) and not value.startswith("scp://"):
+            _check_local_path(value, "--copy-to")  # scp would take either for a file or a host
         if wanted is str and isinstance(value, str):
             return value
         if wanted == list[str] and isinstance(value, list | tuple):
@@ -91,12 +103,27 @@ class _AsGiven:
         return self._converter().coerce(value, param=param, ctx=ctx)
 
 
+def _check_local_path(text: str, parameter: str) -> None:
+    """Refuse `-` and URLs, which would otherwise become a file `-` or a directory such as `s3:`."""
+    name = parameter if parameter.startswith("-") else parameter.upper()
+    if text == "-":
+        detail = "standard input and output (-) are not supported here. Specify a path"
+    elif url := _URL.match(text):  # the rest of a URL may contain a password
+        detail = f"{url[0]} URLs are not supported. Specify a path, and transfer it separately"
+    else:
+        return
+    raise CommandError(f"{name}: {detail}", ExitCode.USAGE)
+
+
 def _sparing(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - as typer's own methods have it
     """Let a command's parameters be converted only where they must be."""
     for param in () if command is None else command.get_params(ctx):
         converter = getattr(param, "get_runtime_param", None)
         if converter is not None and not isinstance(converter, partial):
             param.get_runtime_param = partial(_AsGiven, converter)
+    if isinstance(command, TyperGroup) and not isinstance(command, OneLineGroup):
+        for subcommand in command.commands.values():
+            _sparing(subcommand, ctx)
     return command
 
 
