@@ -46,6 +46,7 @@ from bitnexus.cluster.cli.up import catch_signals
 from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.output import write_json
+from bitnexus.node.files.staged import names_in
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -163,7 +164,7 @@ def _folder(chosen: Path | None, scenario: Scenario) -> Path:
     out = chosen or next(path for path in map(Path, names) if not path.exists())
     try:
         out.mkdir(parents=True, exist_ok=True)
-        has_content = any(out.iterdir())
+        has_content = bool(names_in(out))
     except OSError as error:
         detail = f"{out} cannot be used: {error.strerror}"
         raise CommandError(detail, ExitCode.FOLDER_UNWRITABLE) from error

@@ -44,7 +44,7 @@ from bitnexus.node.config import (
     split_address,
 )
 from bitnexus.node.files.folder_lock import DataFolderInUseError, FolderLock
-from bitnexus.node.files.staged import write_whole
+from bitnexus.node.files.staged import names_in, write_whole
 from bitnexus.node.identity import IdentityError, create_identity
 
 if TYPE_CHECKING:
@@ -240,7 +240,7 @@ def check_ports(members: Iterable[Member]) -> None:
 def _refuse_foreign(path: Path) -> None:
     """Refuse a folder with content that is not ours, before a single file is put into it."""
     try:
-        names = {entry.name for entry in path.iterdir()}
+        names = names_in(path)
     except FileNotFoundError:
         return
     except OSError as error:

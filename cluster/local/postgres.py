@@ -99,7 +99,11 @@ class PostgresError(RuntimeError):
     """The embedded PostgreSQL cannot run; the text is one line for a person."""
 
 
-class PostgresMissingError(PostgresError):
+class PostgresUnavailableError(PostgresError):
+    """This machine cannot run the embedded PostgreSQL; a local cluster continues without it."""
+
+
+class PostgresMissingError(PostgresUnavailableError):
     """There is none: an installation may do without, and some machines have to."""
 
     def __init__(self) -> None:
@@ -140,6 +144,17 @@ def account_for(cluster: Path, name: str) -> Account:
     if entry.pw_uid == 0:
         raise PostgresError(f"PostgreSQL does not run as root, and user {name} is root")
     return Account(entry.pw_uid, entry.pw_gid, is_other=True)
+
+
+def _check_user_name(account: Account) -> None:
+    """Raise PostgresUnavailableError if the account has no name, because initdb requires one."""
+    try:
+        pwd.getpwuid(account.uid)
+    except KeyError:
+        raise PostgresUnavailableError(
+            f"PostgreSQL requires a user name, and user id {account.uid} has none: add the user "
+            "to /etc/passwd, or specify your own server with `--postgres DSN`"
+        ) from None
 
 
 def find_programs() -> Path:
@@ -373,6 +388,7 @@ class EmbeddedPostgres:
         rotate_log(self._log)
         self._set_aside_other_version()
         if not self._cluster.exists():
+            _check_user_name(account)
             await self._make_cluster(lock, account)
         # What kill -9 leaves behind: the process id in it may be anybody's by now.
         for stale in ("postmaster.pid", f"{_SOCKET}.lock", _SOCKET):
@@ -482,7 +498,7 @@ class EmbeddedPostgres:
         self._cluster.rename(aside)
         self._report(
             f"PostgreSQL {POSTGRES_MAJOR} cannot read the data of PostgreSQL {version}: the chain "
-            f"is copied anew, and the old data are in {aside}, which you may delete"
+            f"is copied again. Keep the old data in {aside} until the new copy is complete"
         )
 
     def _dsn(self) -> str:

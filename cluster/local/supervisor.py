@@ -22,7 +22,7 @@ import msgspec
 
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.folder import ClusterFolder, Shape, check_ports, open_folder
-from bitnexus.cluster.local.postgres import KeptDatabase, PostgresError, PostgresMissingError
+from bitnexus.cluster.local.postgres import KeptDatabase, PostgresError, PostgresUnavailableError
 from bitnexus.cluster.local.process import (
     Backoff,
     ProcessState,
@@ -251,7 +251,7 @@ class LocalCluster:
         )
         try:
             await self._database.start()
-        except PostgresMissingError as error:
+        except PostgresUnavailableError as error:
             self._database = None
             self._report(f"the ledger is not copied to SQL: {error}")
         except PostgresError as error:

@@ -213,6 +213,12 @@ def test_a_foreign_folder_is_refused_and_left_alone(tmp_path):
     assert [entry.name for entry in tmp_path.iterdir()] == ["letters"]
 
 
+def test_fresh_volume_with_lost_and_found_is_empty(tmp_path):
+    (tmp_path / "lost+found").mkdir()
+    make(tmp_path)
+    assert {"lost+found", "node1"} <= {entry.name for entry in tmp_path.iterdir()}
+
+
 def test_one_nodes_folder_is_told_from_a_clusters(tmp_path):
     """A folder of `node init` is named for what it is."""
     (tmp_path / "node.toml").touch()

@@ -253,6 +253,15 @@ async def test_logs_rotate_at_each_start(tmp_path):
     assert (tmp_path / "node1" / "log").read_text() == "run 2\n"
 
 
+@pytest.mark.postgres
+@pytest.mark.asyncio
+async def test_cluster_runs_without_postgresql_for_a_user_without_a_name(tmp_path, monkeypatch):
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    async with running(replace(options_for(tmp_path), postgres=EMBEDDED)) as (cluster, reports):
+        assert cluster.postgres_dsn is None
+        assert any("PostgreSQL requires a user name" in report for report in reports)
+
+
 @pytest.mark.asyncio
 async def test_cluster_runs_where_no_postgresql_is_installed(tmp_path, monkeypatch):
     monkeypatch.setattr("bitnexus.cluster.local.postgres._WHEEL", "no_such_wheel")

@@ -341,7 +341,7 @@ async def test_data_of_another_major_version_are_set_aside(data_dir):
     assert before == sorted(path.name for path in aside.iterdir())
     assert [] == list(earlier.iterdir())
     [line] = reports
-    assert "PostgreSQL 18 cannot read the data of PostgreSQL 15: the chain is copied anew" in line
+    assert "PostgreSQL 18 cannot read the data of PostgreSQL 15: the chain is copied again" in line
     assert str(aside) in line
     async with started(EmbeddedPostgres(data_dir, report=reports.append)):
         assert [line] == reports
