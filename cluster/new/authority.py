@@ -9,6 +9,9 @@ a certificate back, which helps clients whose clocks are behind. Only `bitnexus 
 from __future__ import annotations
 
 import ipaddress
+import ssl
+import tempfile
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -113,6 +116,38 @@ class Authority:
         between = [one for one in self._chain if one.issuer != one.subject]
         return _key_pem(key) + "".join(_pem(one) for one in (certificate, *between))
 
+    def check_handshake(self, pem: str, host: str, directory: Path, *, is_strict: bool) -> None:
+        """Check that a client that trusts this authority accepts a server with the key pair `pem`.
+
+        A strict client applies RFC 5280, as Python 3.13 does, and requires the chain to end in a
+        root certificate, as earlier versions do. `directory` briefly holds a private copy of `pem`.
+
+        Raises:
+            CommandError: the handshake fails.
+            OSError: `directory` cannot be written.
+        """
+        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        client.verify_flags |= (
+            ssl.VERIFY_X509_STRICT if is_strict else ssl.VERIFY_X509_PARTIAL_CHAIN
+        )
+        try:
+            with tempfile.NamedTemporaryFile("w", encoding="ascii", dir=directory) as file:
+                file.write(pem)
+                file.flush()
+                server.load_cert_chain(file.name)
+            client.load_verify_locations(cadata=self.certificate_pem)
+            _handshake(client, server, host)
+        except ssl.SSLError as error:
+            cause = getattr(error, "verify_message", None) or error.reason or error
+            raise CommandError(
+                f"TLS clients would reject the certificate for {host} that the authority "
+                f"{self._certificate.subject.rfc4514_string()} signs: {cause}. The authority needs "
+                "critical basicConstraints, keyUsage with keyCertSign, a subjectKeyIdentifier, "
+                "permission for the node's names, and its chain up to the root in the same file",
+                ExitCode.INPUT,
+            ) from error
+
     def has_signed(self, file: Path) -> bool:
         """Whether the first certificate in a file is of this authority.
 
@@ -145,6 +180,17 @@ def certified_hosts(file: Path) -> list[str]:
     except ValueError as error:
         raise CommandError(f"{file}: holds no certificate", ExitCode.INPUT) from error
     return [str(one.value) for one in names]
+
+
+def _handshake(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> None:
+    """Run a TLS handshake in memory until the client has verified the server; raises SSLError."""
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    connecting = client.wrap_bio(to_client, to_server, server_hostname=host)
+    accepting = server.wrap_bio(to_server, to_client, server_side=True)
+    for side in (connecting, accepting) * 2:  # TLS 1.2 takes two round trips
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    connecting.do_handshake()
 
 
 def _read(file: Path) -> bytes:

@@ -5,6 +5,7 @@
       authority.key         signs the nodes' certificates; absent where the authority is one's own
       ca.crt                what clients trust
       administrator.token   lets its owner do everything
+      .gitignore            keeps the whole folder out of git
       client.sh             sets the environment of `bitnexus` commands
       access.toml, genesis.json
       node1/                goes to its machine, and has all that the node needs; all paths relative
@@ -59,15 +60,17 @@ CA_FILE: Final = "ca.crt"
 CLIENT_SCRIPT: Final = "client.sh"
 CERTIFICATE_FILE: Final = "tls.pem"
 """A node's certificate and its key in one file, so that both change in one step."""
+GITIGNORE: Final = ".gitignore"
 README: Final = "README.md"
 TOKEN_FILE: Final = f"{ADMINISTRATOR}.token"
 _COPIED: Final = ("bitnexus.service", "install-service.sh", "compose.yaml")
+_UNUSED_FILE: Final = unused_file(Path(IDENTITY_FILE)).name
 _CLUSTER_FILES: Final = (
     *(ACCESS_FILE, f"{ACCESS_FILE}.lock", AUTHORITY_KEY, CA_FILE, CLIENT_SCRIPT),
-    *(GENESIS_FILE, README, TOKEN_FILE),
+    *(GENESIS_FILE, GITIGNORE, README, TOKEN_FILE),
 )
 _NODE_FILES: Final = (
-    *(IDENTITY_FILE, unused_file(Path(IDENTITY_FILE)).name, MEMBER_FILE, NODE_FILE, JOIN_FILE),
+    *(IDENTITY_FILE, _UNUSED_FILE, MEMBER_FILE, NODE_FILE, JOIN_FILE),
     *(GENESIS_FILE, ACCESS_FILE, CERTIFICATE_FILE, CA_FILE, *_COPIED),
 )
 EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - clients need a token there, and peers a member's key
@@ -92,6 +95,9 @@ class NodeFiles:
     postgres_dsn: str | None
     shared_hosts: Sequence[str]
     """What every node's certificate is for beside the node's own host, as a load balancer."""
+    is_strict: bool = False
+    """Whether strict TLS clients must accept the certificate. A cluster that already runs with a
+    lax authority must still be able to add nodes."""
 
 
 class MemberFile(msgspec.Struct, frozen=True):
@@ -115,7 +121,8 @@ def make_cluster(
             left of it.
     """
     contents = (*_CLUSTER_FILES, *(one.name for one in machines))
-    with _whole_folder(folder, contents) as building:
+    with _whole_folder(folder, contents, last=GENESIS_FILE) as building:
+        write_new(building / GITIGNORE, "# This directory holds secret keys.\n*\n", mode=_PUBLIC)
         token = add_client(building / ACCESS_FILE, ADMINISTRATOR, frozenset(Right))
         (building / f"{ACCESS_FILE}.lock").unlink()
         if authority is None:
@@ -127,6 +134,7 @@ def make_cluster(
             access=access,
             postgres_dsn=postgres_dsn,
             shared_hosts=shared_hosts,
+            is_strict=True,
         )
         members = tuple(_make_node(building / one.name, one, files) for one in machines)
         genesis = Genesis(name=name, created_us=time.time_ns() // 1_000, members=members)
@@ -229,8 +237,10 @@ def renew_certificates(
             continue
         host = split_address(member.http)[0]
         shared = certified_hosts(certificate)[1:] if shared_hosts is None else shared_hosts
+        pem = authority.certify(member.name, host, *shared)
         try:
-            write_whole(certificate, authority.certify(member.name, host, *shared))
+            authority.check_handshake(pem, host, place, is_strict=False)
+            write_whole(certificate, pem)
         except OSError as error:
             raise _unusable(certificate, error) from error
         hosts[place.name] = host
@@ -266,6 +276,7 @@ def _make_node(folder: Path, machine: Machine, files: NodeFiles) -> Member:
     write_new(folder / MEMBER_FILE, dump_member(member), mode=_PUBLIC)
     write_new(folder / ACCESS_FILE, files.access, mode=_SECRET)
     certificate = files.authority.certify(machine.name, machine.host, *files.shared_hosts)
+    files.authority.check_handshake(certificate, machine.host, folder, is_strict=files.is_strict)
     write_new(folder / CERTIFICATE_FILE, certificate, mode=_SECRET)
     write_new(folder / CA_FILE, files.authority.certificate_pem, mode=_PUBLIC)
     for name in _COPIED:
@@ -277,10 +288,12 @@ def _make_node(folder: Path, machine: Machine, files: NodeFiles) -> Member:
 
 
 @contextmanager
-def _whole_folder(folder: Path, contents: Sequence[str]) -> Iterator[Path]:
+def _whole_folder(
+    folder: Path, contents: Sequence[str], *, last: str | None = None
+) -> Iterator[Path]:
     """Yield a folder that becomes `folder` at the end, with every error as a command ends by it."""
     try:
-        with staged_folder(folder, contents=contents) as building:
+        with staged_folder(folder, contents=contents, last=last) as building:
             yield building
     except ConfigError as error:
         raise CommandError(f"{error.key}: {error.detail}", ExitCode.USAGE) from error
@@ -316,7 +329,7 @@ def start_commands(machines: Iterable[Machine], *, folder: str = "") -> list[str
     local = [one for one in machines if is_loopback(one.host)]
     remote = [one for one in machines if one not in local]
     return [
-        *(f"scp -rp {folder}{one.name} {copy_host(one.host)}:" for one in remote),
+        *(_copy_command(f"{folder}{one.name}", copy_host(one.host)) for one in remote),
         *(f"ssh -t {one.host} bitnexus node run --data-dir {one.name}" for one in remote),
         *(f"bitnexus node run --data-dir {folder}{one.name}" for one in local),
     ]
@@ -325,9 +338,14 @@ def start_commands(machines: Iterable[Machine], *, folder: str = "") -> list[str
 def service_commands(machine: Machine, *, folder: str = "") -> list[str]:
     """Return what to type to make a node a service of its machine."""
     return [
-        f"scp -rp {folder}{machine.name} root@{copy_host(machine.host)}:",
+        _copy_command(f"{folder}{machine.name}", f"root@{copy_host(machine.host)}"),
         f"ssh root@{machine.host} sh {machine.name}/install-service.sh",
     ]
+
+
+def _copy_command(directory: str, target: str) -> str:
+    """Return the command that copies a node's directory and disables the local copy."""
+    return f"scp -rp {directory} {target}: && rm {directory}/{_UNUSED_FILE}"
 
 
 def copy_host(host: str) -> str:

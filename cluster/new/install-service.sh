@@ -12,6 +12,8 @@ fail() {
     exit 1
 }
 
+[ -e "$here/identity.key.unused" ] || [ -d "$here/chain" ] ||
+    fail "this directory was installed before, and its key must not run without the data of that node. If that disk is lost, create a node with a new key: bitnexus cluster add, then bitnexus member replace"
 [ "$(id -u)" = 0 ] || fail "only root may install a service"
 [ -x /usr/local/bin/bitnexus ] || fail "the service runs /usr/local/bin/bitnexus, which is not there"
 if [ "$here" != "$node" ]; then

@@ -4,14 +4,19 @@ import os
 import shutil
 import subprocess
 import tomllib
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from bitnexus.cluster.new.authority import Authority, certified_hosts
 from bitnexus.cluster.new.folders import EVERYWHERE, postgres_of
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import load_config
+from bitnexus.node.identity import is_unused
 from tests.node.cli_stage import run
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -159,6 +164,102 @@ def test_authority_of_ones_own_signs(tmp_path):
     refused = run("cluster", "renew", ledger)
     assert (ExitCode.INPUT, True) == (refused.code, "--ca-key" in refused.error)
     assert 0 == run("cluster", "renew", ledger, "--ca-key", tmp_path / "ca.key").code
+
+
+def company_authority(base, *, without=(), critical=True, issuer="company", extra=None):
+    """Write a CA certificate and its key; return the options that name them."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    now = datetime.now(UTC)
+    extensions = {
+        "constraints": (x509.BasicConstraints(ca=True, path_length=None), critical),
+        "usage": (x509.KeyUsage(*[False] * 5, *[True] * 2, *[False] * 2), True),
+        "key id": (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
+    } | ({"extra": (extra, True)} if extra else {})
+    names = [x509.Name.from_rfc4514_string(f"CN={name}") for name in (issuer, "company")]
+    day = timedelta(days=1)
+    draft = x509.CertificateBuilder(*names, key.public_key(), 1, now - day, now + day)
+    for name, extension in extensions.items():
+        if name not in without:
+            draft = draft.add_extension(*extension)
+    authority = Authority([draft.sign(key, hashes.SHA256())], key)
+    (base / "ca.pem").write_text(authority.certificate_pem)
+    (base / "ca.key").write_text(authority.key_pem)
+    return "--ca-certificate", base / "ca.pem", "--ca-key", base / "ca.key"
+
+
+ONLY_EXAMPLE = x509.NameConstraints([x509.DNSName("example")], None)
+
+
+@pytest.mark.parametrize(
+    ("flaw", "cause"),
+    [
+        ({"without": ["usage"]}, "key usage"),
+        ({"without": ["key id"]}, "Subject Key Identifier"),
+        ({"critical": False}, "not marked critical"),
+        ({"issuer": "absent root"}, "unable to get issuer"),
+        ({"extra": ONLY_EXAMPLE}, "permitted subtree"),
+    ],
+)
+def test_authority_that_strict_clients_reject_is_refused(tmp_path, flaw, cause):
+    refused = make(tmp_path / "ledger", *company_authority(tmp_path, **flaw), nodes="a.test")
+    assert (ExitCode.INPUT, True) == (refused.code, cause in refused.error), refused.stderr
+    assert ["ca.key", "ca.pem"] == sorted(one.name for one in tmp_path.iterdir())
+
+
+def test_renewal_keeps_the_certificate_if_clients_would_reject_the_new_one(tmp_path):
+    own = company_authority(tmp_path, extra=ONLY_EXAMPLE)
+    assert 0 == make(tmp_path / "ledger", *own, nodes="a.example").code
+    before = text_of(tmp_path / "ledger")
+    refused = run("cluster", "renew", tmp_path / "ledger", *own[2:], "--tls-san", "lb.test")
+    assert (ExitCode.INPUT, before) == (refused.code, text_of(tmp_path / "ledger"))
+
+
+def test_cluster_with_a_lax_authority_can_still_renew(tmp_path, monkeypatch):
+    own = company_authority(tmp_path, without=["usage"])
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr(Authority, "check_handshake", lambda *_, **__: None)
+        assert 0 == make(tmp_path / "ledger", *own).code
+    assert 0 == run("cluster", "renew", tmp_path / "ledger", *own[2:]).code
+
+
+def test_git_add_picks_up_nothing(tmp_path):
+    make(tmp_path / "ledger")
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    assert b"" == subprocess.check_output(["git", "add", "--dry-run", "."], cwd=tmp_path)
+
+
+def test_docker_build_picks_up_no_private_file(tmp_path):
+    make(tmp_path / "ledger")
+    patterns = (ROOT / "docs/deploy/Dockerfile.dockerignore").read_text().splitlines()
+    private = [one for one in tmp_path.rglob("*.*") if not one.stat().st_mode & 0o077]
+    sent = {one.name for one in private if not any(map(one.match, patterns))}
+    assert {"identity.key.unused"} == sent  # it holds the public key
+
+
+def test_cluster_is_made_on_a_fresh_volume(tmp_path):
+    (tmp_path / "lost+found").mkdir()
+    assert 0 == make(tmp_path).code
+    assert "node1" == load_config(tmp_path / "node1").name
+
+
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_printed_copy_commands_spend_the_local_copy(tmp_path, is_copied):
+    make(tmp_path, nodes="10.0.0.1")
+    lines = (tmp_path / "README.md").read_text().splitlines()
+    by_hand, as_service = (line for line in lines if line.startswith("scp"))
+    assert by_hand == as_service.replace("root@", "")
+    script = f"scp() {{ return {int(not is_copied)}; }}; {by_hand}"
+    subprocess.run(["sh", "-c", script], cwd=tmp_path, check=is_copied)
+    assert is_copied != is_unused(tmp_path / "node1" / "identity.key")
+
+
+def test_install_script_refuses_a_spent_copy(tmp_path):
+    make(tmp_path)
+    (tmp_path / "node1" / "identity.key.unused").unlink()
+    script = (tmp_path / "node1" / "install-service.sh").read_text()
+    (tmp_path / "node1" / "checks.sh").write_text(script.partition('[ "$(id -u)"')[0])
+    done = subprocess.run(["sh", "node1/checks.sh"], cwd=tmp_path, capture_output=True, check=False)
+    assert (1, True) == (done.returncode, b"bitnexus member replace" in done.stderr)
 
 
 def test_wrong_authority_makes_nothing(tmp_path):

@@ -232,7 +232,8 @@ def begin(machines, desk, name):
     with machines.step("three secured nodes from nothing"):
         desk.type(f"bitnexus cluster new {name} --nodes {','.join(ADDRESSES)}")
         for number, address in enumerate(ADDRESSES, 1):
-            desk.type(f"scp -rp {name}/node{number} root@{address}:")
+            copy = f"{name}/node{number}"
+            desk.type(f"scp -rp {copy} root@{address}: && rm {copy}/identity.key.unused")
             desk.type(f"ssh root@{address} sh node{number}/install-service.sh")
     assert 7 == machines.steps[-1].commands
     with machines.step("the first transaction, over TLS"):
