@@ -83,10 +83,7 @@ def check_numbers(text: bytes) -> None:
 def advice(number: str) -> str:
     """Say what becomes of a number that is not exact, and how to write it."""
     short = number if len(number) <= _MAX_SHOWN else number[:_MAX_SHOWN] + "..."
-    return (
-        f"{short} would be recorded as {float(number)!r}: write it as text, in quotes,"
-        " or as a whole number, such as cents"
-    )
+    return f"{short} would be recorded as {float(number)!r}: write it as text, in quotes"
 
 
 def _check_number(number: str) -> None:

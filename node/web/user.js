@@ -5,7 +5,7 @@ import { addressOf, go } from "./address.js";
 import { writeJson } from "./calls.js";
 import { Payload } from "./fields.js";
 import { askFresh, filterQuery, historyPath, readAll } from "./history.js";
-import { amountOf, showAmount } from "./money.js";
+import { amountOf, exactAmount, showAmount } from "./money.js";
 import { Answer, BlockLink, Code, Facts, Moment, PageLink, Title, TransactionLink, Trouble, saveFile, useAnswer, useWork } from "./parts.js";
 import { csvOf } from "./table_file.js";
 import { count, label, number, timeZone } from "./words.js";
@@ -104,7 +104,8 @@ export function StatementCells({ row }) {
   const money = amountOf(row.payload);
   return html`
     <td class="kind"><bdi class="tag">${row.kind}</bdi></td>
-    <td class="n amount">${money && html`<small>${money.currency}</small> ${money.amount}`}</td>
+    <td class="n amount">${money && html`<small>${money.currency}</small> ${money.amount}`}
+      ${money && !exactAmount(row.payload) && html`<div><small>not in totals</small></div>`}</td>
     <td class="memo"><span dir="auto">${textOf(row.payload, "memo")}</span></td>
     <td class="reference"><bdi>${textOf(row.payload, "reference")}</bdi></td>`;
 }

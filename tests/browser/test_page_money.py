@@ -19,7 +19,8 @@ def test_explorer_reads_the_same_amounts_as_the_node(page, cluster):
     payloads, expected = zip(*CASES, *ONE_OF_EACH_CURRENCY, strict=True)
     page.goto(cluster.url("node1"))
     script = """async (payloads) => {
-        const { exactAmount } = await import("./web/money.js");
+        const page = document.querySelector("script[type=module]").src;
+        const { exactAmount } = await import(page.replace("/page.", "/money."));
         return payloads.map((payload) => exactAmount(payload)?.decimal.replace("+", "") ?? null);
     }"""
     assert list(expected) == page.evaluate(script, list(payloads))
@@ -37,6 +38,7 @@ def test_totals_separate_currencies_and_count_omitted_rows(page, cluster, view):
     page.goto(f"{cluster.url('node1')}/#{view}/totals-{view}")
     figures = page.get_by_role("region", name="Totals").locator("b")
     expect(figures).to_have_text(["EUR 5.00", "JPY 5,000", "KWD 1.500", "1 transaction left out"])
+    expect(page.get_by_role("cell", name="not in totals")).to_contain_text("EUR 19.99")
 
 
 def test_totals_over_the_limit_name_the_limit(page, cluster):

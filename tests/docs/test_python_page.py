@@ -57,6 +57,17 @@ def test_a_payment_with_an_id_of_its_own(start):
     assert "This order was paid already, with another amount." == other
 
 
+@pytest.mark.parametrize(
+    ("example", "user", "total"),
+    [(PAYMENT, "customer-5", "payment EUR -19.99"), (BATCH, "ada", "wage EUR 4100.00")],
+    ids=["payment", "batch"],
+)
+def test_amounts_of_the_examples_are_in_the_totals(start, example, user, total):
+    output_of(start(example))
+    questions = QUESTIONS.replace('"alice", since=first)', f'"{user}")')
+    assert f"{total} in 1 transactions" == output_of(start(questions))[0]
+
+
 def test_questions_about_a_user(start):
     output_of(start(SCRIPT))
     # When the blocks of the node in memory are sealed.

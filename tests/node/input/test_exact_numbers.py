@@ -135,6 +135,5 @@ def test_the_refusal_names_the_number_and_what_to_do(fill):
     assert 422 == problem.status
     assert fault.path.startswith("$.transactions[300].payload")
     assert fault.detail == (
-        "99999999999999.99 would be recorded as 99999999999999.98: write it as text, in quotes,"
-        " or as a whole number, such as cents"
+        "99999999999999.99 would be recorded as 99999999999999.98: write it as text, in quotes"
     )
