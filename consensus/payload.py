@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
 
+from bitnexus.consensus.errors import PicklableError
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -35,7 +37,7 @@ DECODE_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 _ENCODE_ERRORS = (TypeError, OverflowError, UnicodeEncodeError, RecursionError)
 
 
-class InvalidTransactionError(ValueError):
+class InvalidTransactionError(PicklableError, ValueError):
     """A transaction that cannot be recorded.
 
     `field` is the path of what is wrong, such as `user_id` or `payload.items[3]`, and

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.transaction import MAX_TRANSACTION_BYTES
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.files.text import TextFileError, read_text
@@ -47,7 +48,7 @@ _WRONG_TYPE: Final = re.compile(r"^(?P<detail>.*) - at `\$\.(?P<key>[^`]+)`$", r
 _WRONG_FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`$")
 
 
-class ConfigError(ValueError):
+class ConfigError(PicklableError, ValueError):
     """A configuration that cannot be used. `file` is None where it did not come from a file."""
 
     def __init__(self, *, file: Path | None, key: str, detail: str) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from bitnexus.consensus.errors import PicklableError
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -220,7 +221,7 @@ class ClusterStatus:
     """What this node applied: a mean for each ten seconds of the last ten minutes."""
 
 
-class LedgerError(Exception):
+class LedgerError(PicklableError):
     """Base of the errors of a node's Python interface."""
 
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from bitnexus.consensus.errors import PicklableError
+
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-class StorageError(Exception):
+class StorageError(PicklableError):
     """Base of every error of the storage layer."""
 
 

@@ -6,7 +6,7 @@ against the chain. Relies on `node.client.ledger`, and on `history` for what lin
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from bitnexus.cluster.chaos.evidence import place_of, told_by
 from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, Write, digest
@@ -23,8 +23,7 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
     as_uuid,
 )
-from bitnexus.node.client.outcomes import canonical_bytes
-from bitnexus.node.input.uuid7 import uuid7
+from bitnexus.node.client.outcomes import canonical_bytes, with_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import HistoryPage, ReceiptLookup
     from bitnexus.node.client.ledger import Consistency as Wanted
     from bitnexus.node.client.ledger import Order
+    from bitnexus.node.input.identifiers import IdLike
 
 ANYBODY: Final = "any"
 """Who was asked: the client goes on to another node by itself."""
@@ -69,11 +69,13 @@ class RecordingClient(LedgerClient):
         user_id: str,
         kind: str,
         payload: object,
-        transaction_id: UUID | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
         timeout_s: float | None = None,
     ) -> Receipt:
-        new = NewTransaction(
-            id=transaction_id or uuid7(), user_id=user_id, kind=kind, payload=payload
+        given = cast("UUID | None", transaction_id)  # `with_id` converts the other forms
+        new = with_id(
+            NewTransaction(id=given, key=key, user_id=user_id, kind=kind, payload=payload)
         )
         raw = canonical_bytes(new)
         start_us = self._now_us()
@@ -84,6 +86,7 @@ class RecordingClient(LedgerClient):
                 kind=kind,
                 payload=payload,
                 transaction_id=new.id or None,
+                key=key,
                 timeout_s=timeout_s,
             )
         except BaseException as error:
@@ -96,12 +99,7 @@ class RecordingClient(LedgerClient):
     async def record_transactions(
         self, transactions: Sequence[NewTransaction], *, timeout_s: float | None = None
     ) -> list[Receipt]:
-        news = [
-            NewTransaction(
-                id=new.id or uuid7(), user_id=new.user_id, kind=new.kind, payload=new.payload
-            )
-            for new in transactions
-        ]
+        news = [with_id(new) for new in transactions]
         raws = [canonical_bytes(new) for new in news]
         start_us = self._now_us()
         outcomes: Sequence[Receipt | BaseException | None] = [None] * len(news)
@@ -153,7 +151,7 @@ class RecordingClient(LedgerClient):
         return page
 
     async def receipt(
-        self, transaction_id: UUID | str, *, consistency: Wanted = "linearizable"
+        self, transaction_id: IdLike, *, consistency: Wanted = "linearizable"
     ) -> ReceiptLookup:
         start_us = self._now_us()
         found = await super().receipt(transaction_id, consistency=consistency)

@@ -34,6 +34,7 @@ from bitnexus.consensus.block import (
     check_transaction,
     encode_transaction,
 )
+from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 
@@ -55,7 +56,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 
-class GenesisError(ValueError):
+class GenesisError(PicklableError, ValueError):
     """A genesis that cannot be used.
 
     `path` is the JSON path of what is wrong, such as `$.members[1].peer`; `detail` says what.

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import StrEnum, unique
 from typing import Final
 
+from bitnexus.consensus.errors import PicklableError
+
 MAX_ADDRESS_BYTES: Final = 255
 
 
@@ -23,7 +25,7 @@ class ChangeRefusal(StrEnum):
     NO_QUORUM = "no-quorum"
 
 
-class ChangeError(ValueError):
+class ChangeError(PicklableError, ValueError):
     """A change that is not made; nothing has happened. `detail` is for people."""
 
     def __init__(self, reason: ChangeRefusal, detail: str) -> None:

@@ -24,6 +24,10 @@ _TIME = Meta(
     description="RFC 3339, in UTC, with microseconds", extra_json_schema={"format": "date-time"}
 )
 _ID = Meta(description="The transaction's id", extra_json_schema={"format": "uuid"})
+_KEY = Meta(
+    min_length=1,
+    description="An idempotency key. The id is derived from `user_id` and this key",
+)
 _INDEX = Meta(ge=0, description="A block's place in the chain; genesis is 0")
 _POSITION = Meta(ge=0, description="The place within the block, from 0")
 
@@ -67,6 +71,7 @@ class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     kind: Kind
     payload: Payload
     id: UUID | UnsetType | None = UNSET
+    key: Annotated[str, _KEY] | UnsetType | None = UNSET
 
 
 class NewBatch(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):

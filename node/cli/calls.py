@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.cli.errors import CommandError, ExitCode, command_error
-from bitnexus.node.cli.node_options import TOKEN_VARIABLE, client_key, client_token
+from bitnexus.node.cli.node_options import client_key
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import PORT_SCHEME, LedgerClient
-from bitnexus.node.client.retrying import check_token
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -25,14 +24,9 @@ Value = TypeVar("Value")
 def open_client(urls: Sequence[str], *, timeout_s: float) -> LedgerClient:
     """A client of these nodes, with the key and the token that the environment names."""
     has_ports = any(url.startswith(PORT_SCHEME) for url in urls)
-    key, token = client_key() if has_ports else None, client_token()
-    if token is not None:
-        try:
-            check_token(token)
-        except ValueError as error:
-            raise CommandError(f"{TOKEN_VARIABLE}: {error}", ExitCode.USAGE) from error
+    key = client_key() if has_ports else None
     try:
-        return LedgerClient(urls, timeout_s=timeout_s, client_key=key, token=token)
+        return LedgerClient(urls, timeout_s=timeout_s, client_key=key)
     except ValueError as error:
         raise CommandError(str(error), ExitCode.USAGE) from error
 

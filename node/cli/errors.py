@@ -139,8 +139,10 @@ class CommandError(Exception):
     """Ends a command with one line on stderr and `exit_code`."""
 
     def __init__(self, message: str, exit_code: ExitCode) -> None:
-        """Keep the message as one line, whatever the cause put into it."""
-        super().__init__(" ".join(message.split()))
+        """Store the message as one line, with the passwords of its URLs hidden."""
+        from bitnexus.node.client.http import hide_passwords
+
+        super().__init__(hide_passwords(" ".join(message.split())))
         self.exit_code = exit_code
 
 

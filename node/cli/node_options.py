@@ -17,7 +17,9 @@ import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import reading
-from bitnexus.node.client.http import origin_of
+from bitnexus.node.client.environment import NODES_VARIABLE, environment_urls, split_urls
+from bitnexus.node.client.environment import TOKEN_VARIABLE as TOKEN_VARIABLE  # noqa: PLC0414 - commands import it from here
+from bitnexus.node.client.http import origin_of, quote_invalid_url
 from bitnexus.node.client_keys import parse_key
 
 if TYPE_CHECKING:
@@ -33,11 +35,8 @@ DEFAULT_NODES: Final = (
     "http://127.0.0.1:8003",
 )
 """Where `bitnexus up` puts its nodes by default."""
-NODES_VARIABLE: Final = "BITNEXUS_NODES"
 CLIENT_KEY_VARIABLE: Final = "BITNEXUS_CLIENT_KEY"
 """A file with the client's secret CURVE key, for its owner alone to read."""
-TOKEN_VARIABLE: Final = "BITNEXUS_TOKEN"  # noqa: S105 - the name of one
-"""The client's token for HTTP."""
 _PORT_SCHEME: Final = "tcp://"
 _OTHERS: Final = 0o077
 _LONGEST_KEY_TEXT: Final = 256
@@ -228,8 +227,8 @@ class Selection:
 
 def node_urls(given: list[str] | None, *, may_be_ports: bool = False) -> list[str]:
     """The nodes to speak to: those given, else the environment's, else a local cluster's."""
-    said = os.environ.get(NODES_VARIABLE, "").split(",")
-    urls = given or [url.strip() for url in said if url.strip()] or DEFAULT_NODES
+    urls = [url for one in given or () for url in split_urls(one) or [one]]
+    urls = urls or environment_urls() or list(DEFAULT_NODES)
     return [_checked(url, may_be_ports=may_be_ports) for url in urls]
 
 
@@ -246,11 +245,6 @@ def client_key() -> bytes | None:
         return parse_key(file.read(_LONGEST_KEY_TEXT).strip())
 
 
-def client_token() -> str | None:
-    """This client's token for HTTP, if it was given one."""
-    return os.environ.get(TOKEN_VARIABLE, "").strip() or None
-
-
 def _checked(url: str, *, may_be_ports: bool) -> str:
     is_port = url.startswith(_PORT_SCHEME)
     if is_port and not may_be_ports:
@@ -264,8 +258,9 @@ def _checked(url: str, *, may_be_ports: bool) -> str:
             return url
         origin_of(url)
     except ValueError as error:
+        shown = quote_invalid_url(url)
         detail = (
-            str(error) if is_port else f"{url!r} is no node's address, as in {DEFAULT_NODES[0]}"
+            str(error) if is_port else f"{shown} is no node's address, as in {DEFAULT_NODES[0]}"
         )
         raise CommandError(detail, ExitCode.USAGE) from error
     return url.rstrip("/")

@@ -160,7 +160,7 @@ def _blocking(
     @functools.wraps(call)
     def wait(ledger: Ledger, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Value:
         thread, client = ledger._reach()  # noqa: SLF001 - this is a method of that class
-        return thread.call(call(client, *args, **kwargs))
+        return cast("Value", thread.call(getattr(client, call.__name__)(*args, **kwargs)))
 
     return cast("Callable[Concatenate[Ledger, Parameters], Value]", wait)
 
@@ -175,7 +175,7 @@ def _iterating(
         ledger: Ledger, *args: Parameters.args, **kwargs: Parameters.kwargs
     ) -> Generator[Value, None, None]:
         thread, client = ledger._reach()  # noqa: SLF001 - this is a method of that class
-        source = _Source(call(client, *args, **kwargs))
+        source = _Source[Value](getattr(client, call.__name__)(*args, **kwargs))
 
         try:
             while found := thread.call(source.next()):
@@ -195,15 +195,15 @@ class Ledger:
 
     def __init__(
         self,
-        urls: str | Sequence[str],
+        urls: str | Sequence[str] | None = None,
         *,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         attempt_timeout_s: float = DEFAULT_ATTEMPT_TIMEOUT_S,
-        client_key: bytes | None = None,
+        client_key: bytes | str | None = None,
         token: str | None = None,
         ca_file: str | None = None,
     ) -> None:
-        """Take a node's URL, or several in the order they are tried; raises UsageError."""
+        """Take a list of node URLs, or a comma-separated string. Raises UsageError."""
         self._make = functools.partial(
             LedgerClient,
             urls,

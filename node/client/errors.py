@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.payload import InvalidTransactionError
 
 if TYPE_CHECKING:
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import Problem, Receipt
 
 
-class LedgerClientError(Exception):
+class LedgerClientError(PicklableError):
     """Base of every error of a call: catch it where all of them are handled alike.
 
     Each subclass says what to do. In short: after UnavailableError call again later; after

@@ -8,6 +8,7 @@ do more take longer to import than most programs' calls do.
 
 from __future__ import annotations
 
+import re
 from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
@@ -45,7 +46,7 @@ class RequestError(Exception):
 
     def __init__(self, url: str, detail: str) -> None:
         super().__init__(detail)
-        self.url = url
+        self.url = hide_passwords(url)
 
 
 class ConnectError(RequestError):
@@ -74,19 +75,32 @@ class Origin(NamedTuple):
         return host if self.port == _DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
 
 
+def hide_passwords(text: str) -> str:
+    """Replace the password of every URL in `text` with `***`."""
+    return re.sub(r"(://[^/:\s]*):[^/\s]*@", r"\1:***@", text) if "@" in text else text
+
+
+def quote_invalid_url(url: str) -> str:
+    """Quote a URL that cannot be parsed, without any text that could be its password."""
+    return repr(re.sub(r"(?s)^((?:\w+://)?+[^:]*):.*@", r"\1:***@", url))
+
+
 @lru_cache(maxsize=256)
 def origin_of(url: str) -> Origin:
     """Return the server that a URL names; raises ValueError where it is no HTTP URL of one."""
+    shown = quote_invalid_url(url)
     if not url.isprintable() or " " in url:
-        raise ValueError(f"{url!r} is not a URL: it has a space or a control character")
+        raise ValueError(f"{shown} is not a URL: it has a space or a control character")
     try:
         parts = urllib_parse.urlsplit(url)
         port = parts.port
         host = (parts.hostname or "").encode("ascii" if url.isascii() else "idna").decode()
     except ValueError as error:
-        raise ValueError(f"{url!r} is not a URL: {error}") from error
+        # The parser's message can quote a part of the password.
+        cause = "percent-encode special characters in its password" if "@" in url else error
+        raise ValueError(f"{shown} is not a URL: {cause}") from None
     if parts.scheme not in _DEFAULT_PORTS or not host or port == 0 or parts.query or parts.fragment:
-        raise ValueError(f"{url!r} is not the http or https URL of a node")
+        raise ValueError(f"{shown} is not the http or https URL of a node")
     name = urllib_parse.unquote(parts.username or "")
     user = f"{name}:{urllib_parse.unquote(parts.password or '')}" if name else None
     path = urllib_parse.quote(parts.path.rstrip("/"), safe=_SAFE_IN_PATH)
@@ -127,7 +141,10 @@ class _Connection:
 
     def is_usable(self) -> bool:
         is_open = not (self._reader.at_eof() or self._writer.is_closing())
-        return is_open and self._is_idle and self._may_stay
+        # Bytes that arrive after a complete response would be parsed as the next response.
+        # StreamReader has no public way to check for unread data.
+        has_surplus = bool(vars(self._reader)["_buffer"])
+        return is_open and self._is_idle and self._may_stay and not has_surplus
 
     def close(self) -> None:
         self._writer.transport.abort()
@@ -233,7 +250,7 @@ class HttpClient:
         async with self._connection(url, connect_s) as connection:
             status, headers = await connection.send(head, body or b"")
             content = b"".join([part async for part in connection.parts(status, headers)])
-        return Response(url + target, status, headers, content)
+        return Response(hide_passwords(url) + target, status, headers, content)
 
     @asynccontextmanager
     async def stream(
@@ -254,7 +271,7 @@ class HttpClient:
                 connection = await stack.enter_async_context(self._connection(url, connect_s))
                 status, found = await connection.send(head, b"")
             parts = await stack.enter_async_context(aclosing(connection.parts(status, found)))
-            yield Response(url + target, status, found), parts
+            yield Response(hide_passwords(url) + target, status, found), parts
 
     @asynccontextmanager
     async def _connection(self, url: str, connect_s: float) -> AsyncIterator[_Connection]:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from datetime import UTC, date, datetime
-from typing import TYPE_CHECKING, Final, Literal, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, Self, TypeAlias, TypeVar, cast
 from uuid import UUID
 
 import msgspec
@@ -48,6 +48,13 @@ from bitnexus.node.api.shapes import (
     read_outcome,
 )
 from bitnexus.node.client.coalescing import Coalescer
+from bitnexus.node.client.environment import (
+    NODES_VARIABLE,
+    TOKEN_VARIABLE,
+    environment_token,
+    environment_urls,
+    split_urls,
+)
 from bitnexus.node.client.errors import (
     AccessError,
     BatchError,
@@ -78,6 +85,8 @@ from bitnexus.node.client.outcomes import (
     has_outcomes,
     lost,
     refusal,
+    with_id,
+    without_key,
 )
 from bitnexus.node.client.retrying import (
     RETRIED,
@@ -89,7 +98,8 @@ from bitnexus.node.client.retrying import (
     check_token,
     problem_of,
 )
-from bitnexus.node.input.uuid7 import uuid7
+from bitnexus.node.client_keys import parse_key
+from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash, to_uuid
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
@@ -148,28 +158,32 @@ class LedgerClient:
     """A ledger, reached through any of its nodes. For one event loop; use with `async with`.
 
     Times are in seconds: `timeout_s` bounds a whole call, `attempt_timeout_s` what one node is
-    given before the next is tried. Proxies and credentials of the environment are not used.
-    Where nodes let only some in, `token` is the client's for HTTP, and `client_key`, 32 bytes, its
-    secret CURVE key for client ports. A certificate is checked by those in `ca_file`, else in the
+    given before the next is tried. Proxy settings in the environment are ignored.
+    Where nodes let only some in, `token` is the client's for HTTP, and `client_key` its secret
+    CURVE key for client ports. A certificate is checked by those in `ca_file`, else in the
     file that SSL_CERT_FILE names, else by the authorities of the system.
+    `urls` defaults to BITNEXUS_NODES, and `token` to BITNEXUS_TOKEN.
     With tcp URLs alone it records and looks receipts up; all else raises NoHttpError.
     """
 
     def __init__(
         self,
-        urls: str | Sequence[str],
+        urls: str | Sequence[str] | None = None,
         *,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         attempt_timeout_s: float = DEFAULT_ATTEMPT_TIMEOUT_S,
-        client_key: bytes | None = None,
+        client_key: bytes | str | None = None,
         token: str | None = None,
         ca_file: str | None = None,
     ) -> None:
-        """Take a node's URL, or several in the order they are tried; raises UsageError."""
+        """Take a list of node URLs, or a comma-separated string. Raises UsageError."""
+        if urls is None:
+            urls = environment_urls()
+        elif isinstance(urls, str):
+            urls = split_urls(urls)
         if not urls:
-            raise UsageError("a ledger client needs the URL of at least one node")
-        if isinstance(urls, str):
-            urls = [urls]
+            detail = f"pass its URL or set {NODES_VARIABLE}"
+            raise UsageError(f"a ledger client needs at least one node: {detail}")
         if not (timeout_s > 0 and attempt_timeout_s > 0):  # nor is NaN
             raise UsageError(_NO_TIMEOUT)
         self._timeout_s = timeout_s
@@ -185,20 +199,27 @@ class LedgerClient:
         self,
         urls: Sequence[str],
         attempt_timeout_s: float,
-        client_key: bytes | None,
+        client_key: bytes | str | None,
         token: str | None,
         ca_file: str | None,
     ) -> None:
         """Tell the URLs of client ports from those of HTTP; raises ValueError or TypeError."""
         for url in urls:
             if not isinstance(url, str):
-                raise TypeError(f"{url!r} is no URL, which is text")
+                raise TypeError(f"a URL must be a str, not {type(url).__name__}")
         port_urls = [url for url in urls if url.startswith(PORT_SCHEME)]
         http_urls = [url for url in urls if not url.startswith(PORT_SCHEME)]
-        for url in http_urls:
-            origin_of(url)
+        origins = [origin_of(url) for url in http_urls]
         if token is not None:
             check_token(token)
+        # A password in a URL already occupies the Authorization header.
+        elif not any(origin.user for origin in origins) and (token := environment_token()):
+            check_token(token, source=TOKEN_VARIABLE)
+        if isinstance(client_key, str):
+            try:
+                client_key = parse_key(client_key)
+            except ValueError as error:
+                raise ValueError(f"client_key {error}") from None
         if port_urls:
             from bitnexus.node.client.zmq import Ports
 
@@ -231,10 +252,14 @@ class LedgerClient:
         user_id: str,
         kind: str,
         payload: object,
-        transaction_id: UUID | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
         timeout_s: float | None = None,
     ) -> Receipt:
         """Record one transaction and return its receipt once it is committed.
+
+        `key` is an idempotency key, as `Idempotency-Key` is over HTTP. The id is derived from
+        `user_id` and `key`, so a repeated call returns the first receipt.
 
         Calls without a `timeout_s` of their own that are under way at once share requests.
 
@@ -245,11 +270,14 @@ class LedgerClient:
                 LedgerFullError where disks are full.
             UnknownOutcomeError: it may be recorded; it carries the id to call again with.
         """
-        identifier = uuid7() if transaction_id is None else transaction_id
-        new = NewTransaction(id=identifier, user_id=user_id, kind=kind, payload=payload)
+        given = cast("UUID | None", transaction_id)  # `with_id` converts the other forms
+        new = with_id(
+            NewTransaction(id=given, key=key, user_id=user_id, kind=kind, payload=payload)
+        )
         raw = canonical_bytes(new)
         if self._ports is not None:
-            return await self._ports.record(raw, identifier, self._attempts(timeout_s, self._ports))
+            assert isinstance(new.id, UUID)
+            return await self._ports.record(raw, new.id, self._attempts(timeout_s, self._ports))
         new = as_recorded(new, raw)
         if timeout_s is None:
             self._nodes.check_use()
@@ -259,7 +287,9 @@ class LedgerClient:
 
     async def _record_one(self, new: NewTransaction, attempts: Attempts) -> Receipt:
         assert isinstance(new.id, UUID)
-        request = Request("POST", _TRANSACTIONS, msgspec.json.encode(new), is_timed=True)
+        request = Request(
+            "POST", _TRANSACTIONS, msgspec.json.encode(without_key(new)), is_timed=True
+        )
         try:
             await attempts.resume()
             response = await self._nodes.exchange(request, attempts, _is_final)
@@ -291,7 +321,7 @@ class LedgerClient:
         """Record a batch, at most 10,000 or 8 MiB, and return the receipts in its order.
 
         Transactions are recorded each for itself: where some are refused the others are recorded
-        all the same. An id is made where none is given.
+        all the same. Each transaction can have an `id` or a `key`; otherwise it gets a new id.
 
         Raises:
             InvalidContentError: one breaks a rule; nothing was sent.
@@ -313,7 +343,9 @@ class LedgerClient:
 
     async def _send_open(self, batch: Batch, attempts: Attempts) -> Failure | None:
         """Send what is open of a batch; return why some of it still is, if any."""
-        body = msgspec.json.encode(NewBatch(transactions=list(batch.open.values())))
+        body = msgspec.json.encode(
+            NewBatch(transactions=list(map(without_key, batch.open.values())))
+        )
         request = Request("POST", _TRANSACTIONS, body, is_timed=True)
         response = await self._nodes.exchange(request, attempts, has_outcomes)
         told = _decode_as(response, BatchAnswer).receipts
@@ -431,7 +463,7 @@ class LedgerClient:
             parameters |= {"after": page.next, "min_index": str(page.read_index)}
 
     async def receipt(
-        self, transaction_id: UUID | str, *, consistency: Consistency = "linearizable"
+        self, transaction_id: IdLike, *, consistency: Consistency = "linearizable"
     ) -> ReceiptLookup:
         """Return whether a transaction is committed, and its receipt if it is."""
         if self._http is None and self._ports is not None:
@@ -443,12 +475,13 @@ class LedgerClient:
         path = f"{_LEDGER}receipts/{as_uuid(transaction_id)}"
         return await self._get(path, ReceiptLookup, {"consistency": consistency}, is_timed=True)
 
-    async def block(self, index: int | str) -> BlockDetail:
-        """Return a committed block by its index, its hash in hex, or `latest`.
+    async def block(self, index: int | HashLike) -> BlockDetail:
+        """Return a committed block by its index, its hash, or `latest`.
 
         Raises NotFoundError where the node asked has none yet.
         """
-        return await self._get(f"{_LEDGER}blocks/{_segment(str(index))}", BlockDetail, {})
+        name = as_hash("a block hash", index).hex() if isinstance(index, bytes) else str(index)
+        return await self._get(f"{_LEDGER}blocks/{_segment(name)}", BlockDetail, {})
 
     async def blocks(self, first: int | None = None, limit: int = 20) -> BlockPage:
         """Return blocks without their transactions, in order; without `first` the last ones."""
@@ -490,7 +523,7 @@ class LedgerClient:
         return Follower(self._nodes, from_index, self._timeout_s, shape=shape).blocks()
 
     async def head(
-        self, size: int | None = None, *, keys: Collection[bytes] | None = None
+        self, size: int | None = None, *, keys: Collection[HashLike] | None = None
     ) -> SignedHead:
         """Return the signed head of the first `size` blocks, or of all that a node has applied.
 
@@ -511,10 +544,10 @@ class LedgerClient:
 
     async def proof(
         self,
-        transaction_id: UUID | str,
+        transaction_id: IdLike,
         *,
         size: int | None = None,
-        cluster_id: bytes | None = None,
+        cluster_id: HashLike | None = None,
     ) -> ProvedTransaction:
         """Return a transaction that is proved to be in the chain; its `document` is the proof.
 
@@ -528,11 +561,12 @@ class LedgerClient:
         from bitnexus.node.proofs.verify import ProofError, verify_proof
 
         wanted = as_uuid(transaction_id)
+        expected = None if cluster_id is None else as_hash("cluster_id", cluster_id)
         parameters = {} if size is None else {"size": str(size)}
         path = f"{_LEDGER}proofs/{wanted}"
         response = await self._fetch(path, parameters, is_timed=True)
         try:
-            proved = verify_proof(response.content, cluster_id=cluster_id)
+            proved = verify_proof(response.content, cluster_id=expected)
         except ProofError as error:
             raise NotProvedError(f"{response.host} gave a proof that is none: {error}") from error
         if proved.transaction.id != wanted.bytes:
@@ -542,19 +576,24 @@ class LedgerClient:
 
     async def consistency(
         self,
-        old: Head | SignedHead,
+        old: Head | SignedHead | str,
         size: int | None = None,
         *,
-        keys: Collection[bytes] | None = None,
+        keys: Collection[HashLike] | None = None,
     ) -> SignedHead:
         """Return a later head of the chain that `old` is of: nothing of that was changed since.
 
+        `old` can also be the text of a signed head, as `bitnexus head` and HTTP return it.
         Raises ProtocolError where that is not proved; keys are as of `head`.
         """
         from bitnexus.node.api.proof_shapes import Consistency
-        from bitnexus.node.proofs.signed_head import Head, HeadError, SignedHead
+        from bitnexus.node.proofs.signed_head import Head, HeadError, SignedHead, parse_head
         from bitnexus.node.proofs.verify import ProofError, check_consistency
 
+        try:
+            old = parse_head(old) if isinstance(old, str) else old
+        except HeadError as error:
+            raise UsageError(f"`old` is not a signed head: {error}") from None
         known = old.head if isinstance(old, SignedHead) else old
         if not isinstance(known, Head):
             raise UsageError(f"{old!r} is no head of a chain")
@@ -571,9 +610,9 @@ class LedgerClient:
         _check_size(response, signed.head, size)
         return signed
 
-    async def _keys(self, keys: Collection[bytes] | None) -> Collection[bytes]:
+    async def _keys(self, keys: Collection[HashLike] | None) -> Collection[bytes]:
         if keys is not None:
-            return keys
+            return [as_hash("a public key", key) for key in keys]
         listed = await self.members()
         return [bytes.fromhex(member.public_key) for member in listed.members]
 
@@ -586,7 +625,13 @@ class LedgerClient:
         return await self._get(_MEMBERS, MemberList, {})
 
     async def add_member(
-        self, *, name: str, public_key: str, peer: str, http: str, timeout_s: float | None = None
+        self,
+        *,
+        name: str,
+        public_key: HashLike,
+        peer: str,
+        http: str,
+        timeout_s: float | None = None,
     ) -> MembersChanged:
         """Add a member: it learns, and becomes a voter by itself once it has caught up.
 
@@ -595,7 +640,8 @@ class LedgerClient:
             UnavailableError: no leader was found in time; nothing is changed.
             UnknownChangeFateError: no answer came in time; it may be changed.
         """
-        new = NewMember(name=name, public_key=public_key, peer=peer, http=http)
+        key = public_key.hex() if isinstance(public_key, bytes) else public_key
+        new = NewMember(name=name, public_key=key, peer=peer, http=http)
         return await self._change("POST", _MEMBERS, MembersChanged, new, timeout_s)
 
     async def remove_member(self, name: str, *, timeout_s: float | None = None) -> MembersChanged:
@@ -688,14 +734,20 @@ class LedgerClient:
         return Attempts(picker or self._nodes, timeout_s)
 
 
-def as_uuid(given: UUID | str) -> UUID:
-    """Return an id, which may be given as the text that receipts have; raises UsageError."""
-    if isinstance(given, UUID):
-        return given
+def as_uuid(given: IdLike) -> UUID:
+    """Convert a transaction id to a UUID. Raises UsageError."""
     try:
-        return UUID(given)
-    except (AttributeError, TypeError, ValueError) as error:
-        raise UsageError(f"{given!r} is no id of a transaction, which is a UUID") from error
+        return to_uuid(given)
+    except ValueError as error:
+        raise UsageError(f"a transaction id {error}") from None
+
+
+def as_hash(name: str, given: HashLike) -> bytes:
+    """Convert the hash or key called `name` to bytes. Raises UsageError."""
+    try:
+        return to_hash(given)
+    except ValueError as error:
+        raise UsageError(f"{name} {error}") from None
 
 
 def _check_size(response: Response, head: Head, size: int | None) -> None:

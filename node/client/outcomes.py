@@ -39,7 +39,7 @@ from bitnexus.node.client.retrying import (
     problem_of,
     worse_of,
 )
-from bitnexus.node.input.uuid7 import id_bytes, uuid7
+from bitnexus.node.input.uuid7 import choose_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -109,16 +109,31 @@ def has_outcomes(response: Response) -> bool:
     raise refusal(problem_of(response))
 
 
+def with_id(new: NewTransaction) -> NewTransaction:
+    """Return the transaction with a UUID as its id. Raises InvalidContentError."""
+    given = None if new.id is msgspec.UNSET else new.id
+    key = None if new.key is msgspec.UNSET else new.key
+    try:
+        identifier = choose_id(given, user_id=new.user_id, key=key)
+    except InvalidTransactionError as error:
+        raise InvalidContentError(error.field, error.detail) from None
+    return msgspec.structs.replace(new, id=identifier)
+
+
+def without_key(new: NewTransaction) -> NewTransaction:
+    """Return the transaction as it is sent. Nodes before 0.3 reject the field `key`."""
+    return new if new.key is msgspec.UNSET else msgspec.structs.replace(new, key=msgspec.UNSET)
+
+
 def canonical_bytes(new: NewTransaction) -> bytes:
     """The transaction as it is recorded.
 
     Raises InvalidContentError also for what JSON would change on its way, such as NaN.
     """
-    if not isinstance(new.id, UUID):
-        raise InvalidContentError("id", f"must be a UUID, not {type(new.id).__name__}")
+    assert isinstance(new.id, UUID), "`with_id` was called"
     try:
         return encode_transaction(
-            transaction_id=id_bytes(new.id), user_id=new.user_id, kind=new.kind, payload=new.payload
+            transaction_id=new.id.bytes, user_id=new.user_id, kind=new.kind, payload=new.payload
         )
     except InvalidTransactionError as error:
         raise InvalidContentError(error.field, error.detail) from error
@@ -162,9 +177,9 @@ class Batch:
         for position, new in enumerate(transactions):
             if not isinstance(new, NewTransaction):
                 raise UsageError(f"transaction {position} is no NewTransaction: {type(new)}")
-            with_id = msgspec.structs.replace(new, id=uuid7()) if not new.id else new
-            self.raw[position] = raw = canonical_bytes(with_id)
-            self.open[position] = as_recorded(with_id, raw)
+            identified = with_id(new)
+            self.raw[position] = raw = canonical_bytes(identified)
+            self.open[position] = as_recorded(identified, raw)
 
     def settle(self, outcomes: Sequence[Receipt | Problem]) -> Failure | None:
         """Take the outcomes of an answer; return why some transactions are still open, if any."""

@@ -24,6 +24,7 @@ from bitnexus.node.client.http import (
     HttpClient,
     ReadError,
     RequestError,
+    hide_passwords,
 )
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
 
@@ -178,7 +179,9 @@ class Nodes(NodePicker):
         ca_file: str | None = None,
     ) -> None:
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
-        self.urls = tuple(url.rstrip("/") for url in urls)
+        self.urls = tuple(hide_passwords(url.rstrip("/")) for url in urls)
+        """The URLs without their passwords, so that any message can include them."""
+        self._with_password = dict(zip(self.urls, (url.rstrip("/") for url in urls), strict=True))
         self._http = HttpClient(token=token, tls=_tls_context(urls, ca_file), keep_s=_KEEP_ALIVE_S)
 
     async def close(self) -> None:
@@ -216,7 +219,7 @@ class Nodes(NodePicker):
         Its head must come within `head_s`.
         """
         async with self._http.stream(
-            url,
+            self._with_password[url],
             path,
             parameters=parameters,
             headers=headers,
@@ -233,7 +236,7 @@ class Nodes(NodePicker):
         async with self._answered(url, attempt_s, "no whole answer in time"):
             return await self._http.request(
                 request.method,
-                url,
+                self._with_password.get(url, url),
                 request.path,
                 parameters=parameters,
                 body=request.body,
@@ -395,10 +398,10 @@ def _without_way(attempt_s: float) -> float:
     return attempt_s - min(_LONGEST_WAY_S, attempt_s * _WAY_SHARE)
 
 
-def check_token(token: str) -> None:
+def check_token(token: str, *, source: str = "token") -> None:
     """Raise ValueError for what cannot be shown as a token: RFC 6750 has one line of ASCII."""
     if not (token.isascii() and token.isprintable() and token.split() == [token]):
-        raise ValueError("a token is one word of ASCII characters")
+        raise ValueError(f"{source}: a token is one word of ASCII characters")
 
 
 def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | None:

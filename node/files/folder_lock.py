@@ -11,13 +11,15 @@ import fcntl
 import os
 from typing import TYPE_CHECKING, Self
 
+from bitnexus.consensus.errors import PicklableError
+
 if TYPE_CHECKING:
     from pathlib import Path
 
 _OWNER_ONLY = 0o600
 
 
-class DataFolderInUseError(RuntimeError):
+class DataFolderInUseError(PicklableError, RuntimeError):
     """Another process holds the folder; `owner` is its process id where that is known."""
 
     def __init__(self, folder: Path, owner: str) -> None:

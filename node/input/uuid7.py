@@ -13,6 +13,8 @@ from struct import Struct, iter_unpack, unpack
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.input.identifiers import IdLike, to_uuid
+from bitnexus.node.input.references import id_of_reference
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -102,7 +104,8 @@ def _head_of(number: int) -> int:
 
 
 _SOURCE: Final = Uuid7Source()
-os.register_at_fork(after_in_child=_SOURCE.forget_entropy)
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_SOURCE.forget_entropy)
 
 
 new_transaction_id: Final = _SOURCE.next_bytes
@@ -116,12 +119,32 @@ def uuid7() -> uuid.UUID:
     return uuid.UUID(bytes=_SOURCE.next_bytes())
 
 
-def id_bytes(transaction_id: uuid.UUID) -> bytes:
-    """Return the 16 bytes of a caller's id; raises InvalidTransactionError where it is no UUID."""
-    if not isinstance(transaction_id, uuid.UUID):
-        detail = f"must be a UUID, not {type(transaction_id).__name__}"
-        raise InvalidTransactionError("id", detail)
-    return transaction_id.bytes
+def id_bytes(transaction_id: IdLike) -> bytes:
+    """Return the 16 bytes of a caller's id. Raises InvalidTransactionError if it is not a UUID."""
+    try:
+        return to_uuid(transaction_id).bytes
+    except ValueError as error:
+        raise InvalidTransactionError("id", str(error)) from None
+
+
+def choose_id(given: IdLike | None, *, user_id: str, key: str | None) -> uuid.UUID:
+    """Return the id that `key` derives, else the given id, else a new UUIDv7.
+
+    Raises InvalidTransactionError if either is invalid, or if they contradict each other.
+    """
+    if key is None:
+        return uuid7() if given is None else uuid.UUID(bytes=id_bytes(given))
+    texts: dict[str, object] = {"user_id": user_id, "key": key}
+    for field, text in texts.items():
+        if not isinstance(text, str) or not text:
+            raise InvalidTransactionError(field, f"must be a non-empty string, not {text!r:.80}")
+    try:
+        derived = id_of_reference(user_id, key)
+    except UnicodeEncodeError:
+        raise InvalidTransactionError("key", "the key and the user must be valid UTF-8") from None
+    if given is not None and id_bytes(given) != derived:
+        raise InvalidTransactionError("id", "differs from the id of `key`: pass only one of them")
+    return uuid.UUID(bytes=derived)
 
 
 def uuid_text(raw: bytes) -> str:

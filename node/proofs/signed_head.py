@@ -26,6 +26,7 @@ from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
 from bitnexus.consensus.block import HASH_BYTES, SIGNATURE_BYTES
+from bitnexus.node.input.identifiers import HashLike, to_hash
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -79,13 +80,13 @@ class SignedHead:
     signatures: tuple[tuple[str, bytes], ...]
     """Names, and key ids with signatures."""
 
-    def verify(self, keys: Iterable[bytes]) -> bytes:
+    def verify(self, keys: Iterable[HashLike]) -> bytes:
         """Return which of these public keys has signed it; raises HeadError where none has.
 
         Signatures of others are ignored. One that is a known key's and does not hold is a reason to
         refuse all of it, as signed-note asks.
         """
-        known = {key_id(self.head.origin, key): key for key in keys}
+        known = {key_id(self.head.origin, key): key for key in map(to_hash, keys)}
         signer: bytes | None = None
         for name, raw in self.signatures:
             key = known.get(raw[:_KEY_ID_BYTES]) if name == self.head.origin else None

@@ -28,11 +28,13 @@ from bitnexus.consensus.block import (
     check_signature,
     check_transaction,
 )
+from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.membership.changes import holds_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_consistency, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.api.proof_shapes import Consistency, Proof
+from bitnexus.node.input.identifiers import HashLike, to_hash
 from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
 
 if TYPE_CHECKING:
@@ -50,7 +52,7 @@ MAX_PROOF_BYTES: Final = 16 << 20
 _OTHER_CLUSTER: Final = "is of another cluster than the one to be proved against"
 
 
-class ProofError(ValueError):
+class ProofError(PicklableError, ValueError):
     """A proof that does not hold. `field` is the part that is wrong; `detail` says how."""
 
     def __init__(self, field: str, detail: str) -> None:
@@ -82,7 +84,7 @@ class ProvedTransaction:
     """Each that is or was a member by then, by key."""
 
 
-def verify_proof(raw: bytes | str, *, cluster_id: bytes | None = None) -> ProvedTransaction:
+def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> ProvedTransaction:
     """Verify a proof as a node gives it; raises ProofError for the first part that does not hold.
 
     Without a `cluster_id` the proof is held against the one it names itself, which tells that it is
@@ -95,7 +97,7 @@ def verify_proof(raw: bytes | str, *, cluster_id: bytes | None = None) -> Proved
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ProofError("$", f"is no proof: {error}") from None
     named = _from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
-    if cluster_id is not None and named != cluster_id:
+    if cluster_id is not None and named != to_hash(cluster_id):
         raise ProofError("cluster_id", _OTHER_CLUSTER)
     signed = _read_head(proof.head)
     if signed.head.origin != origin_of(named):

@@ -193,7 +193,7 @@ def test_filter_that_is_not_a_string_is_refused(ledger):
 
 
 def test_a_url_that_is_no_text_is_a_mistake():
-    with pytest.raises(UsageError, match="is no URL"):
+    with pytest.raises(UsageError, match="a URL must be a str"):
         Ledger([Path("node1")])
 
 

@@ -81,11 +81,11 @@ def test_same_errors(url):
             pay(ledger, payload=2, transaction_id=ID)
         with pytest.raises(InvalidContentError, match="user_id"):
             pay(ledger, user_id="")
-        with pytest.raises(InvalidContentError, match="id: must be a UUID, not str"):
-            pay(ledger, transaction_id=str(ID))
-        with pytest.raises(InvalidContentError, match="id: must be a UUID, not str"):
+        with pytest.raises(InvalidContentError, match="id: must be a UUID"):
+            pay(ledger, transaction_id="17")
+        with pytest.raises(InvalidContentError, match="id: must be a UUID"):
             ledger.record_transactions(
-                [NewTransaction(id=str(ID), user_id="alice", kind="payment", payload=1)]
+                [NewTransaction(id=17, user_id="alice", kind="payment", payload=1)]
             )
         with pytest.raises(UsageError, match="UUID"):
             ledger.receipt("order 17")

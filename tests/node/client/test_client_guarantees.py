@@ -96,7 +96,7 @@ async def test_the_receipt_of_another_transaction_is_none_over_a_client_port(mon
             await record(client, transaction_id=ID)
 
 
-@pytest.mark.parametrize("identifier", ["", str(ID), 0])
+@pytest.mark.parametrize("identifier", ["", b"", 0])
 async def test_an_id_is_a_uuid_or_none(identifier):
     """One that is empty would be replaced by another in each retry."""
     async with ScriptedNode() as node, LedgerClient([node.url]) as client:

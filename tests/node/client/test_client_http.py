@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
@@ -18,16 +18,12 @@ async def serving(*answers, is_closing=False):
     heads = []
 
     async def serve(reader, writer):
-        for answer in answers:
-            try:
-                head = await reader.readuntil(b"\r\n\r\n")
-            except asyncio.IncompleteReadError:
-                break
-            heads.append(head.decode())
-            writer.write(answer)
-            if is_closing:
-                break
-        writer.close()
+        with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionResetError):
+            for answer in answers:
+                heads.append((await reader.readuntil(b"\r\n\r\n")).decode())
+                writer.write(answer)
+                if is_closing:
+                    break
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     async with server:
@@ -97,6 +93,15 @@ async def test_an_answer_may_end_with_its_connection():
     async with serving(answer, is_closing=True) as (url, heads), http() as client:
         for _ in range(2):
             assert b"whole" == (await get(client, url)).content
+        assert 2 == len(heads)
+
+
+async def test_surplus_bytes_after_a_response_are_not_the_next_response():
+    response = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n"
+    with_surplus = response + b"first" + response + b"stale"
+    async with serving(with_surplus, with_surplus) as (url, heads), http() as client:
+        for _ in range(2):
+            assert b"first" == (await get(client, url)).content
         assert 2 == len(heads)
 
 

@@ -230,7 +230,7 @@ async def test_invalid_and_reserved_transactions_are_refused_before_anything(nod
     assert 1 == node.metrics["transactions_applied_total"]
 
 
-@pytest.mark.parametrize("identifier", ["", str(uuid.UUID(int=5)), 0])
+@pytest.mark.parametrize("identifier", ["", b"", 0])
 @pytest.mark.asyncio
 async def test_an_id_is_a_uuid_or_none(tmp_path, identifier):
     """One that is empty would be replaced by another in each retry."""

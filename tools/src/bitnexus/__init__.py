@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from bitnexus.consensus.membership.changes import ChangeError as ChangeError
     from bitnexus.consensus.membership.members import GenesisError as GenesisError
+    from bitnexus.consensus.membership.members import Member as Member
     from bitnexus.consensus.payload import InvalidTransactionError as InvalidTransactionError
+    from bitnexus.consensus.transaction import Transaction as Transaction
     from bitnexus.node import VERSION as VERSION
     from bitnexus.node.api.shapes import (
         BlockDetail as BlockDetail,
@@ -20,9 +22,12 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import (
         BlockPage as BlockPage,
     )
+    from bitnexus.node.api.shapes import BlockSummary as BlockSummary
+    from bitnexus.node.api.shapes import Checkpoint as Checkpoint
     from bitnexus.node.api.shapes import (
         Cluster as Cluster,
     )
+    from bitnexus.node.api.shapes import Fault as Fault
     from bitnexus.node.api.shapes import (
         HistoryItem as HistoryItem,
     )
@@ -35,15 +40,21 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import (
         MembersChanged as MembersChanged,
     )
+    from bitnexus.node.api.shapes import MemberState as MemberState
     from bitnexus.node.api.shapes import (
         NewTransaction as NewTransaction,
     )
+    from bitnexus.node.api.shapes import Problem as Problem
     from bitnexus.node.api.shapes import (
         Receipt as Receipt,
     )
     from bitnexus.node.api.shapes import (
         ReceiptLookup as ReceiptLookup,
     )
+    from bitnexus.node.api.shapes import RecordedTransaction as RecordedTransaction
+    from bitnexus.node.api.shapes import Total as Total
+    from bitnexus.node.api.shapes import TotalsPage as TotalsPage
+    from bitnexus.node.api.shapes import Verdict as Verdict
     from bitnexus.node.client.blocking import Ledger as Ledger
     from bitnexus.node.client.errors import (
         AccessError as AccessError,
@@ -127,6 +138,12 @@ if TYPE_CHECKING:
         UnknownChangeError as UnknownChangeError,
     )
     from bitnexus.node.peers.transport import TransportError as TransportError
+    from bitnexus.node.proofs.signed_head import Head as Head
+    from bitnexus.node.proofs.signed_head import HeadError as HeadError
+    from bitnexus.node.proofs.signed_head import SignedHead as SignedHead
+    from bitnexus.node.proofs.verify import ProofError as ProofError
+    from bitnexus.node.proofs.verify import ProvedTransaction as ProvedTransaction
+    from bitnexus.node.proofs.verify import verify_proof as verify_proof
     from bitnexus.node.runtime.node import Node as Node
     from bitnexus.storage.errors import (
         BlockNotFoundError as BlockNotFoundError,
@@ -165,11 +182,13 @@ def __dir__() -> list[str]:
 
 _NAMES: Final = {
     "consensus.membership.changes": "ChangeError",
-    "consensus.membership.members": "GenesisError",
+    "consensus.membership.members": "GenesisError Member",
     "consensus.payload": "InvalidTransactionError",
+    "consensus.transaction": "Transaction",
     "node": "VERSION",
-    "node.api.shapes": "BlockDetail BlockPage Cluster HistoryItem HistoryPage MemberList "
-    "MembersChanged NewTransaction Receipt ReceiptLookup",
+    "node.api.shapes": "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault HistoryItem "
+    "HistoryPage MemberList MembersChanged MemberState NewTransaction Problem Receipt "
+    "ReceiptLookup RecordedTransaction Total TotalsPage Verdict",
     "node.client.ledger": "LedgerClient",
     "node.client.blocking": "Ledger",
     "node.client.errors": "AccessError BatchError ChangeRefusedError ConflictError "
@@ -181,6 +200,8 @@ _NAMES: Final = {
     "node.identity": "IdentityError",
     "node.outcomes": "BehindError LedgerError LostChainError NoLeaderError NodeFailedError "
     "RefusedError UnknownChangeError",
+    "node.proofs.signed_head": "Head HeadError SignedHead",
+    "node.proofs.verify": "ProofError ProvedTransaction verify_proof",
     "node.runtime.node": "Node",
     "node.peers.transport": "TransportError",
     "storage.errors": "BlockNotFoundError DamagedBlockError StorageError",

@@ -1,0 +1,27 @@
+"""Reads a client's node URLs, token and cluster id from the environment."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Final
+
+NODES_VARIABLE: Final = "BITNEXUS_NODES"
+TOKEN_VARIABLE: Final = "BITNEXUS_TOKEN"  # noqa: S105 - the name of a variable
+CLUSTER_ID_VARIABLE: Final = "BITNEXUS_CLUSTER_ID"
+
+
+def split_urls(text: str) -> list[str]:
+    """Split a comma-separated list of URLs. A comma in a password is not a separator."""
+    parts = (part.strip(", \t\r\n") for part in re.split(r",(?![^/@]*@)", text))
+    return [part for part in parts if part]
+
+
+def environment_urls() -> list[str]:
+    """Return the URLs in BITNEXUS_NODES."""
+    return split_urls(os.environ.get(NODES_VARIABLE, ""))
+
+
+def environment_token() -> str | None:
+    """Return BITNEXUS_TOKEN, or None if it is unset or empty."""
+    return os.environ.get(TOKEN_VARIABLE, "").strip() or None
