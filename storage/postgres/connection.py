@@ -31,7 +31,14 @@ FILE_PREFIX: Final = "file:"
 _ENVIRONMENT_PREFIX: Final = "env:"
 _URI_PREFIXES: Final = ("postgresql://", "postgres://")
 _ANY_URI: Final = re.compile(r"[\w+.-]+:/")
-_SECRET_KEYWORDS: Final = ("password", "sslpassword", "oauth_client_secret")
+_SECRET_KEYWORDS: Final = (
+    *("password", "sslpassword", "oauth_client_secret"),
+    *("scram_client_key", "scram_server_key"),
+)
+_EMBEDDED_SECRET: Final = re.compile(
+    rf"(?:{'|'.join(_SECRET_KEYWORDS)}|passwd|pwd)\s*=|://[^/@:]*:[^@]*@", re.IGNORECASE
+)
+"""A password inside another value. libpq reads `sslmode= password=x` as one value of `sslmode`."""
 _RUN: Final = 4
 """So many characters in a row of a password are a part of it; fewer are in any text by chance."""
 
@@ -119,6 +126,7 @@ def without_passwords(given: str) -> str:
     One that stands elsewhere is shown as it was given.
     """
     if given.startswith((_ENVIRONMENT_PREFIX, FILE_PREFIX)):
+        _refuse_secret_in_location(given)
         return given
     parameters = parameters_of(given)
     shown = {name: value for name, value in parameters.items() if name not in _SECRET_KEYWORDS}
@@ -140,7 +148,7 @@ async def connect(given: str, *, defaults: Mapping[str, str] | None = None) -> A
             make_conninfo(**parameters), autocommit=True, prepare_threshold=None
         )
     except UnicodeError:  # the resolver's word for a host that cannot be one, as `a..b`
-        failure: Error = OperationalError(f"{_place(parameters)}: the host is no name")
+        failure = _told(OperationalError("the host is no name"), parameters)
     except Error as error:
         failure = _told(error, parameters)
     raise failure  # not above, where it would keep the first one as its context
@@ -158,6 +166,7 @@ def _text_of(given: str) -> str:
         return text
     if not given.startswith(FILE_PREFIX):
         return given
+    _refuse_secret_in_location(given)
     file = Path(given.removeprefix(FILE_PREFIX))
     if not file.is_absolute():
         raise ConnectionStringError("file: takes a path that begins with /")
@@ -172,6 +181,12 @@ def _text_of(given: str) -> str:
     return text
 
 
+def _refuse_secret_in_location(given: str) -> None:
+    """Raise ConnectionStringError if a password follows `env:` or `file:`, which are displayed."""
+    if _EMBEDDED_SECRET.search(given):
+        raise ConnectionStringError("env: and file: take only a name or a path, not a password")
+
+
 def _parsed(text: str) -> dict[str, str]:
     """What libpq reads; raises ProgrammingError."""
     if "\0" in text:  # it would stop there
@@ -184,6 +199,12 @@ def _parsed(text: str) -> dict[str, str]:
 
 def _misplaced(parameters: Mapping[str, str], marked: Mapping[str, str]) -> str:
     """Name the parameter that cannot be one, and may be part of a password; empty for none."""
+    for name, value in parameters.items():
+        if name not in _SECRET_KEYWORDS and _EMBEDDED_SECRET.search(value):
+            return (
+                f"the value of {name} contains a password. Separate parameters with a space (& in "
+                f"a URI), and write an empty value as {name}=''"
+            )
     if "@" in marked.get("host", "") + marked.get("dbname", ""):
         return "there is an @ after the one that ends the password"
     if not all(_HOST.fullmatch(host) for host in parameters.get("host", "").split(",")):
@@ -205,9 +226,9 @@ def _told(error: Error, parameters: Mapping[str, str]) -> Error:
     used = getattr(error.pgconn, "password", None) or b""  # also where a file or a service had it
     secrets = [parameters.get(name, "") for name in _SECRET_KEYWORDS]
     secrets.append(used.decode(errors="replace"))
-    if _has_part_of(secrets, text):
+    if _reveals(secrets, text):
         cause = next((cause for cause in _CAUSES if cause in text), "the connection failed")
-        text = cause if _has_part_of(secrets, place) else f"{place}: {cause}"
+        text = cause if _reveals(secrets, place) else f"{place}: {cause}"
     return type(error)(text)
 
 
@@ -217,8 +238,12 @@ def _place(parameters: Mapping[str, str]) -> str:
     return f"host {host or '(default)'}, port {port}"
 
 
-def _has_part_of(secrets: Iterable[str], text: str) -> bool:
-    return any(
+def _reveals(secrets: Iterable[str], text: str) -> bool:
+    """Return whether a text has part of a secret, or a password inside another value.
+
+    Such a value can come from the environment or a service file, which only libpq reads.
+    """
+    return _EMBEDDED_SECRET.search(text) is not None or any(
         secret[start : start + _RUN] in text
         for secret in secrets
         for start in range(len(secret) - _RUN + 1)

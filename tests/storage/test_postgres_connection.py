@@ -111,6 +111,45 @@ def test_a_string_that_cannot_be_read_is_told_how_to_be_written(dsn, words):
     assert "cret" not in str(caught.value)
 
 
+@pytest.mark.parametrize(
+    "dsn",
+    [
+        *(
+            f"{keyword}= password=Q7Z9secret"
+            for keyword in ("sslmode", "user", "dbname", "connect_timeout", "hostaddr", "service")
+        ),
+        "options= sslpassword=Q7Z9secret",
+        "sslmode='require password = Q7Z9secret'",
+        "sslmode=requirepassword=Q7Z9secret",
+        "dbname=ledger;Password=Q7Z9secret",
+        "user=ada;Pwd=Q7Z9secret",
+        "host=/nowhere;password=Q7Z9secret",
+        "dbname=postgresql://ada:Q7Z9secret@h/db",
+        "postgresql:///ledger&password=Q7Z9secret",
+        "postgresql:///ledger?sslmode=%20password%3DQ7Z9secret",
+        "file:/etc/dsn password=Q7Z9secret",
+    ],
+)
+def test_password_inside_another_value_is_refused_and_not_quoted(dsn, nowhere, no_resolver):
+    assert "Q7Z9" not in said_of(dsn)
+    with pytest.raises(ConnectionStringError) as caught:
+        without_passwords(dsn)
+    assert "Q7Z9" not in str(caught.value)
+
+
+def test_password_inside_a_value_from_the_environment_is_not_quoted(nowhere, monkeypatch):
+    monkeypatch.setenv("PGSSLMODE", "require password=Q7Z9secret")
+    assert "Q7Z9" not in said_of("dbname=ledger")
+    monkeypatch.delenv("PGSSLMODE")
+    monkeypatch.setenv("PGHOST", f"{nowhere} password=Q7Z9secret")
+    assert "Q7Z9" not in said_of("dbname=ledger")
+
+
+def test_values_that_only_resemble_a_password_are_accepted():
+    dsn = "dbname=passwords options='-c password_encryption=md5' password='password=://a:b@'"
+    assert "password=://a:b@" == parameters_of(dsn)["password"]
+
+
 def test_a_failure_names_each_place_and_its_cause(nowhere, no_resolver):
     """Of several hosts every one; of a name that is unknown the name."""
     said = said_of(f"host={nowhere}/a,{nowhere}/b port=6001,6002 password=secret")
