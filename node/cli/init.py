@@ -340,8 +340,8 @@ def tell_made(
         )
         return
     say(f"{new.data_dir} is made for {member.name}, public key {member.public_key.hex()}")
-    for key, file in new.copied.items():
-        say(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {file}")
+    for key, source in new.copied.items():
+        say(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
     if head is not None:
         say(f"its chain holds through block {head.index}, {head.hash.hex()}")
     if cluster is None:

@@ -58,6 +58,13 @@ def test_people_are_told_the_id_and_the_next_commands(tmp_path, node, url):
     ] == lines[-2:]
 
 
+def test_next_command_names_the_member_file_and_not_a_copied_key(tmp_path, url, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "tls.pem").write_text("secret key")
+    last = join("n4", url, "--tls-certificate", "tls.pem").stdout.splitlines()[-1]
+    assert f"bitnexus member add --file n4/member.json --node {url}" == last.strip()
+
+
 def test_machines_are_told_the_cluster_too(tmp_path, node, url):
     """With --json stdout is one object."""
     document = join(tmp_path / "n4", url, "--json").document
