@@ -7,12 +7,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.node_options import JsonOption, with_options
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from bitnexus.cluster.new.machines import Machine
+    from bitnexus.consensus.membership.members import Member
 
 cluster_app = typer.Typer(
     no_args_is_help=True, help="Set up a secured cluster on machines of your own."
@@ -113,8 +119,14 @@ def add(
     name: Annotated[
         str | None, typer.Option(help="The node's name. (default: the next free node1, node2, …)")
     ] = None,
-    peer_port: PeerPortOption = "7001",
-    http_port: HttpPortOption = "8001",
+    peer_port: Annotated[
+        str | None,
+        typer.Option(metavar="PORT", help="Its port for peers. (default: as the other members)"),
+    ] = None,
+    http_port: Annotated[
+        str | None,
+        typer.Option(metavar="PORT", help="Its port for clients. (default: as the other members)"),
+    ] = None,
     postgres: Annotated[
         str | None,
         typer.Option(
@@ -128,15 +140,22 @@ def add(
 ) -> None:
     """Make the folder of one more node, which joins the running cluster; say what to type next."""
     from bitnexus.cluster.new.commands import add_new_node
-    from bitnexus.cluster.new.machines import plan_machines
+    from bitnexus.cluster.new.machines import checked_host, default_ports, plan_machines
 
-    (machine,) = plan_machines(
-        [node],
-        names=[name or _free_name(folder)],
-        peer_ports=_ports(peer_port, "--peer-port"),
-        http_ports=_ports(http_port, "--http-port"),
-    )
-    add_new_node(folder, machine, postgres_dsn=postgres, ca_key=ca_key, as_json=as_json)
+    host, node_name = checked_host(node), name or _free_name(folder)
+    peer_ports = _ports(peer_port or "", "--peer-port")
+    http_ports = _ports(http_port or "", "--http-port")
+
+    def plan(members: Sequence[Member]) -> Machine:
+        peer, http = default_ports(members, name=node_name, host=host)
+        return plan_machines(
+            [host],
+            names=[node_name],
+            peer_ports=peer_ports or [peer],
+            http_ports=http_ports or [http],
+        )[0]
+
+    add_new_node(folder, plan, postgres_dsn=postgres, ca_key=ca_key, as_json=as_json)
 
 
 @cluster_app.command()

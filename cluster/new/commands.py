@@ -39,7 +39,7 @@ from bitnexus.node.config import GENESIS_FILE, is_loopback
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from bitnexus.cluster.cli.cluster import NewCluster
     from bitnexus.cluster.new.machines import Machine
@@ -95,11 +95,17 @@ def make_new_cluster(
 
 
 def add_new_node(
-    folder: Path, machine: Machine, *, postgres_dsn: str | None, ca_key: Path | None, as_json: bool
+    folder: Path,
+    plan: Callable[[Sequence[Member]], Machine],
+    *,
+    postgres_dsn: str | None,
+    ca_key: Path | None,
+    as_json: bool,
 ) -> None:
     """Make the folder of a node that joins the running cluster of `folder`; say what comes next.
 
-    A node with the name or the address of a member is made to replace that one, which is lost.
+    `plan` returns the node's name and addresses, given the current members. A node with the name or
+    the address of a member is made to replace that one, which is lost.
 
     Raises:
         CommandError: a value is wrong, several members have it, or no node answers; nothing was
@@ -109,6 +115,7 @@ def add_new_node(
     authority = load_authority(folder, ca_key)
     postgres_dsn = postgres_dsn or postgres_of(folder)
     cluster = _ask_cluster(folder)
+    machine = plan(cluster.invitation.members)
     new = NewNode(
         data_dir=folder / machine.name, name=machine.name, peer=machine.peer, http=machine.http
     )

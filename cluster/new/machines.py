@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.membership.members import MAX_MEMBERS
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.config import is_loopback, join_address
+from bitnexus.node.config import is_loopback, join_address, split_address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from bitnexus.consensus.membership.members import Member
 
 PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001
@@ -85,6 +87,31 @@ def plan_machines(
     _refuse_mixed_loopback(machines)
     _refuse_shared_ports(machines)
     return machines
+
+
+def default_ports(members: Sequence[Member], *, name: str, host: str) -> tuple[int, int]:
+    """Return the peer port and the HTTP port for a node that joins these members.
+
+    A node that replaces a member, by its name or as the only member on its host, gets the ports of
+    that member. Otherwise it gets the port that all members use, or the next unused higher port.
+    """
+    on_host = [one for one in members if split_address(one.peer)[0] == host]
+    replaced = [one for one in members if one.name == name] or on_host
+    # The only member of a cluster has just responded, so it is not lost.
+    if len(replaced) == 1 and len(members) > 1:
+        return split_address(replaced[0].peer)[1], split_address(replaced[0].http)[1]
+    peer_ports = {split_address(one.peer)[1] for one in members}
+    http_ports = {split_address(one.http)[1] for one in members}
+    used = peer_ports | http_ports
+
+    def choose(ports: set[int]) -> int:
+        port = max(ports)
+        while (on_host or len(ports) > 1) and port in used:
+            port += 1
+        used.add(port)
+        return port
+
+    return choose(peer_ports), choose(http_ports)
 
 
 def check_name(name: str, *, option: str) -> None:
