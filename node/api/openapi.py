@@ -13,7 +13,7 @@ import msgspec
 from bitnexus.node.api.query import Choice, Text, Whole
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.routes import refusal
-from bitnexus.node.api.shapes import Pending, Problem, Receipt
+from bitnexus.node.api.shapes import BatchEntry, Problem
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -47,8 +47,8 @@ _REFUSED_TO_STRANGERS: Final = (
 
 def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     """Return the document as JSON. `version` is the project's."""
-    # The entries of a batch's answer name these by reference alone.
-    named: set[type] = {Receipt, Pending, Problem}
+    # No route lists these: `BatchAnswer` has only a reference, and 401 and 403 are added below.
+    named: set[type] = {BatchEntry, Problem}
     for route in routes:
         named.update(route.body)
         for answer in route.answers:
@@ -119,13 +119,13 @@ def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, A
     if parameters:
         operation["parameters"] = parameters
     if route.body:
-        content = {JSON.decode("ascii"): {"schema": _one_of(route.body, schemas)}}
+        content = {JSON.decode("ascii"): {"schema": _schema_of(route.body, schemas)}}
         operation["requestBody"] = {"required": route.is_body_required, "content": content}
     return operation
 
 
 def _response(answer: Answer, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    schema = _one_of(answer.shapes, schemas) if answer.shapes else {}
+    schema = _schema_of(answer.shapes, schemas) if answer.shapes else {}
     response: dict[str, Any] = {
         "description": answer.description,
         "content": {answer.media_type: {"schema": schema}},
@@ -171,11 +171,10 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
     return described
 
 
-def _one_of(shapes: tuple[type, ...], schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    """Return a schema of which one fits, but for those that another one extends."""
-    found = [
-        schemas[shape]
-        for shape in shapes
-        if not any(one is not shape and issubclass(one, shape) for one in shapes)
-    ]
-    return found[0] if len(found) == 1 else {"oneOf": found}
+def _schema_of(shapes: tuple[type, ...], schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
+    """Return the schema of the last shape, which must extend the others.
+
+    There is no `oneOf`, because generated clients choose the wrong alternative or throw.
+    """
+    assert all(issubclass(shapes[-1], shape) for shape in shapes), "one shape for each body"
+    return schemas[shapes[-1]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -45,7 +45,7 @@ from bitnexus.node.api.reads import (
     read_users,
 )
 from bitnexus.node.api.reply import JSON, PROBLEM_JSON, Reply
-from bitnexus.node.api.submit import SUBMIT_PARAMETERS, record_transactions
+from bitnexus.node.api.submit import SUBMIT_PARAMETERS, record_batch, record_transactions
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
@@ -152,39 +152,13 @@ def _read_openapi(api: ApiContext, _asked: Asked) -> Reply:
     return Reply(200, api.openapi)
 
 
-SUBMIT_ROUTE: Final = Route(
-    _LEDGER + "transactions",
-    "recordTransactions",
-    "Record one transaction, or a batch; nothing of a body with a fault is recorded",
-    record_transactions,
-    method="POST",
-    parameters=SUBMIT_PARAMETERS,
-    header_parameters=(
-        ("Idempotency-Key", "Of a transaction without an id: the id follows from user and key"),
-    ),
-    body=(shapes.NewTransaction, shapes.NewBatch),
-    needs=TO_RECORD,
-    for_users=True,
-    answers=(
-        Answer(
-            201,
-            "All are committed. Receipts come in the order sent; an id sent twice in one batch, "
-            "or recorded before, is answered by its one receipt",
-            (shapes.Receipt, shapes.BatchAnswer),
-        ),
-        Answer(202, "All are queued and not waited for", (shapes.Pending, shapes.BatchAnswer)),
-        Answer(
-            207,
-            "A batch of which some are refused, or all for different reasons: see each entry",
-            (shapes.BatchAnswer,),
-        ),
+def _submit_answers(problem: type, *successes: Answer) -> tuple[Answer, ...]:
+    """Return the responses of a route that records. `problem` is the shape of a failed outcome."""
+    return (
+        *successes,
         _BAD_BODY,
         _LATE_BODY,
-        refusal(
-            409,
-            "The id is in the chain, or on its way there, with other content",
-            shapes.BatchRefusal,
-        ),
+        refusal(409, "The id is in the chain, or on its way there, with other content", problem),
         refusal(413, "The body, the batch or a transaction is too large"),
         _NO_JSON,
         refusal(422, "The body is JSON that cannot be recorded; `errors` names the place"),
@@ -192,23 +166,77 @@ SUBMIT_ROUTE: Final = Route(
             429,
             "The queue is full, or would take too long: nothing was taken by this call, whatever "
             "became of an earlier one with the same id; Retry-After says when to retry",
-            shapes.BatchRefusal,
+            problem,
         ),
         refusal(
             503,
             "Unknown: it may be recorded, retry with the same id; or this node cannot record now",
-            shapes.BatchRefusal,
+            problem,
         ),
         refusal(
-            507,
-            "Disks are full and nothing was recorded; another node may have room",
-            shapes.BatchRefusal,
+            507, "Disks are full and nothing was recorded; another node may have room", problem
+        ),
+    )
+
+
+# The handler also accepts a batch. OpenAPI omits that form, because generated clients cannot
+# distinguish two response shapes of one status.
+SUBMIT_ROUTE: Final = Route(
+    _LEDGER + "transactions",
+    "recordTransactions",
+    "Record one transaction",
+    record_transactions,
+    method="POST",
+    parameters=SUBMIT_PARAMETERS,
+    header_parameters=(
+        ("Idempotency-Key", "Of a transaction without an id: the id follows from user and key"),
+    ),
+    body=(shapes.NewTransaction,),
+    needs=TO_RECORD,
+    for_users=True,
+    answers=_submit_answers(
+        shapes.Problem,
+        Answer(201, "Committed. A retry returns the first receipt", (shapes.Receipt,)),
+        Answer(202, "Queued, with `wait=accepted`", (shapes.Pending,)),
+    ),
+)
+
+BATCH_ROUTE: Final = replace(
+    SUBMIT_ROUTE,
+    path=_LEDGER + "transaction-batches",
+    operation_id="recordBatch",
+    summary="Record a batch. Each transaction has its own outcome",
+    handler=record_batch,
+    header_parameters=tuple(
+        header for header in SUBMIT_ROUTE.header_parameters if header[0] != "Idempotency-Key"
+    ),
+    body=(shapes.NewBatch,),
+    answers=_submit_answers(
+        shapes.BatchRefusal,
+        Answer(
+            201,
+            "All are committed. Receipts are in request order. A repeated id has its first receipt",
+            (shapes.BatchAnswer,),
+        ),
+        Answer(202, "All are queued, with `wait=accepted`", (shapes.BatchAnswer,)),
+        Answer(
+            207,
+            "Some transactions failed, or all failed for different reasons. Their entries have a"
+            " `type`",
+            (shapes.BatchAnswer,),
         ),
     ),
 )
 
+
+def is_submit(route: Route | None) -> bool:
+    """Return whether a route records transactions."""
+    return route is SUBMIT_ROUTE or route is BATCH_ROUTE
+
+
 ROUTES: Final[tuple[Route, ...]] = (
     SUBMIT_ROUTE,
+    BATCH_ROUTE,
     Route(
         _LEDGER + "transactions/{user_id}",
         "listTransactions",

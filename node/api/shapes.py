@@ -117,14 +117,26 @@ class Pending(Shape, frozen=True, kw_only=True):
     status: Literal["pending"]
 
 
-_OUTCOME = Meta(
-    description="A receipt, a pending mark, or the problem of this transaction",
-    extra_json_schema={
-        "oneOf": [
-            {"$ref": f"#/components/schemas/{name}"} for name in ("Receipt", "Pending", "Problem")
-        ]
-    },
-)
+class BatchEntry(Shape, frozen=True, kw_only=True):
+    """The outcome of one transaction of a batch.
+
+    A committed transaction has the fields of a receipt. A failed transaction has `type` and the
+    other fields of a problem. A queued transaction has the `status` "pending".
+    """
+
+    id: TransactionId
+    index: Index | UnsetType = UNSET
+    position: Position | UnsetType = UNSET
+    block_hash: Hash | UnsetType = UNSET
+    timestamp: Time | UnsetType = UNSET
+    type: str | UnsetType = UNSET
+    title: str | UnsetType = UNSET
+    status: Annotated[Any, Meta(description='The HTTP status of a problem, or "pending"')] = UNSET
+    detail: str | UnsetType = UNSET
+    retry_after_s: int | UnsetType = UNSET
+
+
+_OUTCOME = Meta(extra_json_schema={"$ref": "#/components/schemas/BatchEntry"})
 
 
 class BatchAnswer(Shape, frozen=True, kw_only=True):

@@ -1,14 +1,16 @@
-"""`POST /api/v1/ledger/transactions`: has a body recorded, and says what became of it.
+"""`POST /transactions` and `POST /transaction-batches`: record a body and report the outcomes.
 
 `transaction_decoder` makes canonical transactions of it, and the node takes them in one call.
 """
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, TypeGuard
 
 from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body
 from bitnexus.node.api.authorization import require_own_ids, require_users
+from bitnexus.node.api.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.api.problems import (
     ProblemError,
     full_problem,
@@ -58,6 +60,7 @@ SUBMIT_PARAMETERS: Final = (
 _CREATED: Final = 201
 _ACCEPTED: Final = 202
 _MULTI_STATUS: Final = 207
+_OBJECT_OTHER_THAN_BATCH: Final = re.compile(rb'\s*+\{\s*+(?:\}|"(?!transactions"))')
 
 
 async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
@@ -87,6 +90,17 @@ async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
         check_reuse(submission, key, outcomes)
     await api.fair.take(asked.source)
     return submit_reply(submission, outcomes)
+
+
+async def record_batch(api: ApiContext, asked: Asked) -> Reply:
+    """Record a batch. Unlike `record_transactions`, reject a single transaction."""
+    if _OBJECT_OTHER_THAN_BATCH.match(asked.body):
+        detail = (
+            'must be the only member of the body. Send {"transactions": [...]}, or send a single'
+            " transaction to /api/v1/ledger/transactions"
+        )
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", detail)
+    return await record_transactions(api, asked)
 
 
 def refuse_while_full(node: Node) -> None:

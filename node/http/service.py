@@ -29,7 +29,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reads import read_id, read_receipt
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE
+from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, is_submit
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
 from bitnexus.node.http.buffer_limits import Room
 from bitnexus.node.http.connection_limits import ConnectionLimit
@@ -196,7 +196,7 @@ class Service:
         """
         fields = head.sender.fields
         is_short = not fields.is_chunked and fields.body_bytes <= SOON_READ_BYTES
-        if head.call.route is SUBMIT_ROUTE and not is_short and self.api.node.is_full:
+        if is_submit(head.call.route) and not is_short and self.api.node.is_full:
             raise ProblemError(full_problem())
 
     def carry_out(self, connection: Caller, head: Head, body: bytes) -> None:
@@ -204,10 +204,9 @@ class Service:
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
         assert route is not None
-        is_submit = route is SUBMIT_ROUTE
         # Whoever is held to some users is looked at more closely, and by itself.
         is_alike = client.users is None and not sender.has_key
-        if is_alike and is_submit and len(body) <= MAX_AT_ONCE_BYTES:
+        if is_alike and route is SUBMIT_ROUTE and len(body) <= MAX_AT_ONCE_BYTES:
             self._batches.join(SubmitBatch, connection, call.query, body)
             return
         if client.users is None and route.handler is read_receipt:
@@ -218,7 +217,7 @@ class Service:
                 return
             self._batches.join(ReceiptBatch, connection, call.query, item)
             return
-        stopping = STOPPING_SUBMIT if is_submit else STOPPING_CHANGE
+        stopping = STOPPING_SUBMIT if is_submit(route) else STOPPING_CHANGE
         if route.method == "GET":
             stopping = STOPPING
         elif body and not route.body:
@@ -315,7 +314,7 @@ class Service:
 
 def body_limit(route: Route | None) -> int:
     """Return how long the body of a request may be."""
-    return MAX_BODY_BYTES if route is SUBMIT_ROUTE else MAX_CHANGE_BYTES
+    return MAX_BODY_BYTES if is_submit(route) else MAX_CHANGE_BYTES
 
 
 def _body_refusal(route: Route, fields: Fields) -> Reply | None:
@@ -323,7 +322,7 @@ def _body_refusal(route: Route, fields: Fields) -> Reply | None:
     headers = fields.headers
     has_body = fields.is_chunked or bool(fields.body_bytes)
     try:
-        if route is not SUBMIT_ROUTE:  # which has a type that no foreign page may send
+        if not is_submit(route):  # which has a type that no foreign page may send
             refuse_other_origin(headers)
         check_lengths(headers, limit_bytes=body_limit(route))
         if route.body and (has_body or route.is_body_required):

@@ -9,12 +9,13 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE
+from bitnexus.node.api.routes import BATCH_ROUTE, ROUTES, SUBMIT_ROUTE
 from bitnexus.node.outcomes import Refusal, RefusalReason, UnknownChangeError
 from tests.node.api_fixture import TRANSACTIONS, stage
 
 __all__ = ["stage"]
 
+BATCHES = BATCH_ROUTE.path
 MEMBERS = "/api/v1/cluster/members"
 TOTALS = "/api/v1/ledger/totals"
 TRANSFER = "/api/v1/cluster/transfer-leadership"
@@ -71,12 +72,16 @@ def test_operations_have_names_of_their_own():
 
 CALLS = [
     ("POST", TRANSACTIONS, TRANSACTIONS, GOOD, 201),
-    ("POST", TRANSACTIONS, TRANSACTIONS, b'{"transactions":[%s]}' % GOOD, 201),
     ("POST", TRANSACTIONS, TRANSACTIONS + "?wait=accepted", GOOD, 202),
-    ("POST", TRANSACTIONS, TRANSACTIONS, BATCH, 207),
     ("POST", TRANSACTIONS, TRANSACTIONS, b"{", 400),
     ("POST", TRANSACTIONS, TRANSACTIONS, b"{}", 422),
-    ("POST", TRANSACTIONS, TRANSACTIONS, REFUSED, 409),
+    ("POST", TRANSACTIONS, TRANSACTIONS, GOOD.replace(b"alice", b"mallory"), 409),
+    ("POST", BATCHES, BATCHES, b'{"transactions":[%s]}' % GOOD, 201),
+    ("POST", BATCHES, BATCHES + "?wait=accepted", b'{"transactions":[%s]}' % GOOD, 202),
+    ("POST", BATCHES, BATCHES, BATCH, 207),
+    ("POST", BATCHES, BATCHES, b"{", 400),
+    ("POST", BATCHES, BATCHES, REFUSED, 409),
+    ("POST", BATCHES, BATCHES, GOOD, 422),
     ("GET", TRANSACTIONS + "/{user_id}", TRANSACTIONS + "/alice", b"", 200),
     ("GET", TRANSACTIONS + "/{user_id}", TRANSACTIONS + "/alice?limit=0", b"", 400),
     ("GET", TRANSACTIONS + "/{user_id}", TRANSACTIONS + "/alice?from=x", b"", 400),
@@ -159,17 +164,46 @@ async def test_changes_are_answered_as_the_document_says(
     assert all(name in response.headers for name in required)
 
 
+@pytest.mark.parametrize(
+    ("route", "good", "other"), [(SUBMIT_ROUTE, GOOD, BATCH), (BATCH_ROUTE, BATCH, GOOD)]
+)
 @pytest.mark.asyncio
-async def test_the_schema_of_a_body_refuses_what_is_refused(stage):
+async def test_the_schema_of_a_body_refuses_what_is_refused(stage, route, good, other):
     """A client that checks before it sends finds the same faults."""
     document = await document_of(stage)
-    operation = document["paths"][SUBMIT_ROUTE.path]["post"]
+    operation = document["paths"][route.path]["post"]
     schema = operation["requestBody"]["content"]["application/json"]["schema"]
     check = OAS31Validator({**schema, "components": document["components"]})
-    assert check.is_valid(json.loads(GOOD))
-    assert check.is_valid(json.loads(BATCH))
-    for bad in (b"{}", b"[]", b'{"transactions":[]}', GOOD.replace(b'"kind"', b'"sort"')):
+    assert check.is_valid(json.loads(good))
+    for bad in (b"{}", b"[]", b'{"transactions":[]}', good.replace(b'"kind"', b'"sort"'), other):
         assert not check.is_valid(json.loads(bad))
+
+
+def unions_in(part):
+    """Yield the alternatives of every union in a part of the document, except for null."""
+    if isinstance(part, dict):
+        for keyword in part.keys() & {"oneOf", "anyOf"}:
+            yield [schema for schema in part[keyword] if schema != {"type": "null"}]
+        part = list(part.values())
+    if isinstance(part, list):
+        for child in part:
+            yield from unions_in(child)
+
+
+@pytest.mark.asyncio
+async def test_document_has_no_union_of_shapes(stage):
+    """Generated Java clients throw on a union, or choose the wrong shape and drop its fields."""
+    assert [] == [union for union in unions_in(await document_of(stage)) if len(union) > 1]
+
+
+@pytest.mark.asyncio
+async def test_batch_entry_has_the_fields_of_every_outcome(stage):
+    """A generated client drops a field that the schema lacks."""
+    schemas = (await document_of(stage))["components"]["schemas"]
+    fields = {field for name in ("Receipt", "Pending") for field in schemas[name]["properties"]}
+    # `errors` describes a whole request, and `reason` a membership change.
+    fields |= schemas["Problem"]["properties"].keys() - {"errors", "reason"}
+    assert fields == schemas["BatchEntry"]["properties"].keys()
 
 
 def numbers_in(part):
