@@ -7,16 +7,18 @@ tells.
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import InvalidBlockError, check_content
+from bitnexus.node.api.answers import time_text
 from bitnexus.node.cli.calls import open_client
-from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, error_text, printable
 from bitnexus.node.cli.output import counted, progress_bar, tell
-from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.files.staged import refuse_taken_folder
@@ -26,12 +28,14 @@ from bitnexus.node.offline.backup import (
     LAST_PART,
     committed_index,
     head_at,
+    is_backup,
     make_backup,
     open_to_read,
 )
 from bitnexus.node.offline.chain_builder import ChainRefusedError
 from bitnexus.node.offline.export import ExportError, StoredSource, What, export
 from bitnexus.node.offline.export_proof import proof_path
+from bitnexus.node.offline.freshness import wait_until_current
 from bitnexus.storage.errors import StoreMissingError
 
 if TYPE_CHECKING:
@@ -49,13 +53,13 @@ class ToldSource:
     """The blocks that a running node tells. Close it."""
 
     def __init__(self, url: str, *, timeout_s: float) -> None:
-        """Ask how far it has come; raises LedgerClientError."""
+        """Get the last block from the leader, through the node; raises LedgerClientError."""
+        self._ledger = open_client([url], timeout_s=timeout_s)
         self._runner = asyncio.Runner()
         try:
-            self._ledger = open_client([url], timeout_s=timeout_s)
-            self.through = self._runner.run(self._ledger.cluster()).applied_index
+            self.through = self._runner.run(_confirmed_index(self._ledger))
         except BaseException:
-            self._runner.close()
+            self.close()
             raise
 
     def block(self, index: int) -> Block:
@@ -150,6 +154,18 @@ def _secret_of(data_dir: Path) -> bytes | None:
         return None
 
 
+async def _confirmed_index(ledger: LedgerClient) -> int:
+    """Return the index of a linearizable read, which covers every acknowledged transaction."""
+    try:
+        return (await ledger.history_page("cluster", limit=1)).read_index
+    except UnavailableError as error:
+        raise CommandError(
+            f"the node cannot confirm that it has the newest blocks: {error_text(error)}. Try "
+            "another node, or export the blocks on its disk with --data-dir",
+            ExitCode.UNREACHABLE,
+        ) from error
+
+
 async def _blocks(ledger: LedgerClient, indexes: range) -> list[BlockDetail]:
     return await asyncio.gather(*(ledger.block(index) for index in indexes))
 
@@ -173,7 +189,9 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     try:
         with _chain_in(data_dir) as chain:
+            stale = None if is_backup(data_dir) else wait_until_current(chain, data_dir)
             head = head_at(chain, committed_index(chain, data_dir))
+            sealed = time_text(chain.tip(head.index).timestamp_us)
             with progress_bar("back up", total=head.index + 1) as move:
                 manifest = make_backup(
                     chain, head, output, created=created, on_block=lambda index: move(index + 1)
@@ -182,9 +200,14 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
         raise CommandError(f"the chain does not hold: {error}", ExitCode.CORRUPT) from error
     size_bytes = sum(file.bytes for file in manifest.files)
     held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
+    warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
+    if warning:
+        sys.stderr.write(f"warning: {printable(warning)}\n")
+    document = {"folder": str(output.absolute()), "manifest": manifest}
     tell(
-        {"folder": str(output.absolute()), "manifest": manifest},
+        document | {"last_block_time": sealed, "warning": warning},
         f"{output} holds {manifest.cluster} through block {manifest.through}, {manifest.hash}",
         f"      {held}, every block verified",
+        f"      its last block was sealed at {sealed}",
         as_json=as_json,
     )

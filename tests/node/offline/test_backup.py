@@ -52,7 +52,7 @@ def folder(tmp_path, society):
 def test_a_backup_is_the_committed_chain_and_no_memory_of_votes(tmp_path, folder, society):
     """Byte for byte, without the tail, the vote, the member's term, or the key."""
     result = back_up(folder, tmp_path / "b")
-    assert (0, "") == (result.code, result.stderr)
+    assert 0 == result.code
     assert bytes_of(society.blocks[:-2]) == chain_of(tmp_path / "b")
     with closing(ChainStore.open(tmp_path / "b" / "chain", readonly=True)) as chain:
         assert HardState(1, None, BLOCKS - 2) == chain.hard_state
@@ -69,7 +69,7 @@ def test_the_manifest_says_what_is_in_it(tmp_path, folder, society):
     document = back_up(folder, tmp_path / "b", "--json").document
     last = society.blocks[-3]
     manifest = json.loads((tmp_path / "b" / "manifest.json").read_text())
-    assert {"folder": str(tmp_path / "b"), "manifest": manifest} == document
+    assert (str(tmp_path / "b"), manifest) == (document["folder"], document["manifest"])
     assert (1, "society", society.genesis.hash.hex(), BLOCKS - 2, last.hash.hex()) == tuple(
         manifest[key] for key in ("format", "cluster", "cluster_id", "through", "hash")
     )

@@ -108,6 +108,15 @@ def test_a_running_node_tells_what_its_folder_holds(tmp_path, folder, society, w
     assert (ExitCode.UNREACHABLE, False) == (gone.code, (tmp_path / "none").exists())
 
 
+def test_export_fails_if_no_leader_confirms_the_node(tmp_path, society):
+    node = FakeNode()
+    node.blocks, node.leader = society.blocks[:3], None
+    with serving(node) as (url,):
+        result = run("export", "--node", url, "--output", tmp_path / "lines", "--timeout", "0.3")
+    assert (ExitCode.UNREACHABLE, True) == (result.code, "cannot confirm" in result.error)
+    assert [] == list(tmp_path.iterdir())
+
+
 @pytest.mark.parametrize("lie", ["hash", "transactions"])
 def test_a_block_that_a_node_tells_wrongly_is_not_written(tmp_path, society, lie):
     """What is encoded anew must have the hash that was told, and the root of a true header."""

@@ -1,0 +1,68 @@
+"""`bitnexus backup` prints the time of its last block, and warns if newer blocks may exist."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from bitnexus.node.api.answers import time_text
+from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.offline import freshness
+from tests.node.archive_stage import back_up, make_folder
+from tests.node.cli_stage import serving
+from tests.node.fake_ledger import FakeNode
+from tests.storage.society import Society
+
+
+@pytest.fixture(scope="module")
+def society():
+    society = Society(3)
+    for _ in range(3):
+        society.record()
+    return society
+
+
+@contextmanager
+def running(folder, node):
+    with serving(node) as (url,), FolderLock(folder / "lock"):
+        (folder / "node.toml").write_text(f'name = "n2"\nhttp_port = {url.rpartition(":")[2]}\n')
+        yield
+
+
+def test_backup_of_a_ready_node_prints_the_time_and_no_warning(tmp_path, society):
+    folder = make_folder(tmp_path / "n2", society.blocks, committed=3)
+    with running(folder, FakeNode()):
+        result = back_up(folder, tmp_path / "b")
+    assert (0, "") == (result.code, result.stderr)
+    assert f"sealed at {time_text(society.tip.timestamp_us)}" in result.stdout
+
+
+def test_backup_of_a_stopped_node_warns(tmp_path, society):
+    folder = make_folder(tmp_path / "n2", society.blocks, committed=3)
+    (folder / "lock").touch()
+    result = back_up(folder, tmp_path / "b", "--json")
+    sealed = time_text(society.tip.timestamp_us)
+    warning = f"the backup may lack transactions after {sealed}, because the node is not running"
+    assert (0, f"warning: {warning}\n") == (result.code, result.stderr)
+    assert (sealed, warning) == (result.document["last_block_time"], result.document["warning"])
+
+
+def test_backup_of_a_node_without_a_leader_warns(tmp_path, society):
+    folder, node = make_folder(tmp_path / "n2", society.blocks, committed=3), FakeNode()
+    node.leader = None
+    with running(folder, node):
+        result = back_up(folder, tmp_path / "b")
+    assert (0, True) == (result.code, "the node is not ready" in result.stderr)
+
+
+def test_backup_waits_for_the_commit_of_the_newest_block(tmp_path, society, monkeypatch):
+    folder, on_disk = make_folder(tmp_path / "n2", society.blocks, committed=3), [3, 2, 2]
+    monkeypatch.setattr(freshness, "committed_index", lambda *_: on_disk.pop())
+    with running(folder, FakeNode()):
+        assert ("", []) == (back_up(folder, tmp_path / "b").stderr, on_disk)
+
+
+def test_backup_warns_if_that_commit_does_not_reach_the_disk(tmp_path, society, monkeypatch):
+    folder = make_folder(tmp_path / "n2", society.blocks, committed=2)
+    monkeypatch.setattr(freshness, "_COMMIT_WAIT_S", 0)
+    with running(folder, FakeNode()):
+        assert "has not recorded a commit of block 3" in back_up(folder, tmp_path / "b").stderr
