@@ -196,7 +196,8 @@ def backup(
     """Copy the committed blocks of a node, verifying each, while it runs or when it is stopped.
 
     The backup holds no key and no votes: it makes new nodes (`bitnexus node init --from-backup`),
-    and can be verified and exported like a data folder.
+    and can be verified and exported like a data folder. Warns if the node is stopped or not ready,
+    because the backup may then lack the newest transactions.
     """
     from bitnexus.node.cli.export import back_up
 
@@ -212,7 +213,9 @@ def export(
     ] = None,
     node: Annotated[
         str | None,
-        typer.Option("--node", metavar="URL", help="A running node instead: its HTTP address."),
+        typer.Option(
+            "--node", metavar="URL", help="A running node instead; its leader must confirm it."
+        ),
     ] = None,
     timeout: TimeoutOption = 10.0,
     what: Annotated[
@@ -364,14 +367,21 @@ def node_recover(
             "--although-they-answer", help="Do it while others still answer: two ledgers may be."
         ),
     ] = False,
+    ignore_postgres: Annotated[
+        bool,
+        typer.Option(
+            "--ignore-postgres",
+            help="Do not compare with the PostgreSQL in node.toml, and discard its newer blocks.",
+        ),
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Go on with one stopped node of a cluster that has lost its majority for good.
 
     Recorded transactions may be lost, so only when the other nodes will never run again. Of the
     nodes that are left, and of the newest incarnation, take the one whose last block has the
-    highest term, and only among equals the one with the longest chain. Without --yes nothing is
-    changed.
+    highest term, and only among equals the one with the longest chain. Newer blocks in the node's
+    PostgreSQL are verified and appended first. Without --yes nothing is changed.
     """
     if not unsafe:
         raise CommandError(
@@ -381,7 +391,14 @@ def node_recover(
         )
     from bitnexus.node.cli.recover import recover_node
 
-    recover_node(data_dir, is_meant=yes, is_insisted=insist, backup=from_backup, as_json=as_json)
+    recover_node(
+        data_dir,
+        is_meant=yes,
+        is_insisted=insist,
+        backup=from_backup,
+        as_json=as_json,
+        ignores_postgres=ignore_postgres,
+    )
 
 
 def main() -> None:

@@ -6,15 +6,16 @@ The node must not run: its folder is locked meanwhile. The whole chain is audite
 
 from __future__ import annotations
 
+import tempfile
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.answers import time_text
 from bitnexus.node.bootstrap import load_bootstrap, remembers
-from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.cli.output import progress_bar, say, write_json
+from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
+from bitnexus.node.cli.output import counted, progress_bar, say, write_json
 from bitnexus.node.cli.restore import (
     open_backup,
     refuse_other_cluster,
@@ -24,14 +25,21 @@ from bitnexus.node.cli.restore import (
 from bitnexus.node.config import LOCK_FILE, load_config
 from bitnexus.node.files.folder_lock import FolderLock
 from bitnexus.node.files.staged import refuse_taken_folder, staged_folder
-from bitnexus.node.offline.audit import audit_store
-from bitnexus.node.offline.chain_builder import roster_of
+from bitnexus.node.offline.audit import ChainAuditor, audit_store
+from bitnexus.node.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.node.offline.force_recovery import (
     RecoveryRefusedError,
     plan_recovery,
     recover,
     who_answers,
 )
+from bitnexus.node.offline.postgres_tail import (
+    PostgresTail,
+    append_tail,
+    compare_with_postgres,
+    read_tail,
+)
+from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StoreMissingError
 
@@ -53,16 +61,25 @@ class Result:
     recovery: Recovery
     alive: tuple[Member, ...]
     block: Block | None
+    tail: PostgresTail | None
+    """The newer blocks in PostgreSQL; None if no database was compared."""
 
 
 @cleaning_up()
 def recover_node(
-    data_dir: Path, *, is_meant: bool, is_insisted: bool, backup: Path | None, as_json: bool
+    data_dir: Path,
+    *,
+    is_meant: bool,
+    is_insisted: bool,
+    backup: Path | None,
+    as_json: bool,
+    ignores_postgres: bool = False,
 ) -> None:
     """Say what going on alone means for a stopped node; where it is meant, do it.
 
     While one of those that would be given up answers it is not done, unless that is insisted on.
-    With a `backup` its blocks take the place of the node's own chain, which is gone.
+    With a `backup` its blocks take the place of the node's own chain, which is gone. Newer blocks
+    in the configured PostgreSQL are appended first, unless `ignores_postgres` is set.
     """
     config = load_config(data_dir)
     with FolderLock(config.data_dir / LOCK_FILE):
@@ -71,12 +88,23 @@ def recover_node(
             opened = _own_chain(config, bootstrap.genesis, is_meant=is_meant)
         else:
             opened = _restored_chain(backup, config, bootstrap.genesis, is_meant=is_meant)
-        with opened as chain:
-            result = _go_on(chain, bootstrap, is_meant=is_meant, is_insisted=is_insisted)
+        dsn = None if ignores_postgres else config.postgres_dsn
+        with opened as chain, tempfile.TemporaryFile(dir=config.data_dir) as spool:
+            is_restored = is_meant and backup is not None  # a restore audits every block
+            tail = _verify(chain, bootstrap.genesis, dsn, spool, is_audited=is_restored)
+            alive, recovery = _plan(chain, bootstrap, tail)
+            block = None
+            if is_meant:
+                _refuse_if_answering(() if is_insisted else alive)
+                append_tail(chain, spool)
+                block = _begin_incarnation(chain, bootstrap, recovery)
+        if is_meant:  # What the former members remembered of this key no longer applies.
+            (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
+    result = Result(recovery, alive, block, tail)
     if as_json:
         write_json(_document(result))
     else:
-        _say_all(result, data_dir, backup)
+        _say_all(result, data_dir, backup, ignores_postgres=ignores_postgres)
 
 
 @contextmanager
@@ -92,7 +120,6 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_meant: bool) -> Itera
         detail = f"{config.data_dir} holds no chain: there is nothing to go on with"
         raise CommandError(detail, ExitCode.CONFIG) from error
     with closing(chain):
-        _audit(chain, genesis)
         yield chain
 
 
@@ -111,7 +138,6 @@ def _restored_chain(
         refuse_taken_folder(config.chain_dir)
         if not is_meant:
             with source.open() as chain:
-                _audit(chain, genesis)
                 yield chain
             return
         part = config.chain_dir.name
@@ -122,42 +148,87 @@ def _restored_chain(
                 yield chain
 
 
-def _go_on(chain: ChainStore, bootstrap: Bootstrap, *, is_meant: bool, is_insisted: bool) -> Result:
-    """Plan it and, where it is meant, do it.
+def _verify(
+    chain: ChainStore, genesis: Genesis, dsn: str | None, spool: IO[bytes], *, is_audited: bool
+) -> PostgresTail | None:
+    """Audit the chain, compare it with PostgreSQL, and spool the newer blocks found there."""
+    with _postgres_refusals():
+        through = -1 if dsn is None else compare_with_postgres(dsn, chain)
+    if dsn is None or through <= chain.last_index:
+        if not is_audited:
+            _audit(chain, genesis)
+        return None if dsn is None else PostgresTail()
+    auditor = _audit(chain, genesis)
+    with _postgres_refusals():
+        return read_tail(dsn, chain.cluster_id, auditor, through=through, spool=spool)
 
-    A restored chain, or another member's, is taken up once the new incarnation has begun on it. Who
-    lost the chain may be mistaken: then the member itself answers, from somewhere else.
+
+@contextmanager
+def _postgres_refusals() -> Iterator[None]:
+    """Explain why a failed comparison with PostgreSQL stops the recovery."""
+    advice = (
+        "Nothing was changed. PostgreSQL may hold the only copy of acknowledged transactions: "
+        'see docs/operating.md, "Recovery and PostgreSQL". --ignore-postgres recovers without them'
+    )
+    try:
+        with postgres_errors():
+            yield
+    except CommandError as error:
+        raise CommandError(f"{error}. {advice}", error.exit_code) from error
+    except ChainRefusedError as error:
+        raise CommandError(f"PostgreSQL: {error}. {advice}", ExitCode.VERIFY_FAILED) from error
+
+
+def _plan(
+    chain: ChainStore, bootstrap: Bootstrap, tail: PostgresTail | None
+) -> tuple[tuple[Member, ...], Recovery]:
+    """Return the members that still respond, and the plan of the recovery.
+
+    If the chain is not the node's own, the node's own address is probed too, because the member
+    may still run somewhere else.
     """
+    newer = () if tail is None else tail.landmarks
     own = bootstrap.identity.public_key
     is_own = remembers(chain, own)
-    recovery = plan_recovery(chain, bootstrap.identity, is_own=is_own)
+    recovery = plan_recovery(chain, bootstrap.identity, is_own=is_own, newer=newer)
     asked = {member.public_key: member for member in recovery.before.members} | bootstrap.seeds
     if is_own:
         del asked[own]
-    places = roster_of(chain).http_places()
+    roster = roster_of(chain)
+    for block in newer:
+        roster.append(block)
+    places = roster.http_places()
     for key, seed in bootstrap.seeds.items():  # newer than this chain, maybe: who joined, who moved
         places.setdefault(key, []).append(seed.http)
-    alive = who_answers(tuple(asked.values()), places, chain.cluster_id)
-    if not is_meant:
-        return Result(recovery, alive, None)
-    if alive and not is_insisted:
+    return who_answers(tuple(asked.values()), places, chain.cluster_id), recovery
+
+
+def _refuse_if_answering(alive: Sequence[Member]) -> None:
+    if alive:
         raise RecoveryRefusedError(
             f"{_names(alive)} still answers: stop what is left, and see whether a majority is "
             "(--although-they-answer does it all the same)"
         )
+
+
+def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: Recovery) -> Block:
+    """Append the recovery block. Only then may the node own a restored or foreign chain."""
+    own = bootstrap.identity.public_key
     block = recover(chain, bootstrap.identity, recovery)
-    if not is_own:
+    if not remembers(chain, own):
         chain.take_up(own)
-    return Result(recovery, alive, block)
+    return block
 
 
-def _audit(chain: ChainStore, genesis: Genesis) -> None:
+def _audit(chain: ChainStore, genesis: Genesis) -> ChainAuditor:
     """Nobody else is left to repair a damaged chain from, or to say what it should be."""
+    auditor = ChainAuditor(genesis)
     with progress_bar("verify the chain", total=chain.last_index + 1) as move:
-        for step in audit_store(chain, genesis=genesis):
+        for step in audit_store(chain, auditor=auditor):
             if step.finding is not None:
                 raise CommandError(f"the chain does not hold: {step.finding}", ExitCode.CORRUPT)
             move(step.index + 1)
+    return auditor
 
 
 def _names(members: Sequence[Member]) -> str:
@@ -182,16 +253,34 @@ def _document(result: Result) -> dict[str, object]:
         "new_term": recovery.new_term,
         "index": recovery.last_index + 1,
         "incarnation": None if block is None else block.hash.hex(),
+        "postgres_blocks": None if result.tail is None else result.tail.blocks,
+        "postgres_transactions": None if result.tail is None else result.tail.transactions,
     }
 
 
-def _say_all(result: Result, data_dir: Path, backup: Path | None) -> None:
+def _postgres_summary(tail: PostgresTail | None, *, is_ignored: bool) -> str:
+    if tail is None:
+        if is_ignored:
+            return "NOT COMPARED: it may hold the only copy of newer blocks, so keep its data"
+        return "not compared, because node.toml has no postgres_dsn"
+    if not tail.blocks:
+        return "has no newer block"
+    newer = (
+        f"{counted(tail.blocks, 'newer block')} with {counted(tail.transactions, 'transaction')}"
+    )
+    return f"adds {newer}, verified and included below"
+
+
+def _say_all(
+    result: Result, data_dir: Path, backup: Path | None, *, ignores_postgres: bool
+) -> None:
     """What is, what becomes of it, and what comes next."""
     recovery, block = result.recovery, result.block
     name, last = recovery.member.name, recovery.last_index
     given_up = _names(recovery.given_up)
     tail = last - recovery.commit_index
     say(f"{name} goes on alone, without the consent of {given_up or 'anybody'}.")
+    say(f"  PostgreSQL      {_postgres_summary(result.tail, is_ignored=ignores_postgres)}")
     for number, (index, block_hash) in enumerate(recovery.incarnations):
         say(f"  {'' if number else 'incarnations':15} block {index}, {block_hash.hex()}")
     say(f"  last block      of term {recovery.last_term}, block {last}")
@@ -206,7 +295,8 @@ def _say_all(result: Result, data_dir: Path, backup: Path | None) -> None:
     say("                  also where a client holds a receipt for it")
     if given_up:
         say(f"  given up        {given_up}: never again members under their keys, nor with")
-        say("                  their folders; wipe them, `bitnexus node init --join` and add them")
+        say("                  their folders. Keep those: they may hold the only copy of lost")
+        say("                  blocks. Add new nodes with `bitnexus node init --join`")
     say(f"  new incarnation begins with block {last + 1}; others cannot talk with it.")
     say("                  Should a majority of them run after all, there are two ledgers")
     if result.alive:
@@ -220,6 +310,7 @@ def _say_all(result: Result, data_dir: Path, backup: Path | None) -> None:
             say("A node that still has its chain, or a later backup, has lost less than this one.")
         say("Nothing was changed. To do it, once you know that the others are gone for good:")
         source = "" if backup is None else f" --from-backup {backup}"
+        source += " --ignore-postgres" if ignores_postgres else ""
         say(f"  bitnexus node recover --unsafe --yes --data-dir {data_dir}{source}")
         return
     say(f"Done: block {block.index}, {block.hash.hex()}")

@@ -237,16 +237,19 @@ def _transaction_fault(raw: bytes, index: int) -> str | None:
     return None
 
 
-def audit_store(chain: Chain, *, genesis: Genesis | None = None) -> Iterator[Step]:
+def audit_store(
+    chain: Chain, *, genesis: Genesis | None = None, auditor: ChainAuditor | None = None
+) -> Iterator[Step]:
     """Walk a chain store, of a stopped or of a running node, and compare what it has derived.
 
     Ends with the first finding. The walk goes to the block that is last when it begins. Blocks
     that are not committed may be replaced by a new leader meanwhile: such a tail is left out.
+    To check further blocks afterwards, pass a new `auditor` instead of `genesis`.
 
     Raises:
         StorageError: the store as a whole cannot be read.
     """
-    auditor = ChainAuditor(genesis)
+    auditor = auditor or ChainAuditor(genesis)
     commit_index = chain.hard_state.commit_index
     last_index = chain.last_index
     for index, (read, fault) in enumerate(_read(chain, commit_index, last_index)):

@@ -70,38 +70,46 @@ class Recovery:
         return tuple(member for member in self.before.members if member != self.member)
 
 
-def plan_recovery(chain: Chain, identity: Identity, *, is_own: bool = True) -> Recovery:
+def plan_recovery(
+    chain: Chain, identity: Identity, *, is_own: bool = True, newer: Sequence[Block] = ()
+) -> Recovery:
     """Say what `recover` would do; changes nothing.
 
     A chain that is not the member's own, but restored or another one's, is no memory of it: it may
     lack what that member recorded, so even the only voter can go on by a new incarnation alone.
+
+    `newer` describes committed blocks that the caller will append before `recover`. It holds the
+    blocks among them that change the membership, and the last block.
 
     Raises:
         RecoveryRefusedError: this node is no voter, or has its majority by itself.
         StorageError: the chain cannot be read.
     """
     roster = Roster(chain.block(0), map(chain.block, chain.change_indexes()))
+    for block in newer:
+        roster.append(block)
     membership = roster.latest
     member = next((m for m in membership.members if m.public_key == identity.public_key), None)
     if member is None:
-        raise RecoveryRefusedError("this node is not a member of the cluster, by its own chain")
+        raise RecoveryRefusedError("this node is not a member of the cluster at the last block")
     if member.public_key in membership.learners:
         raise RecoveryRefusedError(f"{member.name} is a learner: it may lack what was committed")
-    if membership.voters == {member.public_key} and is_own:
+    if membership.voters == {member.public_key} and is_own and not newer:
         raise RecoveryRefusedError(f"{member.name} is the only voter already: start it")
-    tip = chain.tip(chain.last_index)
+    last = newer[-1] if newer else chain.block(chain.last_index)
     hard_state = chain.hard_state
-    changes = ((index, chain.header(index).hash) for index in (0, *roster.change_indexes))
+    changes = [(index, chain.header(index).hash) for index in (0, *chain.change_indexes())]
+    changes += [(block.index, block.hash) for block in newer]
     return Recovery(
         member=member,
         before=membership,
-        last_index=tip.index,
-        last_term=tip.term,
-        last_hash=tip.hash,
-        last_timestamp_us=tip.timestamp_us,
-        commit_index=hard_state.commit_index,
+        last_index=last.index,
+        last_term=last.term,
+        last_hash=last.hash,
+        last_timestamp_us=last.header.timestamp_us,
+        commit_index=last.index if newer else hard_state.commit_index,
         incarnations=tuple(one for one in changes if one[1] in roster.incarnations),
-        new_term=hard_state.term + 1,
+        new_term=max(hard_state.term, last.term) + 1,
     )
 
 

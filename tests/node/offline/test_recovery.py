@@ -124,6 +124,8 @@ def test_with_yes_one_save_makes_it_alone_and_the_leader(survivor):
         "new_term": 4,
         "index": 5,
         "incarnation": block.hash.hex(),
+        "postgres_blocks": None,
+        "postgres_transactions": None,
     } == document
 
 
