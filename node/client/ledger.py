@@ -188,6 +188,7 @@ class LedgerClient:
             raise UsageError(_NO_TIMEOUT)
         self._timeout_s = timeout_s
         self._coalescer = Coalescer(self._attempts, self._record_one, self._try_many)
+        self._sends_keys = False
         self._ports: Ports | None = None
         self._http: Nodes | None = None
         try:
@@ -287,12 +288,9 @@ class LedgerClient:
 
     async def _record_one(self, new: NewTransaction, attempts: Attempts) -> Receipt:
         assert isinstance(new.id, UUID)
-        request = Request(
-            "POST", _TRANSACTIONS, msgspec.json.encode(without_key(new)), is_timed=True
-        )
         try:
             await attempts.resume()
-            response = await self._nodes.exchange(request, attempts, _is_final)
+            response = await self._submit([new], attempts, is_batch=False)
             return checked(_decode(response, Receipt), new.id)
         except OutOfTimeError as error:
             raise lost(new.id, error) from error
@@ -343,13 +341,36 @@ class LedgerClient:
 
     async def _send_open(self, batch: Batch, attempts: Attempts) -> Failure | None:
         """Send what is open of a batch; return why some of it still is, if any."""
-        body = msgspec.json.encode(
-            NewBatch(transactions=list(map(without_key, batch.open.values())))
-        )
-        request = Request("POST", _TRANSACTIONS, body, is_timed=True)
-        response = await self._nodes.exchange(request, attempts, has_outcomes)
+        response = await self._submit(list(batch.open.values()), attempts, is_batch=True)
         told = _decode_as(response, BatchAnswer).receipts
         return batch.settle([_read_outcome(one) for one in told])
+
+    async def _submit(
+        self, news: list[NewTransaction], attempts: Attempts, *, is_batch: bool
+    ) -> Response:
+        """Post transactions with or without their keys, whichever form the node accepts.
+
+        A token with strict ids needs the keys, and a node of version 0.2 rejects them. If the node
+        refuses one form, send the other form and keep it for later calls.
+        """
+
+        async def post(*, with_keys: bool) -> Response:
+            sent = news if with_keys else list(map(without_key, news))
+            body = msgspec.json.encode(NewBatch(transactions=sent) if is_batch else sent[0])
+            request = Request("POST", _TRANSACTIONS, body, is_timed=True)
+            is_final = has_outcomes if is_batch else _is_final_for_one
+            return await self._nodes.exchange(request, attempts, is_final)
+
+        with_keys = self._sends_keys
+        try:
+            return await post(with_keys=with_keys)
+        except RejectedError as error:
+            field = ".key" if with_keys else ".id"
+            is_wrong_form = any(fault.path.endswith(field) for fault in error.problem.errors)
+            if not is_wrong_form or not any(new.key for new in news):
+                raise
+        self._sends_keys = not with_keys
+        return await post(with_keys=not with_keys)
 
     async def transactions(
         self,
@@ -793,6 +814,13 @@ def _segment(text: str) -> str:
 
 def _is_final(response: Response) -> bool:
     return response.status_code not in RETRIED
+
+
+def _is_final_for_one(response: Response) -> bool:
+    """Return whether a response ends a single submit. Raises RejectedError for a refusal."""
+    if _is_final(response) and response.status_code not in _OK:
+        raise refusal(problem_of(response))
+    return _is_final(response)
 
 
 def _decode(response: Response, shape: type[_Shape]) -> _Shape:

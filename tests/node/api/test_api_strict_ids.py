@@ -7,6 +7,10 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.access import add_client
+from bitnexus.node.api import transaction_decoder
+from bitnexus.node.api.problems import ProblemKind, fault_error
+from bitnexus.node.api.shapes import NewTransaction
+from bitnexus.node.client.ledger import AccessError, LedgerClient
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.uuid7 import uuid7
 from bitnexus.node.rights import Right
@@ -110,3 +114,28 @@ async def test_existing_token_sends_derived_ids_and_a_new_token_can_retry_them(t
     assert 201 == first.status_code
     assert first.json() == (await tenants.post("shop", batch)).json()
     problem_of(await tenants.post("shop", batch[0] | {"payload": 2}), 409, "conflict")
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_python_client_sends_keys_when_its_token_needs_them(tenants, is_batch):
+    async with LedgerClient(tenants.server.url, token=tenants.tokens["shop"]) as ledger:
+        fields = new("shop-x", key="order-1")
+        if is_batch:
+            (receipt,) = await ledger.record_transactions([NewTransaction(**fields)])
+        else:
+            receipt = await ledger.record_transaction(**fields)
+        assert derived("shop-x", "order-1") == receipt.id
+        with pytest.raises(AccessError, match="only with its key"):
+            await ledger.record_transaction(
+                **new("shop-x"), transaction_id=derived("bank-ada", "order-1")
+            )
+
+
+async def test_python_client_stops_sending_keys_to_a_node_that_rejects_them(tenants, monkeypatch):
+    def reject_as_0_2_does(_incoming, _key, path):
+        raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.key", "is not a known member")
+
+    async with LedgerClient(tenants.server.url, token=tenants.tokens["shop"]) as ledger:
+        first = await ledger.record_transaction(**new("shop-x", key="order-1"))
+        monkeypatch.setattr(transaction_decoder, "_id_from_key", reject_as_0_2_does)
+        assert first == await ledger.record_transaction(**new("shop-x", key="order-1"))
