@@ -6,6 +6,7 @@ Any node that answers tells of the others, so one address is enough. Relies on `
 from __future__ import annotations
 
 import asyncio
+import ssl
 import sys
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -22,6 +23,9 @@ from bitnexus.node.cli.errors import (
 )
 from bitnexus.node.cli.output import Table, print_table, say, write_json
 from bitnexus.node.client.errors import AccessError, LedgerClientError, UnavailableError
+from bitnexus.node.client.http import RequestError
+from bitnexus.node.client.retrying import Nodes as HttpNodes
+from bitnexus.node.client.retrying import Request
 from bitnexus.node.config import url_of
 
 if TYPE_CHECKING:
@@ -48,6 +52,10 @@ _TOLD_OF_NODE: Final = (
 
 class SilentError(UnavailableError):
     """A node said nothing while others answered: it may be frozen, or far away."""
+
+
+class CertificateError(UnavailableError):
+    """A node responds, but its TLS certificate fails verification."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +135,8 @@ def _absence(error: LedgerClientError | str) -> str:
     """What stands for the role of a node that does not tell."""
     if isinstance(error, AccessError):
         return "refuses us"
+    if isinstance(error, CertificateError):
+        return "bad certificate"
     return "silent" if isinstance(error, SilentError) else "unreachable"
 
 
@@ -215,10 +225,30 @@ async def _ask(
     """Return a node's view; None where there is none, with the reason in `errors`."""
     try:
         async with open_client([url], timeout_s=timeout_s) as ledger:
+            if url.startswith("https:"):
+                await _check_certificate(url, timeout_s=timeout_s / SILENT_SHARE)
             return await ledger.cluster()
     except LedgerClientError as error:
         errors[url.partition("://")[2]] = error
         return None
+
+
+async def _check_certificate(url: str, *, timeout_s: float) -> None:
+    """Raise CertificateError if the node's certificate fails verification.
+
+    The ledger client retries that failure until its timeout, which would show the node as silent.
+    """
+    node = HttpNodes([url], attempt_timeout_s=timeout_s)
+    try:
+        await node.attempt(node.urls[0], Request("GET", "/livez"), timeout_s)
+    except RequestError as error:
+        if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
+            raise CertificateError(
+                f"CERTIFICATE_VERIFY_FAILED at {node.urls[0]}: {cause.verify_message}. Renew the "
+                "certificate (`bitnexus cluster renew`), or check the address and SSL_CERT_FILE"
+            ) from error
+    finally:
+        await node.close()
 
 
 async def _watch(nodes: Nodes) -> NoReturn:

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.status import take_snapshot
@@ -51,6 +52,29 @@ async def test_silence_has_a_reason(tmp_path):
             await take_snapshot([server.url], timeout_s=0.5)
         with pytest.raises(CommandError, match=r"no node answers at http:.*by https"):
             await take_snapshot([server.url.replace("https", "http")], timeout_s=0.5)
+
+
+@pytest.mark.asyncio
+async def test_expired_certificate_is_not_shown_as_silent(tmp_path, monkeypatch):
+    monkeypatch.setenv("BITNEXUS_TOKEN", "token-to-read")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.crt"))
+    issuer = authority.Authority.create("test")
+    (tmp_path / "ca.crt").write_text(issuer.certificate_pem)
+    (tmp_path / "valid.pem").write_text(issuer.certify("node1", "127.0.0.1"))
+    monkeypatch.setattr(authority, "NODE_DAYS", -1 / 86_400)
+    (tmp_path / "expired.pem").write_text(issuer.certify("node2", "127.0.0.1"))
+    async with (
+        guarded(tmp_path, tmp_path / "valid.pem") as (valid, _),
+        guarded(tmp_path, tmp_path / "expired.pem") as (expired, _),
+    ):
+        node, there = valid._node, f"127.0.0.1:{expired.port}"
+        other = msgspec.structs.replace(
+            node.member, name="node2", public_key=bytes(32), peer="h:1", http=there
+        )
+        node.membership = Membership((node.member, other))
+        row = (await take_snapshot([valid.url, expired.url], timeout_s=20)).rows()[1]
+    assert ("node2", "bad certificate") == row[:2]
+    assert "certificate has expired" in row[-1]
 
 
 ROOT = Path(__file__).parents[3]
