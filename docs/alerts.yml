@@ -22,6 +22,30 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} has an alarm: `bitnexus status` tells it in words"
+      - alert: LedgerStalled
+        expr: bitnexus_dependencies_stalled > 0
+        for: 30s
+        annotations:
+          summary: "{{ $labels.instance }} has a stalled disk, index or log: `bitnexus status` names it"
+      - alert: LedgerLogDrops
+        expr: increase(bitnexus_log_lines_dropped_total[10m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} drops log lines: check the program that reads its stderr"
+      - alert: LedgerSubmitsSlow
+        expr: histogram_quantile(0.99, rate(bitnexus_submit_duration_seconds_bucket[5m])) > 1
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} takes {{ $value }} s for the slowest 1% of submits"
+      - alert: LedgerPeerSlow
+        expr: histogram_quantile(0.9, rate(bitnexus_peer_round_trip_seconds_bucket[5m])) > 0.1
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} has round trips of {{ $value }} s to {{ $labels.peer }}, which can cause elections"
+      - alert: LedgerVersionsDiffer
+        expr: count by (job) (count by (job, version) (bitnexus_build_info)) > 1
+        for: 1d
+        annotations:
+          summary: "The nodes run different versions: finish the upgrade"
       - alert: LedgerNodeBehind
         expr: max by (job) (bitnexus_commit_index) - on (job) group_right () bitnexus_applied_index > 1000
         for: 5m

@@ -132,6 +132,11 @@ def configure_log() -> LogQueue:
     return queue
 
 
+def current_queue() -> LogQueue | None:
+    """Return the queue of `configure_log`, or None if a program has embedded the node."""
+    return sys.stderr if isinstance(sys.stderr, LogQueue) else None
+
+
 def _drop_notice(count: int) -> str:
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     return f"timestamp={now} level=warning logger=log event=log_lines_dropped count={count}\n"

@@ -6,15 +6,22 @@ when they are asked for, so that nothing is counted twice and nothing is kept in
 
 from __future__ import annotations
 
+from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.metrics_core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+)
 from prometheus_client.registry import Collector, CollectorRegistry
 
+from bitnexus.node import VERSION
 from bitnexus.node.api.problems import ProblemKind, passing_problem, problem_reply
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.shapes import Health
+from bitnexus.node.runtime.histogram import BOUNDS_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -22,6 +29,8 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
     from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.runtime.histogram import Histogram
+    from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
 _PREFIX: Final = "bitnexus_"
@@ -47,6 +56,28 @@ class _Numbers(Collector):
         for status, count in sorted(self._answers.items()):
             answers.add_metric([str(status)], count)
         yield answers
+        build = GaugeMetricFamily(_PREFIX + "build_info", "The node's version", labels=["version"])
+        build.add_metric([VERSION], 1)
+        yield build
+
+
+class _Histograms(Collector):
+    """The node's latency histograms, as Prometheus families."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield one family for each latency, and one for the round trips to all peers."""
+        for name, histogram in sorted(self._node.latencies.items()):
+            text = f"The node's {name.replace('_', ' ')}"
+            yield HistogramMetricFamily(_PREFIX + name, text, _buckets(histogram), histogram.sum_s)
+        round_trips = HistogramMetricFamily(
+            _PREFIX + "peer_round_trip_seconds", "Round-trip time by peer", labels=["peer"]
+        )
+        for peer, histogram in self._node.round_trips.items():
+            round_trips.add_metric([peer], _buckets(histogram), histogram.sum_s)
+        yield round_trips
 
 
 def read_live(api: ApiContext, _asked: Asked) -> Reply:
@@ -57,17 +88,13 @@ def read_live(api: ApiContext, _asked: Asked) -> Reply:
 
 
 def read_ready(api: ApiContext, _asked: Asked) -> Reply:
-    """Answer 200 while a leader is known and what is committed is applied here."""
+    """Respond with 200 if the node has a leader, is up to date and has no stalled dependency."""
     node = api.node
     if node.failed is not None:
         return _not_healthy(f"the node has stopped itself: {node.failed}")
-    if node.obstacle is not None:
-        return _not_healthy(node.obstacle)
-    if node.ready:
-        return json_reply(_OK, Health(status="ready"))
-    behind = node.commit_index - node.applied_index
-    detail = f"{behind} blocks are not applied yet" if behind > 0 else "no leader is known"
-    return _not_healthy(detail)
+    if (reason := node.unready_reason) is not None:
+        return _not_healthy(reason)
+    return json_reply(_OK, Health(status="ready"))
 
 
 def read_metrics(api: ApiContext, _asked: Asked) -> Reply:
@@ -82,7 +109,12 @@ def read_metrics(api: ApiContext, _asked: Asked) -> Reply:
         "http_pages_refused_total": api.pages.refused + api.barriers.refused,
     }
     registry.register(_Numbers(numbers, api.counts))
+    registry.register(_Histograms(api.node))
     return Reply(_OK, generate_latest(registry), CONTENT_TYPE_LATEST.encode("ascii"))
+
+
+def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
+    return list(zip([*map(str, BOUNDS_S), "+Inf"], accumulate(histogram.counts), strict=True))
 
 
 def _not_healthy(detail: str) -> Reply:

@@ -215,7 +215,10 @@ async def _until_end(node: Node, asked: asyncio.Event) -> BaseException | None:
         await ended
     except NodeFailedError as error:
         cause = error.__cause__ or error
-        _log.critical("node_failed", error=str(cause), exc_info=cause)
+        if isinstance(cause, IndexerFailedError):  # this process's traceback would not explain it
+            _log.error("index_process_ended", error=str(cause))
+        else:
+            _log.critical("node_failed", error=str(cause), exc_info=cause)
         return cause
     return None
 

@@ -28,6 +28,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import signal
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -103,6 +104,8 @@ class Indexer:
         self._on_rows = on_rows
         self.scrubbed = Pass(0, 0, 0)
         """How far the scrubber is."""
+        self.reports = 0
+        """The number of lines received from the child. It rises while the child responds."""
         self._pause_s = pause_s
         self._sum_key = secrets.randbits(_SUM_KEY_BITS)
         self._process: Process | None = None
@@ -188,6 +191,11 @@ class Indexer:
         self._wanted = max(self._wanted, index)
         self._ask()
 
+    def ping(self) -> None:
+        """Make an idle child report, by requesting a block that it has already indexed."""
+        if self._asked is None and self._wanted <= self.applied_index:
+            self._send_order(self.applied_index)
+
     async def catch_up(self, index: int) -> None:
         """Return once the index reaches `index`, or the disk has no room for more of it.
 
@@ -232,10 +240,11 @@ class Indexer:
         if not self._is_closing:
             if code == index_process.DISK_FAILED:
                 raise IndexDiskFailedError(self._last_words)
-            raise IndexerFailedError(self._last_words or f"the index process ended with {code}")
+            raise IndexerFailedError(self._last_words or _exit_text(code))
 
     async def _read_reports(self, reports: asyncio.StreamReader) -> None:
         async for line in reports:
+            self.reports += 1
             word, number, *why = line.decode().split(maxsplit=2)
             if word in {"damaged", "row", "scrubbed"}:
                 self._note_scrub(word, number, why[0].strip())
@@ -299,10 +308,15 @@ class Indexer:
         has_enough = self._unasked_transactions >= ENOUGH_TRANSACTIONS and not self._obstacle
         if self._pause is not None and self.applied_index >= self._hurry and not has_enough:
             return
+        self._send_order(self._wanted)
+
+    def _send_order(self, index: int) -> None:
         assert self._process is not None, "the child has been started"
         assert self._process.stdin is not None, "its standard input is a pipe"
+        if self._process.stdin.is_closing():
+            return  # uvloop would raise; `_follow` reports the exit of the child
         self._cancel_pause()
-        self._asked, self._unasked_transactions = self._wanted, 0
+        self._asked, self._unasked_transactions = index, 0
         # One short line is in the pipe at a time, so that writing it never has to wait.
         self._process.stdin.write(b"apply %d %b\n" % (self._asked, self._sums()))
 
@@ -344,6 +358,12 @@ class Indexer:
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
+
+
+def _exit_text(code: int) -> str:
+    if code < 0:
+        return f"the index process was ended by signal {-code} ({signal.strsignal(-code)})"
+    return f"the index process exited with code {code}"
 
 
 def _child_environment() -> dict[str, str]:

@@ -347,8 +347,9 @@ class PendingSubmissions:
                 waiter.submission.settle(waiter.slot, refusal_of(transaction_id))
         self._keep(transaction_id, lambda waiter: waiter.submission.wait is Wait.ACCEPTED)
 
-    def expire(self, submission: Submission, slot: int | None = None) -> None:
-        """The deadline of a call, or of one slot, has passed: answers "unknown", offers no more."""
+    def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
+        """Settles a call, or one slot, as "unknown" at its deadline. `cause` explains the delay."""
+        detail = f"{cause}; {UNKNOWN_DETAIL}" if cause else UNKNOWN_DETAIL
         slots = range(len(submission.ids)) if slot is None else range(slot, slot + 1)
         ids = submission.ids[slots.start : slots.stop]
         if submission.is_held:
@@ -363,7 +364,7 @@ class PendingSubmissions:
                     )
         for open_slot in filter(submission.is_open, slots):
             transaction_id = submission.ids[open_slot]
-            refusal = Refusal(transaction_id, RefusalReason.UNKNOWN, UNKNOWN_DETAIL, RETRY_AFTER_S)
+            refusal = Refusal(transaction_id, RefusalReason.UNKNOWN, detail, RETRY_AFTER_S)
             submission.settle(open_slot, refusal)
 
     def _keep(self, transaction_id: bytes, stays: Callable[[Waiter], bool]) -> None:

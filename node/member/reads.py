@@ -78,6 +78,11 @@ class Barriers:
         for stage in (self._waiting, self._asked, self._behind):
             stage.pop(number, None)
 
+    def confirmed_index(self, number: int) -> int | None:
+        """The index for which a confirmed read waits, or None if the read is not confirmed."""
+        behind = self._behind.get(number)
+        return None if behind is None else behind.read_index
+
     def next_token(self, now_us: int) -> int | None:
         """The token to ask the core with now, or None where nothing is to be asked.
 

@@ -157,6 +157,11 @@ class Replica:
         return not self._mempool and self.raft.awaits_others
 
     @property
+    def awaits_index(self) -> bool:
+        """Whether the index is so far behind that this member neither seals nor fetches blocks."""
+        return self._recent.transactions >= RECENT_TRANSACTIONS
+
+    @property
     def only_follows(self) -> bool:
         """Whether none but the leader waits for this follower: see `Raft.take_urgent`."""
         raft = self.raft
@@ -293,9 +298,9 @@ class Replica:
                 submission.settle(slot, queue_full(transaction_id))
         return offered
 
-    def expire(self, submission: Submission, slot: int | None = None) -> None:
+    def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
         """The deadline of a call, or of one slot, has passed: answers its open ones "unknown"."""
-        self._pending.expire(submission, slot)
+        self._pending.expire(submission, slot, cause)
 
     def read(self, on_applied: Callable[[int], None]) -> int:
         """Calls `on_applied(read_index)` once all that is committed now is applied here.
@@ -308,6 +313,10 @@ class Replica:
     def forget_read(self, number: int) -> None:
         """Forgets a read whose caller waits no longer."""
         self._barriers.forget(number)
+
+    def confirmed_index(self, read_number: int) -> int | None:
+        """The index for which a confirmed read waits, or None if the read is not confirmed."""
+        return self._barriers.confirmed_index(read_number)
 
     def is_pending(self, transaction_id: bytes) -> bool:
         """Whether this member knows a transaction that is not applied yet."""

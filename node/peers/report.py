@@ -33,6 +33,12 @@ class Report(Message, frozen=True):
     version: str
     disk_id: str = ""
     """See `node.peers.disk_ids`."""
+    stalls: tuple[str, ...] = ()
+    """The names of the sender's stalled dependencies."""
+    sent_us: int = 0
+    """The sender's monotonic clock, or 0."""
+    echo_us: int = 0
+    """The receiver's last `sent_us` plus the time for which the sender has held it, or 0."""
 
 
 _KIND: Final = slice(1, 8)

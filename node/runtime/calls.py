@@ -7,6 +7,7 @@ Relies on `node.member.pending_submissions` for outcomes and `node.runtime.deadl
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import RESERVED_KINDS, InvalidTransactionError, encode_transaction
@@ -14,6 +15,7 @@ from bitnexus.node.input.uuid7 import id_bytes, new_transaction_id
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.runtime.deadlines import Deadlines
+from bitnexus.node.runtime.histogram import Histogram
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -52,6 +54,9 @@ class Calls:
         self._offer = offer
         self._expire = expire
         self._open = Deadlines[Submission](self._end)
+        self._started_s: dict[Submission, float] = {}
+        self.durations = Histogram()
+        """The duration of each call, counted once for each of its transactions."""
 
     def begin(
         self,
@@ -71,8 +76,9 @@ class Calls:
             wait=wait,
             on_done=on_done,
             on_settled=on_settled,
-            on_end=self._open.discard,
+            on_end=self._on_end,
         )
+        self._started_s[submission] = time.monotonic()
         self._open.add(submission, timeout_s)
         self._offer(submission)
         return submission
@@ -86,6 +92,11 @@ class Calls:
         """Whoever waits hears "unknown"."""
         for submission in list(self._open):
             self._end(submission)
+
+    def _on_end(self, submission: Submission) -> None:
+        self._open.discard(submission)
+        if (started_s := self._started_s.pop(submission, None)) is not None:
+            self.durations.observe(time.monotonic() - started_s, len(submission.ids))
 
     def _end(self, submission: Submission) -> None:
         self._expire(submission, None)

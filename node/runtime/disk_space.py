@@ -3,9 +3,9 @@
 It checks once a second, since other programs use the disk too, and after each MiB that this node
 saved. The result decides whether the node accepts clients' transactions: `node.member.replica`
 refuses them. If the disk fills up between two checks, the next save raises NoSpaceError. While the
-disk is full, each check also reads `node.toml` again, which may have a larger limit now. A disk
-that hangs, or no longer writes, is an alarm, also while no transactions come. Relies on
-`ChainStore.look_for_room`, which can block when the disk hangs, so it runs in its own thread.
+disk is full, each check also reads `node.toml` again, which may have a larger limit now. A failed
+test write raises an alarm, also on an idle node. A check blocks if the disk hangs, which
+`node.runtime.stall_monitor` detects.
 """
 
 from __future__ import annotations
@@ -42,8 +42,6 @@ RESUME_BYTES: Final = 32 << 20
 the state does not flip with each block."""
 PROBE_S: Final = 5.0
 """How often the node has the disk write a page."""
-STANDSTILL_S: Final = 5.0
-"""A check that takes so long raises the alarm that the disk hangs."""
 _FULL: Final = {errno.ENOSPC, errno.EDQUOT}
 """Errors of a full disk: `Room` reports those, and in better words."""
 
@@ -64,20 +62,19 @@ class ChainDiskSpace:
         self.sync_us = 0
         """How long the disk took to sync a page at the last try."""
         self._sync_fault: str | None = None
-        self._probe_due_s = self._asked_s = 0.0
-        self._is_asked = False
+        self._probe_due_s = 0.0
+        self.check_started_s: float | None = None
+        """When the check in progress began, or None between checks."""
 
     @property
     def alarm(self) -> str | None:
-        """The alarm that the disk hangs or does not write; None while it works."""
-        waited_s = time.monotonic() - self._asked_s
-        if self._is_asked and waited_s >= STANDSTILL_S:
-            fault = f"the disk of {self._folder} has not answered for {waited_s:.0f} s"
-        elif self._sync_fault is not None:
-            fault = f"the disk of {self._folder} does not write: {self._sync_fault}"
-        else:
+        """The alarm for a disk on which the last test write failed."""
+        if self._sync_fault is None:
             return None
-        return f"DISKFAULT: {fault}. Look at the system's log, and repair or replace it"
+        return (
+            f"DISKFAULT: the disk of {self._folder} does not write: {self._sync_fault}. "
+            "Check the system log, and repair or replace the disk"
+        )
 
     def look(self, was_full: bool) -> Room:  # noqa: FBT001 - a callback
         """Check the free space; if the disk `was_full`, by the limit that `node.toml` has now.
@@ -85,16 +82,16 @@ class ChainDiskSpace:
         The file may be read in the middle of an edit. So once the limit has changed, every later
         check reads it again, even if there is room now. Raises StorageFailedError.
         """
-        self._asked_s, self._is_asked = time.monotonic(), True
+        self.check_started_s = time.monotonic()
         try:
             return self._look(was_full=was_full)
         finally:
-            self._is_asked = False
+            self.check_started_s = None
 
     def _look(self, *, was_full: bool) -> Room:
         if was_full or self._is_edited:
             self._read_limit()
-        if self._asked_s >= self._probe_due_s:
+        if time.monotonic() >= self._probe_due_s:
             self._probe()
         room = self._chain.look_for_room(RESUME_BYTES if was_full else AHEAD_BYTES)
         total_bytes = shutil.disk_usage(self._folder).total

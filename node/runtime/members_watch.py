@@ -9,16 +9,19 @@ core's public state; nothing in the core relies on this.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import structlog
 
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.outcomes import MemberHealth, MemberState, Verdict, VerdictState
 from bitnexus.node.peers.report import decode_report, encode_report
+from bitnexus.node.runtime.histogram import Histogram
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -39,6 +42,15 @@ ALARM_S: Final = 10.0
 """A silence, or a time without a leader, is an alarm from here on: not each restart is one."""
 RATE_S: Final = 10.0
 RATES: Final = 60
+STALL_MEMORY_S: Final = 30.0
+"""How long a reported stall counts against a member that could take over as leader."""
+_CONDITIONS: Final = {
+    "CORRUPT": "is CORRUPT",
+    "NOSPACE": "has a full disk",
+    "DISKFAULT": "has a disk fault",
+    "STALLED": "has a stalled index or log",
+}
+"""Alarms that the verdict names, because they explain why a member is behind or does not serve."""
 
 
 @dataclass(slots=True)
@@ -49,6 +61,10 @@ class _Heard:
     report: Report | None = None
     behind_blocks: int = 0
     is_lost: bool = False
+    stalled_s: dict[str, float] = field(default_factory=dict)
+    """When the member last reported each stall."""
+    clock_offset_us: int | None = None
+    """Its `sent_us` minus the local time of arrival. None once the report has been echoed."""
 
 
 class MembersWatch:
@@ -61,6 +77,7 @@ class MembersWatch:
         own_report: Callable[[], Report],
         connected: Callable[[], Collection[MemberId]],
         send: Callable[[MemberId, Channel, bytes], bool],
+        clock_us: Callable[[], int] = lambda: time.monotonic_ns() // 1_000,
     ) -> None:
         """Nothing is sent before `start`; `connected` tells whom this member has connections to."""
         self._replica = replica
@@ -68,6 +85,9 @@ class MembersWatch:
         self._own_report = own_report
         self._connected = connected
         self._send = send
+        self._clock_us = clock_us
+        self._round_trips: dict[MemberId, Histogram] = {}
+        self._has_quorum = True
         self._heard: dict[MemberId, _Heard] = {}
         self._committed = self._committed_before = 0
         """The last block that anybody has told to be committed: by now, and one look ago."""
@@ -100,12 +120,17 @@ class MembersWatch:
         self._leaderless_s = 0.0 if self._raft.leader is not None else self._leaderless_s + passed_s
         for member in others:
             self._note_silence(member, passed_s)
+        self._note_quorum()
         self._committed_before = self._committed
         self._committed = max(self._committed, self._raft.log.commit_index)
         self._count(now_s)
-        raw = encode_report(self._own_report())
-        for member in others:
-            self._send(member.public_key, Channel.CONTROL, raw)
+        report = self._own_report()
+        for key, heard in self._heard.items():
+            now_us = self._clock_us()
+            echo_us = 0 if heard.clock_offset_us is None else now_us + heard.clock_offset_us
+            heard.clock_offset_us = None
+            timed = msgspec.structs.replace(report, sent_us=now_us, echo_us=echo_us)
+            self._send(key, Channel.CONTROL, encode_report(timed))
 
     def receive(self, source: MemberId, raw: bytes) -> bool:
         """Take a peer's message if it is a report; False where it is none."""
@@ -118,7 +143,45 @@ class MembersWatch:
             # What was committed a second before it told this it should have applied by then.
             heard.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
+            heard.stalled_s |= dict.fromkeys(report.stalls, self._looked_s or 0.0)
+            now_us = self._clock_us()
+            heard.clock_offset_us = report.sent_us - now_us if report.sent_us else None
+            if 0 < report.echo_us <= now_us:
+                round_trips = self._round_trips.setdefault(source, Histogram())
+                round_trips.observe((now_us - report.echo_us) / 1_000_000)
         return True
+
+    def successors(self, stalls: Iterable[str]) -> list[Member]:
+        """Return the members that should lead instead of a leader with these stalls.
+
+        A member qualifies if its recent stalls are a proper subset of `stalls`. Leadership
+        therefore does not circulate among members that share a stall. A member with a full disk
+        does not qualify, because it would transfer leadership back.
+        """
+        since_s = (self._looked_s or 0.0) - STALL_MEMORY_S
+        return [
+            member
+            for member in self._members
+            if (heard := self._heard.get(member.public_key)) is not None
+            and not (heard.report is not None and heard.report.shortage)
+            and {name for name, at_s in heard.stalled_s.items() if at_s >= since_s} < set(stalls)
+        ]
+
+    @property
+    def round_trips(self) -> dict[str, Histogram]:
+        """The round-trip times of reports, by the name of the peer."""
+        return {
+            member.name: self._round_trips[member.public_key]
+            for member in self._members
+            if member.public_key in self._round_trips
+        }
+
+    @property
+    def leaderless_reason(self) -> str:
+        """Why this member has no leader, or an empty string if it has a leader."""
+        if self._raft.leader is not None:
+            return ""
+        return self._no_majority() or "no leader is known"
 
     def connected_again(self, member: MemberId) -> None:
         """It may be another process now, even of an older version, which sends no reports."""
@@ -138,6 +201,8 @@ class MembersWatch:
     @property
     def alarms(self) -> tuple[str, ...]:
         """What a person must look at beyond this member."""
+        if self._replica.obstacle is not None:
+            return ()  # it has left the cluster, so the lack of a leader is no separate fault
         found = [
             f"SILENT: {member.name} has not been heard for {int(heard.silent_s)} s: "
             "start it, or repair the network to it"
@@ -149,7 +214,7 @@ class MembersWatch:
         if self._raft.leader is None and self._leaderless_s >= ALARM_S:
             found.append(
                 f"LEADERLESS: there has been no leader for {self.leaderless_s} s: start members "
-                "until a majority runs, and look at the network between them"
+                "until a majority runs, and check the network between them"
             )
         return tuple(found)
 
@@ -162,6 +227,11 @@ class MembersWatch:
             for member in self._members
         }
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether this member has not applied blocks that were committed over a second ago."""
+        return self._replica.applied_index < self._committed_before
+
     def count(self, state: MemberState) -> int:
         """How many members are in that state."""
         return sum(one.state is state for one in self.health().values())
@@ -171,11 +241,9 @@ class MembersWatch:
         health = self.health()
         named = [(member.name, health[member.public_key]) for member in self._members]
         if self._replica.obstacle is not None:
-            return Verdict(VerdictState.DOWN, "This node takes no part: its alarm says why")
+            return Verdict(VerdictState.DOWN, f"This node does not serve. {self._replica.obstacle}")
         if self._raft.leader is None:
-            voters = self._raft.log.roster.latest.voters
-            there = sum(health[voter].state is not MemberState.SILENT for voter in voters)
-            if there < majority_of(len(voters)):
+            if self._no_majority():
                 return Verdict(VerdictState.DOWN, "No majority: nothing can be recorded")
             return Verdict(VerdictState.DOWN, f"No leader for {self.leaderless_s} s")
         if self._leader_shortage():
@@ -190,6 +258,39 @@ class MembersWatch:
     @property
     def _members(self) -> tuple[Member, ...]:
         return self._raft.log.roster.latest.members
+
+    def _no_majority(self) -> str:
+        """Return a message if too few voters are available for a quorum, else an empty string."""
+        voters = self._raft.log.roster.latest.voters
+        missing = [
+            f"{member.name} is {state}"
+            for member in self._members
+            if member.public_key in voters and (state := self._absence(member.public_key))
+        ]
+        available = len(voters) - len(missing)
+        if available >= majority_of(len(voters)):
+            return ""
+        return f"no majority: {available} of {len(voters)} voters available ({', '.join(missing)})"
+
+    def _absence(self, member: MemberId) -> str:
+        """Return why another member cannot vote, or an empty string."""
+        heard = self._heard.get(member)
+        if heard is None:
+            return ""
+        if self._is_silent(member, heard):
+            return "unreachable"
+        alarms = () if heard.report is None else heard.report.alarms
+        return "CORRUPT" if any(alarm.startswith("CORRUPT") for alarm in alarms) else ""
+
+    def _note_quorum(self) -> None:
+        """Log the loss of the quorum and its return, once each."""
+        if self._raft.leader is not None:
+            if not self._has_quorum:
+                _log.info("quorum_restored")
+            self._has_quorum = True
+        elif self._has_quorum and self._replica.obstacle is None and (why := self._no_majority()):
+            self._has_quorum = False
+            _log.error("quorum_lost", reason=why)
 
     def _note_silence(self, member: Member, passed_s: float) -> None:
         """Log once that a member is lost, and that it is back."""
@@ -263,17 +364,25 @@ def _health(
 
 def _worst(members: Iterable[tuple[str, MemberHealth]]) -> str | None:
     """What is wrong with members while there is a leader; None where nothing is."""
-    silent, behind, alarms, unknown = [], [], [], []
+    failing, behind, alarms, unknown = [], [], [], []
     for name, health in members:
         if health.state is MemberState.SILENT:
-            silent.append(f"{name} silent for {max(1, health.silent_s or 0)} s")
+            failing.append(f"{name} silent for {max(1, health.silent_s or 0)} s")
+        elif condition := _condition(health):
+            failing.append(f"{name} {condition}")
         elif health.state is MemberState.BEHIND:
             behind.append(f"{name} is {_counted(health.behind_blocks, 'block')} behind")
         elif health.state is MemberState.UNKNOWN:
             unknown.append(f"{name} tells no state: it starts, or runs an older version")
         elif health.alarms:
             alarms.append(f"{name} has {_counted(len(health.alarms), 'alarm')}")
-    return ", ".join(silent or behind or alarms or unknown) or None
+    return ", ".join(failing or behind or alarms or unknown) or None
+
+
+def _condition(health: MemberHealth) -> str | None:
+    alarms = health.alarms or ()
+    found = (text for code, text in _CONDITIONS.items() if any(a.startswith(code) for a in alarms))
+    return next(found, None)
 
 
 def _counted(number: int | None, thing: str) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+import time
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Self
 
@@ -23,6 +24,7 @@ from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.input.rules import is_new
 from bitnexus.node.input.user_names import name_fault
+from bitnexus.node.log import current_queue
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import queue_full
@@ -52,11 +54,13 @@ from bitnexus.node.runtime.calls import Calls, new_transaction
 from bitnexus.node.runtime.damage import Repairs
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.futures import cancelled, resolver
+from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.runtime.members_watch import MembersWatch
 from bitnexus.node.runtime.queries import Reading
 from bitnexus.node.runtime.read_waits import wait_applied, wait_confirmed
 from bitnexus.node.runtime.reader_alarms import ReaderAlarms
+from bitnexus.node.runtime.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.status import (
     COPY_LOOK_S,
     AppliedBlocks,
@@ -74,7 +78,7 @@ from bitnexus.storage.index.store import IndexStore
 
 if TYPE_CHECKING:
     import uuid
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Coroutine, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
@@ -94,6 +98,8 @@ class Node:
         self.arriving = 0  # transactions whose bodies wait to be decoded; the HTTP server counts
         self.decoding = 0  # those, and the ones that are being decoded
         self.credentials_alarm: str | None = None  # the HTTP server keeps it up
+        self._log_queue = current_queue()
+        self._read_durations = Histogram()
         self._ended = asyncio.Event()
         self._beside = beside
         self._running = False
@@ -237,10 +243,17 @@ class Node:
 
         Raises:
             NoLeaderError: no leader confirmed it within `timeout_s`.
+            BehindError: a leader confirmed it, but this node did not apply it in time.
             NodeFailedError: this node does not run.
         """
         self._check_running()
-        return await wait_confirmed(self._loop, timeout_s=timeout_s)
+        started_s = time.monotonic()
+        try:
+            return await wait_confirmed(
+                self._loop, self._replica, timeout_s=timeout_s, cause=self._delay_cause
+            )
+        finally:
+            self._read_durations.observe(time.monotonic() - started_s)
 
     async def wait_applied(self, index: int, *, timeout_s: float) -> int:
         """How far is applied here, once that is `index`; raises BehindError, NodeFailedError."""
@@ -354,7 +367,7 @@ class Node:
     def _own_alarms(self) -> tuple[str, ...]:
         """Those of this node alone, which it tells the others."""
         found = alarms_of(self._replica, self._repairs, self._indexer, self._checkpointer)
-        own = (self._disk_space.alarm, self.credentials_alarm)
+        own = (*self._stalls.alarms, self._disk_space.alarm, self.credentials_alarm)
         single = tuple(alarm for alarm in own if alarm is not None)
         unusable = self._transport.unusable.values()
         return (*found, *unusable, *self._readers.alarms, *single, *self._alarm_monitor.alarms)
@@ -371,10 +384,21 @@ class Node:
 
     @property
     def ready(self) -> bool:
-        """Whether a leader is known and all but the last committed blocks are applied here."""
-        if not self._running or self.obstacle is not None or self._raft.leader is None:
-            return False
-        return self.commit_index - self.applied_index <= PIPELINE_BLOCKS
+        """Whether clients should use this node; see `unready_reason`."""
+        return self.unready_reason is None
+
+    @property
+    def unready_reason(self) -> str | None:
+        """Why clients should use another node, or None if this node is ready."""
+        if not self._running:
+            return "the node is not running"
+        stalls = "; ".join(self._stalls.alarms)
+        if reason := self.obstacle or stalls or self._watch.leaderless_reason:
+            return reason
+        if self._raft.is_disk_full and self._watch.is_behind:
+            return self._replica.shortage
+        behind = self.commit_index - self.applied_index
+        return f"{behind} blocks are not applied yet" if behind > PIPELINE_BLOCKS else None
 
     @property
     def metrics(self) -> dict[str, int]:
@@ -382,10 +406,26 @@ class Node:
         numbers = node_metrics(self._replica, self._loop, self._transport.counters)
         own = {"indexed_index": self._index.applied_index, "alarms": len(self.alarms)}
         own["long_readers"] = len(self._readers.alarms)
+        own["dependencies_stalled"] = len(self._stalls.stalls)
+        own["log_lines_dropped_total"] = 0 if self._log_queue is None else self._log_queue.dropped
         own["disk_sync_us"] = self._disk_space.sync_us
         numbers |= scrub_metrics(self._indexer.scrubbed, self._repairs.rows_repaired)
         numbers |= members_metrics(self._watch) | self._alarm_monitor.metrics
         return numbers | checkpoint_metrics(self._checkpointer) | own
+
+    @property
+    def latencies(self) -> dict[str, Histogram]:
+        """Latency histograms by metric name."""
+        return {
+            "submit_duration_seconds": self._calls.durations,
+            "read_barrier_duration_seconds": self._read_durations,
+            "save_duration_seconds": self._loop.save_durations,
+        }
+
+    @property
+    def round_trips(self) -> dict[str, Histogram]:
+        """Round-trip times by the name of the peer."""
+        return self._watch.round_trips
 
     # Setting up
 
@@ -459,7 +499,7 @@ class Node:
             ),
         )
         opened.push_async_callback(self._loop.close)
-        self._calls = Calls(offer=self._loop.submit, expire=self._replica.expire)
+        self._calls = Calls(offer=self._loop.submit, expire=self._expire)
         self._repairs.attach(self._loop, self._replica.fetching)
         self._open_reads(lookup)
         self._administration = Administration(self._loop, self._replica)
@@ -478,6 +518,7 @@ class Node:
         )
         opened.push_async_callback(self._alarm_monitor.start(on_end=self._on_task_end))
         self._watch.start()
+        self._run_task(opened, self._stalls.run())
         opened.push_async_callback(self._readers.start(on_failure=self.fail))
 
     def _open_reads(self, lookup: Lookup) -> None:
@@ -521,6 +562,7 @@ class Node:
             connected=lambda: self._transport.connected,
             send=self._transport.send,
         )
+        self._stalls = self._make_stall_monitor()
         self._connect_peers()
         await self._transport.start()
         opened.push_async_callback(self._transport.close)
@@ -542,10 +584,46 @@ class Node:
                 cluster_id=self.cluster_id,
                 random=self._random,
             )
-            for work in (self._checkpointer.run(), self._repairs.ask_archive()):
-                task = asyncio.get_running_loop().create_task(work)
-                task.add_done_callback(self._on_task_end)
-                opened.push_async_callback(cancelled, task)
+            self._run_task(opened, self._checkpointer.run())
+            self._run_task(opened, self._repairs.ask_archive())
+
+    def _run_task(self, opened: AsyncExitStack, work: Coroutine[None, None, None]) -> None:
+        """Runs `work` until the node stops. An exception in it fails the node."""
+        task = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(self._on_task_end)
+        opened.push_async_callback(cancelled, task)
+
+    def _make_stall_monitor(self) -> StallMonitor:
+        dependencies = [
+            Dependency("disk", lambda: self._raft.save_started_us),
+            Dependency("disk", lambda: self._disk_space.check_started_s),
+            Dependency("index", self._index_progress),
+        ]
+        if (queue := self._log_queue) is not None:
+            dependencies.append(Dependency("log", lambda: queue.progress))
+        return StallMonitor(
+            dependencies, successors=self._watch.successors, transfer=self._transfer_if_running
+        )
+
+    def _index_progress(self) -> tuple[str, int]:
+        """Any response counts as progress, unless the backlog of the index blocks new blocks."""
+        self._indexer.ping()
+        if self._replica.awaits_index:
+            return "applied", self._indexer.applied_index
+        return "reports", self._indexer.reports
+
+    def _transfer_if_running(self, target: MemberId) -> None:
+        if self._running:
+            self._loop.transfer_leadership(target)
+
+    def _expire(self, submission: Submission, slot: int | None) -> None:
+        self._replica.expire(submission, slot, self._delay_cause())
+
+    def _delay_cause(self) -> str:
+        """Why requests time out on this node, or an empty string if no cause is known."""
+        replica = self._replica
+        cause = replica.obstacle or self._watch.leaderless_reason or replica.shortage
+        return cause or "; ".join(self._stalls.alarms)
 
     def _connect_peers(self) -> None:
         """Connections follow the chain; of whom it does not know, the invitation tells."""
@@ -575,6 +653,7 @@ class Node:
             alarms=self._own_alarms,
             version=VERSION,
             disk_id=self._key_guard.disk_id,
+            stalls=tuple(self._stalls.stalls),
         )
 
     def _leave(self) -> None:

@@ -12,13 +12,19 @@ from bitnexus.node.outcomes import BehindError, NoLeaderError
 from bitnexus.node.runtime.futures import resolver
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.node.member.replica import Replica
     from bitnexus.node.runtime.loop import MemberLoop
 
 
-async def wait_confirmed(loop: MemberLoop, *, timeout_s: float) -> int:
+async def wait_confirmed(
+    loop: MemberLoop, replica: Replica, *, timeout_s: float, cause: Callable[[], str]
+) -> int:
     """An index that covers all that was committed before this call, once it is applied here.
 
-    Raises NoLeaderError where no leader confirmed it within `timeout_s`.
+    Raises NoLeaderError if no leader confirmed the index within `timeout_s`, and BehindError if
+    this node did not apply it in time. `cause` returns the reason for the message, if it is known.
     """
     running = asyncio.get_running_loop()
     done: asyncio.Future[int | None] = running.create_future()
@@ -27,13 +33,19 @@ async def wait_confirmed(loop: MemberLoop, *, timeout_s: float) -> int:
     number = loop.read(confirm)
     try:
         index = await done
+        if index is not None:
+            return index
+        suffix = f": {reason}" if (reason := cause()) else ""
+        if number is None or (read_index := replica.confirmed_index(number)) is None:
+            raise NoLeaderError(f"no leader confirmed the read within {timeout_s:g} s{suffix}")
+        raise BehindError(
+            f"the read needs block {read_index}, but after {timeout_s:g} s this node has only "
+            f"applied block {loop.applied_index}{suffix}"
+        )
     finally:
         timer.cancel()
         if number is not None:
             loop.forget_read(number)
-    if index is None:
-        raise NoLeaderError(f"no leader confirmed the read within {timeout_s:g} s")
-    return index
 
 
 async def wait_applied(loop: MemberLoop, index: int, *, timeout_s: float) -> int:

@@ -128,6 +128,7 @@ def node_metrics(
     return {
         "term": raft.term,
         "is_leader": int(raft.leadership is not None),
+        "quorum_losses_total": raft.quorum_losses,
         "last_index": raft.log.last_index,
         "commit_index": raft.log.commit_index,
         "applied_index": replica.applied_index,

@@ -48,7 +48,8 @@ async def test_every_metric_is_described_once(tmp_path):
 def test_alerts_are_described_and_use_metrics_that_exist():
     alerts = re.findall(r"- alert: (\w+)", ALERTS)
     assert alerts == re.findall(r"(?m)^\| `(Ledger\w+)` \|", PAGE)
-    assert set() == set(re.findall(r"bitnexus_\w+", ALERTS)) - set(DESCRIBED)
+    used = {name.removesuffix("_bucket") for name in re.findall(r"bitnexus_\w+", ALERTS)}
+    assert set() == used - set(DESCRIBED)
 
 
 def test_every_alarm_has_a_remedy():

@@ -103,6 +103,8 @@ class FakeNode:
         self.credentials_alarm = None
         self.failed = None
         self.metrics = {"transactions_applied_total": 7, "queue": 3}
+        self.latencies = {}
+        self.round_trips = {}
 
     @property
     def applied_index(self):
@@ -118,6 +120,14 @@ class FakeNode:
     def ready(self):
         """As the real one."""
         return self.leader is not None and self.commit_ahead == 0
+
+    @property
+    def unready_reason(self):
+        """As the real one."""
+        if self.obstacle is not None or self.ready:
+            return self.obstacle
+        behind = f"{self.commit_ahead} blocks are not applied yet"
+        return behind if self.commit_ahead else "no leader is known"
 
     @property
     def recorded(self):

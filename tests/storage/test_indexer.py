@@ -216,6 +216,9 @@ class Clock:
         self.timer = (self.now + delay_s, call, arguments)
         return Mock()
 
+    def is_closing(self):
+        return False
+
     def write(self, line):
         self.orders.append((round(self.now, 2), int(line.split()[1])))
 

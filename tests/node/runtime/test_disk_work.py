@@ -174,27 +174,6 @@ def test_a_disk_that_no_longer_writes_is_an_alarm(tmp_path, monkeypatch):
     assert 70 == room.sync_us
 
 
-def test_a_disk_that_hangs_is_an_alarm(tmp_path, monkeypatch):
-    """The thread that asked it waits; whoever is asked meanwhile says since when."""
-    chain, room = small_chain(tmp_path)
-    now_s = 100.0
-    found = []
-
-    def sync(_folder):
-        nonlocal now_s
-        found.append(room.alarm)
-        now_s += 12
-        found.append(room.alarm)
-        return 12_000_000
-
-    monkeypatch.setattr(disk_space, "sync_time_us", sync)
-    monkeypatch.setattr(disk_space.time, "monotonic", lambda: now_s)
-    room.look(was_full=False)
-    chain.close()
-    assert (None, None) == (found[0], room.alarm)
-    assert "has not answered for 12 s" in str(found[1])
-
-
 def test_a_probe_leaves_nothing_behind(tmp_path):
     """Whoever looks at the folder finds what was there."""
     assert sync_time_us(tmp_path) >= 0

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
@@ -36,6 +37,7 @@ class Stage:
             own_report=lambda: self.own,
             connected=lambda: self.connected,
             send=lambda member, _lane, raw: self.sent.append((member, raw)) is None,
+            clock_us=lambda: round(self.now_s * 1_000_000),
         )
         self.watch.look(self.now_s)
 
@@ -59,7 +61,9 @@ def test_all_are_in_step_who_report():
     stage.pass_time(1, b=REPORT, c=REPORT)
     assert "healthy: All 3 nodes in step" == stage.words
     assert [B, C, B, C] == [member for member, _ in stage.sent]
-    assert {REPORT} == {decode_report(raw) for _, raw in stage.sent}
+    assert {REPORT} == {
+        msgspec.structs.replace(decode_report(raw), sent_us=0) for _, raw in stage.sent
+    }
 
 
 def test_silent_member_is_named_and_raises_an_alarm():
@@ -173,3 +177,75 @@ def test_a_report_stays_small():
     raw = encode_report(msgspec.structs.replace(REPORT, alarms=("x" * 10_000,) * 100))
     report = decode_report(raw)
     assert [500] * MAX_ALARMS == [len(alarm) for alarm in report.alarms]
+
+
+def report(**fields):
+    return msgspec.structs.replace(REPORT, **fields)
+
+
+@pytest.mark.parametrize(
+    ("alarm", "text"),
+    [
+        ("CORRUPT: block 4 differs", "node2 is CORRUPT"),
+        ("NOSPACE: 0 bytes are free", "node2 has a full disk"),
+        ("STALLED: the index process", "node2 has a stalled index or log"),
+    ],
+)
+def test_verdict_names_the_cause_for_which_a_member_is_behind(alarm, text):
+    stage = Stage()
+    stage.own = report(commit_index=9, applied_index=9)
+    stage.pass_time(3, b=report(alarms=(alarm,)), c=stage.own)
+    assert f"degraded: {text}" == stage.words
+
+
+def test_corrupt_node_reports_only_its_corruption():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.raft.leader, stage.replica.obstacle = None, "CORRUPT: block 4 differs"
+    with capture_logs() as logs:
+        stage.pass_time(20)
+    assert "down: This node does not serve. CORRUPT: block 4 differs" == stage.words
+    assert () == stage.watch.alarms
+    assert "quorum_lost" not in [line["event"] for line in logs]
+
+
+def test_loss_and_return_of_the_quorum_are_logged_once():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.raft.leader = None
+    why = "no majority: 1 of 3 voters available (node2 is CORRUPT, node3 is unreachable)"
+    with capture_logs() as logs:
+        stage.pass_time(8, b=report(alarms=("CORRUPT: block 4 differs",)))
+        assert why == stage.watch.leaderless_reason
+        stage.raft.leader = C
+        stage.pass_time(3, b=REPORT, c=REPORT)
+    assert [("quorum_lost", why), ("quorum_restored", None)] == [
+        (line["event"], line.get("reason")) for line in logs
+    ]
+
+
+def test_successor_has_fewer_stalls_than_the_leader_and_free_space():
+    stage = Stage()
+
+    def successors(*stalls):
+        return [member.name for member in stage.watch.successors(stalls)]
+
+    stage.pass_time(1, b=report(stalls=("log",)), c=report(shortage="NOSPACE: full"))
+    assert ([], ["node2"]) == (successors("log"), successors("log", "index"))
+    stage.pass_time(20, b=REPORT, c=REPORT)
+    assert ["node3"] == successors("log")  # the stall of node2 may be intermittent
+    stage.pass_time(20, b=REPORT, c=REPORT)
+    assert ["node2", "node3"] == successors("log")
+
+
+def test_round_trip_excludes_the_hold_time_and_the_clock_offset():
+    here, there = Stage(), Stage()
+    there.now_s += 5_000  # it receives as member a too, so the sender is called b on both sides
+    there.now_s += 0.02
+    there.watch.receive(B, here.sent[0][1])
+    there.pass_time(1)
+    here.now_s += 0.02 + 1 + 0.01
+    here.watch.receive(B, there.sent[-2][1])
+    (name, histogram), *others = here.watch.round_trips.items()
+    assert ("node2", 1, []) == (name, sum(histogram.counts), others)
+    assert 0.03 == pytest.approx(histogram.sum_s)
