@@ -279,7 +279,9 @@ async def test_alerts_are_about_numbers_that_there_are(tmp_path):
     wanted = set(re.findall(r"\bbitnexus_\w+", rules))
     config = msgspec.structs.replace(cluster_folders(tmp_path, 1)[0], postgres_dsn="host=/nowhere")
     async with Node(config) as node:
-        assert wanted <= {f"bitnexus_{name}" for name in (*node.metrics, "http_answers_total")}
+        buckets = [f"{name}_bucket" for name in (*node.latencies, "peer_round_trip_seconds")]
+    names = (*node.metrics, *buckets, "http_answers_total", "build_info")
+    assert wanted <= {f"bitnexus_{name}" for name in names}
 
 
 @pytest.mark.asyncio
