@@ -25,6 +25,7 @@ from bitnexus.node.cli.restore import (
 from bitnexus.node.config import LOCK_FILE, load_config
 from bitnexus.node.files.folder_lock import FolderLock
 from bitnexus.node.files.staged import refuse_taken_folder, staged_folder
+from bitnexus.node.identity import mark_used
 from bitnexus.node.offline.audit import ChainAuditor, audit_store
 from bitnexus.node.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.node.offline.force_recovery import (
@@ -98,7 +99,9 @@ def recover_node(
                 _refuse_if_answering(() if is_insisted else alive)
                 append_tail(chain, spool)
                 block = _begin_incarnation(chain, bootstrap, recovery)
-        if is_meant:  # What the former members remembered of this key no longer applies.
+        if is_meant:
+            mark_used(config.identity_file)
+            # What the former members remembered of this key no longer applies.
             (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
     result = Result(recovery, alive, block, tail)
     if as_json:

@@ -11,7 +11,9 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.node.bootstrap import open_chain
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import load_config
+from bitnexus.node.identity import is_unused, unused_file, unused_text
 from bitnexus.node.outcomes import LostChainError
+from bitnexus.node.peers.disk_ids import DISK_IDS_FILE, create_disk_id
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import back_up, bytes_of, chain_of, interrupt, make_folder
 from tests.node.cli_stage import run, serving
@@ -94,6 +96,15 @@ def test_an_interrupted_recovery_leaves_no_chain(tmp_path, society, number):
     assert 0 == recover(folder, "--unsafe", "--yes").code
     assert bytes_of(society.blocks) == chain_of(folder)[:-1]
     assert not (folder / "chain.partial").exists()
+
+
+def test_recovery_spends_an_unused_key_and_forgets_the_disk_ids(tmp_path, society):
+    folder = lose_chain(tmp_path, society)
+    unused_file(folder / "identity.key").write_bytes(unused_text(society.members[2].public_key))
+    create_disk_id(folder)
+    assert 0 == recover(folder, "--unsafe", "--yes").code
+    assert not is_unused(folder / "identity.key")
+    assert not (folder / DISK_IDS_FILE).exists()
 
 
 def test_a_restored_chain_put_there_by_hand_needs_the_break_too(tmp_path, society):
