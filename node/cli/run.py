@@ -35,7 +35,7 @@ from bitnexus.node.files.file_systems import network_file_system
 from bitnexus.node.identity import load_identity
 from bitnexus.node.index.process_handle import IndexerFailedError
 from bitnexus.node.log import configure_log
-from bitnexus.node.outcomes import NodeFailedError
+from bitnexus.node.outcomes import LostChainError, NodeFailedError
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.startup_repair.at_start import prepare_restart
 from bitnexus.storage.errors import StorageError
@@ -101,6 +101,8 @@ async def _serve(
         else:
             if cause is None:
                 return
+            if isinstance(cause, LostChainError):  # Its message is complete, and no restart helps.
+                raise cause
             if not _may_repair(repairs, now_s()) or not prepare_restart(config, cause):
                 code = exit_code_of(cause)
                 raise CommandError(f"the node has stopped itself: {cause!r}", code) from cause

@@ -167,7 +167,7 @@ async def test_node_run_exits_with_23_and_one_error_line(configs):
             stack.callback(process.kill)
             output, _ = await asyncio.to_thread(process.communicate, timeout=60)
     assert ExitCode.LOST_CHAIN == process.returncode
-    assert "node2 reports" in output.splitlines()[-1]
+    assert output.splitlines()[-1].startswith(f"error: {configs[0].data_dir}: node2 reports")
     assert "Traceback" not in output
 
 
