@@ -1,0 +1,71 @@
+"""Sends the example requests of docs/http.md to a node, and compares the responses."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from bitnexus.node.api.routes import ROUTES
+from tests.node.api_fixture import stage
+
+__all__ = ["stage"]
+
+PAGE = (Path(__file__).resolve().parents[2] / "docs" / "http.md").read_text(encoding="utf-8")
+EXAMPLES = re.findall(r"(?s)```http\n(\w+) (\S+)\n(.*?)\n(\d{3}) [\w -]+\n(.*?)```", PAGE)
+"""The method, target, request body, status and response body of each example."""
+TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
+VARYING = re.compile(r"[0-9a-f]{4}…|[0-9a-f]{8}-…")
+"""A shortened hash or id."""
+
+
+def pattern_of(shown):
+    """Return a regular expression for text in which … stands for anything."""
+    return ".*".join(map(re.escape, VARYING.sub("…", TIME.sub("…", shown)).split("…")))
+
+
+def reduced_to(shown, actual):
+    """Return the actual JSON with the omissions and abbreviations of the example."""
+    if isinstance(shown, dict) and isinstance(actual, dict):
+        return {key: reduced_to(shown[key], actual[key]) for key in shown if key in actual}
+    if isinstance(shown, list) and isinstance(actual, list) and len(shown) == len(actual):
+        return list(map(reduced_to, shown, actual))
+    if isinstance(shown, str) and isinstance(actual, str):
+        return shown if re.fullmatch(pattern_of(shown), actual, re.DOTALL) else actual
+    return actual
+
+
+async def contains(response, shown):
+    """Read a text response, which may be endless, until it contains the example."""
+    text = ""
+    async for chunk in response.aiter_text():
+        text += chunk
+        if re.search(pattern_of(shown.strip()), text):
+            return True
+        if re.search("(?m)^:", text):  # an event stream sends a comment once it is idle
+            break
+    return False
+
+
+@pytest.mark.parametrize(
+    "route", [one for one in ROUTES if one.path != "/web/{name}"], ids=lambda one: one.operation_id
+)
+def test_route_has_an_example(route):
+    pattern = re.sub(r"\{\w+\}", "[^/]+", route.path) + r"(\?.*)?"
+    targets = [target for method, target, *_ in EXAMPLES if method == route.method]
+    assert any(re.fullmatch(pattern, target) for target in targets)
+
+
+@pytest.mark.asyncio
+async def test_examples_show_the_actual_responses(stage):
+    assert PAGE.count("```http") == len(EXAMPLES)
+    for method, target, body, status, shown in EXAMPLES:
+        stage.node.leader = stage.node.name  # as if the client had followed the redirect
+        headers = {"content-type": "application/json"} if body else {}
+        async with stage.http.stream(method, target, content=body, headers=headers) as response:
+            assert int(status) == response.status_code, target
+            if shown.startswith("{"):
+                expected = json.loads(shown)
+                assert expected == reduced_to(expected, json.loads(await response.aread())), target
+            else:
+                assert await contains(response, shown), target
