@@ -89,6 +89,8 @@ class Connection(asyncio.Protocol):
     _lingering_since: float | None = None
     """When the last answer was given on a connection on which more may come; it is dropped."""
     _is_stopping: bool = False
+    _has_eof: bool = False
+    """Whether the client has closed its sending side."""
     is_paused: bool = False
     """Whether nothing more is read."""
     _is_due: bool = False
@@ -146,10 +148,19 @@ class Connection(asyncio.Protocol):
                 self._buffer += data
                 return
         self._buffer += data
+        if self._is_due and self._chunks is not None:
+            self._limit_buffer()  # chunks arrive faster than they are decoded
         self._go_on_soon()
 
-    def eof_received(self) -> None:
-        """Let the loop close the connection."""
+    def eof_received(self) -> bool:
+        """Return whether to keep the connection open for responses (RFC 9112 §9.6).
+
+        A half-close cannot be distinguished from a close. An event stream has no final response to
+        wait for, and the event loop does not support a half-close over TLS.
+        """
+        self._has_eof = True
+        self._service.reading.leave(self)
+        return self.wire is None and not self._is_streaming and self._has_pending_request
 
     def pause_writing(self) -> None:
         """Note when the client stopped reading."""
@@ -182,27 +193,43 @@ class Connection(asyncio.Protocol):
     def _go_on_soon(self) -> None:
         """Take the next request in a turn of its own, once none is under way."""
         if self.work is not None or self.unread_since is not None:
-            if len(self._buffer) > MAX_KEPT_BYTES and not self.is_paused:
-                self.is_paused = True
-                self.transport.pause_reading()
-                self._service.reading.leave(self)
+            self._limit_buffer()
         elif not self._is_due and self._buffer:
             self._is_due = True
             # Not from here: this may be called while the node is at work.
             self._loop.call_soon(self._service.api.fair.run, self.source, self._go_on)
 
+    def _limit_buffer(self) -> None:
+        """Stop reading while too much input is buffered."""
+        if len(self._buffer) > MAX_KEPT_BYTES and not self.is_paused:
+            self.is_paused = True
+            self.transport.pause_reading()
+            self._service.reading.leave(self)
+
+    @property
+    def _has_pending_request(self) -> bool:
+        """Whether a request is in progress, or buffered input is still to be parsed."""
+        is_blocked = self.unread_since is not None and bool(self._buffer)
+        return self.work is not None or self._is_due or is_blocked
+
+    def _close_after_eof(self) -> None:
+        """Close a half-closed connection once every complete request has its response."""
+        if self._has_eof and not self._has_pending_request:
+            self.transport.close()
+
     def _go_on(self) -> None:
         """Take what was kept, as far as one request."""
         self._is_due = False
         is_busy = self.work is not None or self.unread_since is not None
-        if is_busy or not self._buffer or self.transport.is_closing():
+        if is_busy or self.transport.is_closing():
             return
-        used = self._take(self._buffer)
+        used = self._take(self._buffer) if self._buffer else 0
         del self._buffer[:used]
         if used and self._buffer:
             self._go_on_soon()
         else:
             self._read_on()
+            self._close_after_eof()
 
     def _read_on(self) -> None:
         if self.is_paused and not self.transport.is_closing():
@@ -258,7 +285,7 @@ class Connection(asyncio.Protocol):
             self._chunks = ChunkedBody(body_limit(head.call.route))
         self._hold_room(head, fields.body_bytes)
         expected = b",".join(fields.values(b"expect")).lower()
-        if is_alone and expected == b"100-continue":
+        if is_alone and expected == b"100-continue" and not head.call.line.is_old:
             self.transport.write(CONTINUE)
 
     def _take_body(self, head: Head, data: bytes | bytearray) -> int:
@@ -281,7 +308,9 @@ class Connection(asyncio.Protocol):
         self._head = self._chunks = self._begun_at = self._idle_since = None
         line, options = head.call.line, head.sender.fields.connection
         if line.is_old:
-            self._connection = KEEP_ALIVE if b"keep-alive" in options else CLOSE
+            # An HTTP/1.0 proxy may have framed a chunked body differently (RFC 9112 §6.1).
+            is_kept = b"keep-alive" in options and not head.sender.fields.is_chunked
+            self._connection = KEEP_ALIVE if is_kept else CLOSE
         else:
             self._connection = CLOSE if b"close" in options else b""
         self._is_head_only = line.method == "HEAD"
@@ -332,6 +361,9 @@ class Connection(asyncio.Protocol):
 
     async def answer_stream(self, reply: StreamReply) -> None:
         """Answer with what is made meanwhile, no faster than the client reads."""
+        if self.transport.is_closing() or (self._has_eof and reply.run is not None):
+            self.transport.close()
+            return
         service = self._service
         service.api.counts[_OK] += 1
         self._is_streaming = True
@@ -386,6 +418,8 @@ class Connection(asyncio.Protocol):
         self._idle_since = self._loop.time()
         if self._buffer:
             self._go_on_soon()
+        elif self._has_eof:
+            self._close_after_eof()
 
     def _note_answered(self) -> None:
         if self._answered is not None:
@@ -411,7 +445,9 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether the client has all its answers, and nothing of another request has come."""
+        """Whether the connection is idle, or its client has probably disconnected."""
+        if self._has_eof:
+            return True
         begun_at = self._begun_at
         if begun_at is not None and self._loop.time() < begun_at + FIRST_REQUEST_S:
             return False

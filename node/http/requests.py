@@ -21,6 +21,8 @@ from bitnexus.node.api.shapes import Problem
 MAX_HEAD_BYTES: Final = 64 * 1024
 """How much of a request may be no body: line, header fields, chunk extensions, trailer fields."""
 HEAD_END: Final = b"\r\n\r\n"
+CHUNKS_PER_STEP: Final = 256
+"""How many chunks one call decodes: about half a millisecond of event-loop time."""
 
 _VERSIONS: Final = frozenset({b"1.1", b"1.0"})
 _LINE_END: Final = b"\r\n"
@@ -31,8 +33,8 @@ _LINE: Final = re.compile(
     rb"HTTP/([0-9]\.[0-9])" % (_TEXT, _TEXT, _TEXT, _TEXT)
 )
 """Method, authority, path, query and version (RFC 9112 §3)."""
-_CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,8})[ \t]*(?:;[^\r\n]*)?")
-_CHUNK_SIZE_DIGITS: Final = 8
+_CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})[ \t]*(?:;[^\r\n]*)?")
+_CHUNK_SIZE_DIGITS: Final = 16
 _HEAD_TOO_LARGE: Final = Problem(
     type=TYPE_PREFIX + "head-too-large",
     title="Too much beside the body",
@@ -78,7 +80,11 @@ class _Events:
         self.is_complete = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers.append((name.lower(), value))
+        # White space around a value is not part of it (RFC 9110 §5.5).
+        name, value = name.lower(), value.strip(b" \t")
+        if name == b"content-length":
+            value = value.lstrip(b"0") or b"0"  # `int` rejects thousands of digits
+        self.headers.append((name, value))
 
     def on_headers_complete(self) -> None:
         self.is_complete = True
@@ -119,10 +125,13 @@ def parse_fields(block: bytes) -> Fields:
     headers = tuple(events.headers)
     lengths = [int(value) for name, value in headers if name == b"content-length"]
     options = b",".join(value for name, value in headers if name == b"connection").lower()
+    codings = [value for name, value in headers if name == b"transfer-encoding"]
+    if codings and codings[-1].rpartition(b",")[2].strip().lower() != b"chunked":
+        raise not_http()  # the length of the body is unknown (RFC 9112 §6.3)
     return Fields(
         headers=headers,
         body_bytes=lengths[0] if lengths else 0,
-        is_chunked=any(name == b"transfer-encoding" for name, _ in headers),
+        is_chunked=bool(codings),
         connection=frozenset(option.strip() for option in options.split(b",")),
     )
 
@@ -153,23 +162,32 @@ class ChunkedBody:
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
-        self._chunks: list[bytes] = []
+        self._body = bytearray()
         self._extension_bytes = 0
-        self.size_bytes = 0
         self.is_whole = False
+
+    @property
+    def size_bytes(self) -> int:
+        """How many bytes of the body are decoded."""
+        return len(self._body)
 
     @property
     def body(self) -> bytes:
         """What has come of it."""
-        return b"".join(self._chunks)
+        return bytes(self._body)
 
     def take(self, data: bytes | bytearray) -> int:
-        """Take the whole chunks that `data` begins with; return how many bytes they were.
+        """Decode up to CHUNKS_PER_STEP complete chunks of `data`; return the bytes consumed.
 
         Raises ProblemError for a fault, and as soon as it is sure that there will be too much.
         """
         start = 0
-        while (line_end := data.find(_LINE_END, start, start + MAX_HEAD_BYTES)) >= 0:
+        for _ in range(CHUNKS_PER_STEP):
+            line_end = data.find(_LINE_END, start, start + MAX_HEAD_BYTES)
+            if line_end < 0:
+                if len(data) - start >= MAX_HEAD_BYTES:
+                    raise head_too_large()
+                break
             line = _CHUNK_LINE.fullmatch(data, start, line_end)
             if line is None:
                 raise not_http()
@@ -184,14 +202,11 @@ class ChunkedBody:
                 raise not_http()
             if len(data) < end:
                 return start
-            self._chunks.append(bytes(data[body_end - size : body_end]))
-            self.size_bytes += size
+            self._body += data[body_end - size : body_end]
             self._extension_bytes += max(0, line_end - start - _CHUNK_SIZE_DIGITS)
             if self._extension_bytes > MAX_HEAD_BYTES:
                 raise head_too_large()
             start = end
-        if len(data) - start >= MAX_HEAD_BYTES:
-            raise head_too_large()
         return start
 
     def _take_trailer(self, data: bytes | bytearray, line_bytes: int) -> int:

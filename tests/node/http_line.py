@@ -2,6 +2,8 @@
 
 import asyncio
 import re
+import socket
+import struct
 
 import pytest
 
@@ -37,6 +39,13 @@ async def until(condition):
             return
         await asyncio.sleep(0)
     pytest.fail("it never came to be so")
+
+
+def reset(writer):
+    """Close with a TCP reset. After a plain close the server still sends its pending response."""
+    linger = struct.pack("ii", 1, 0)
+    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+    writer.transport.abort()
 
 
 class Line:

@@ -13,7 +13,7 @@ from bitnexus.node.http import work
 from bitnexus.node.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.http.test_http_connections import Watch
-from tests.node.http_line import HOST, ID, STATUS, Line, submit, until
+from tests.node.http_line import HOST, ID, STATUS, Line, reset, submit, until
 
 __all__ = ["stage"]
 
@@ -119,7 +119,7 @@ async def test_submit_of_a_client_that_left_early_is_not_recorded(stage):
     for number, line in enumerate(lines):
         line.end.data_received(submit(body("alice", number)))
     await until(lambda: stage.node.calls)
-    await lines[2].close()
+    reset(lines[2].writer)
     await lines[2].end.gone
     (call,) = stage.node.calls
     assert [(call, 1)] == stage.node.abandoned
@@ -213,7 +213,7 @@ async def test_shared_read_ends_when_its_last_client_leaves(stage, monkeypatch):
         line.end.data_received(receipt_of(identifier))
     await waiting.wait()
     for line, is_last in zip(lines, (False, True), strict=True):
-        await line.close()
+        reset(line.writer)
         await line.end.gone
         await asyncio.sleep(0)  # a task that is cancelled ends in the next turn
         assert is_last is ended.is_set()
@@ -255,7 +255,7 @@ async def test_a_batch_forgets_who_has_left(stage, monkeypatch, request_bytes):
     for _ in range(5):
         await asyncio.sleep(0)
     watch = Watch(leaves.end)
-    await leaves.close()
+    reset(leaves.writer)
     del line, leaves
     await watch.expect_freed()
     gate.set()

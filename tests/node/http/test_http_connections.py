@@ -36,6 +36,7 @@ from tests.node.http_line import (
     WITH_ID,
     Line,
     let_pass,
+    reset,
     submit,
     until,
 )
@@ -290,7 +291,7 @@ async def test_a_submit_whose_client_is_gone_is_abandoned(stage, monkeypatch):
         gone.settle(0, Refusal(gone.ids[0], RefusalReason.UNKNOWN, "for a test"))
 
     monkeypatch.setattr(stage.node, "abandon", abandon)
-    await line.close()
+    reset(line.writer)
     await line.end.gone
     assert ([call], []) == (told, stage.faults)
     assert 'status="503"' not in (await stage.get("/metrics")).text
@@ -310,7 +311,7 @@ async def test_a_change_goes_on_without_its_client(stage, monkeypatch):
     line = await Line(stage).open()
     line.writer.write(b"DELETE /api/v1/cluster/members/node2 HTTP/1.1\r\n" + HOST + b"\r\n")
     await until(lambda: gate._waiters)
-    await line.close()
+    reset(line.writer)
     await line.end.gone
     gate.set()
     async with asyncio.timeout(5):
@@ -346,7 +347,7 @@ def test_a_client_that_resets_at_a_last_answer_is_no_fault(run):
             super().write(data)
             self.client.close()
 
-    async def reset():
+    async def scenario():
         async with api_stage() as stage:
             with socket.create_connection((stage.server.host, stage.server.port)) as client:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -359,7 +360,7 @@ def test_a_client_that_resets_at_a_last_answer_is_no_fault(run):
             assert [b"400"] == STATUS.findall(b"".join(end.transport.writes))
             assert [] == stage.faults
 
-    run(reset())
+    run(scenario())
 
 
 # Clients that ask for nothing, or too slowly
@@ -694,8 +695,7 @@ async def test_a_client_that_leaves_while_it_is_read_for_is_freed(
         del line
         writer.write(request_bytes)
         await waiting.wait()
-        writer.close()
-        await writer.wait_closed()
+        reset(writer)
         await watch.expect_freed()
     async with asyncio.timeout(4):
         await ended.wait()

@@ -111,7 +111,7 @@ def test_chunks_are_put_together_however_they_come(chunks, piece_bytes, extensio
         (b"x\r\n", 400),
         (b"-1\r\n", 400),
         (b"1 1\r\n", 400),
-        (b"123456789\r\n", 400),
+        (b"1" * 17 + b"\r\n", 400),
         (b"1\r\nab", 400),
         (b"1\r\na\n", 400),
         (b"0\r\nA : b\r\n\r\n", 400),

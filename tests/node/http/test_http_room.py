@@ -9,7 +9,7 @@ from bitnexus.node.http.buffer_limits import RATE_GRACE_S
 from bitnexus.node.http.connection import ARRIVAL_TIMEOUT_S, ROOMLESS_BYTES
 from bitnexus.node.http.service import ROOM_SHARE_BYTES
 from tests.node.api_fixture import TRANSACTIONS, stage
-from tests.node.http_line import GOOD, LIVE, STATUS, let_pass, until
+from tests.node.http_line import GOOD, LIVE, STATUS, let_pass, reset, until
 
 __all__ = ["stage"]
 
@@ -147,7 +147,7 @@ async def test_a_connection_that_is_gone_holds_no_room(stage):
         connection = await connection_of(stage)
         await until(lambda: bool(connection._buffer))
         assert size == connection._service.room.used_bytes
-        senders.writers[0].transport.abort()
+        reset(senders.writers[0])
         await connection.gone
         stage.node.gate.set()
         await stage.post(GOOD)

@@ -17,7 +17,7 @@ from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.api_fixture import stage
 from tests.node.http.test_http_handshakes import LIVE as ASKED
 from tests.node.http.test_http_handshakes import Client
-from tests.node.http_line import LIVE, LONG, Line, submit, until
+from tests.node.http_line import LIVE, LONG, Line, reset, submit, until
 
 __all__ = ["stage"]
 
@@ -77,7 +77,7 @@ async def test_clients_that_go_at_one_moment_are_noticed_in_turns(stage, lines, 
         line.writer.write(submit())
     await until(lambda: all(line.end.work is not None for line in lines))
     for line in lines:
-        line.writer.transport.abort()
+        reset(line.writer)
     gone = asyncio.gather(*(line.end.gone for line in lines))
     assert AT_WILL + IN_TURN + 1 >= await most_in_a_turn("connection_lost", gone, monkeypatch)
     known = stage.server.service.reading
