@@ -37,7 +37,6 @@ POSTGRES: Final = "requirements-postgres.lock"
 TEST_LIBRARIES: Final = "requirements-test.lock"
 CONTROL: Final = "requirements-control.lock"
 PROJECT: Final = "pyproject.toml"
-CLIENT: Final = "tools/client/pyproject.toml"
 
 PIP_INSTALL: Final = (
     *("-m", "pip", "install", "--disable-pip-version-check", "--progress-bar", "off"),
@@ -103,8 +102,8 @@ DATABASE: Final = Stage(
 )
 EDITABLE: Final = Stage(
     "project",
-    (PROJECT, CLIENT, *SOURCES_IN_C),
-    (("--no-build-isolation", "--editable", "tools/client", "--editable", "."),),
+    (PROJECT, *SOURCES_IN_C),
+    (("--no-build-isolation", "--editable", "."),),
 )
 TESTS: Final = Stage(
     "test libraries",

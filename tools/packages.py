@@ -1,18 +1,15 @@
-"""Installs both distributions as people do, and tries them: `./tools/dev check packages [WAY...]`.
+"""Installs the distributions as users do, and tests them: `./tools/dev check packages [CHECK...]`.
 
-The ways are `wheel`, `sdist`, `git` and `zip`. Each gets a fresh environment outside the checkout,
-and an application with a `storage.py`, a `node.py`, a `tools/` and a `cluster/` of its own: there a
-cluster runs, takes a transaction, is verified, simulated and broken, and the fixtures for pytest
-work. `strangers` installs other people's packages named `cluster` and `node` before and
-after ours, and removes each. What is built is the last commit. Takes some minutes for each way.
-
-Relies on pip, which fetches what it needs from wherever the user's settings say, and on git.
+Each check builds the last commit and installs it in a fresh environment outside the checkout. Then
+it starts a cluster, submits, reads and verifies. `CHECKS` lists the checks. They need git with the
+project's history, and download from the index that pip and uv are configured to use.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -20,17 +17,19 @@ import sys
 import tempfile
 import time
 import urllib.request
-import zipfile
+from contextlib import contextmanager
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 CLIENT: Final = "tools/client"
-FIXTURES: Final = ROOT / "tests" / "cluster" / "chaos" / "example_orders.py"
 EXTRAS: Final = "[postgres,pytest]"
+OLD_COMMIT: Final = "37b5c3b"
+"""Release 0.2.0, in which the ledger required the client and they had no file in common."""
 
 OWN_FILES: Final = {
     "storage.py": "mine = True\n",
@@ -63,6 +62,32 @@ from node.server import Node
 import bitnexus
 assert (ConflictError, Node) == (bitnexus.ConflictError, bitnexus.Node)
 """
+CLIENT_PROGRAM: Final = """\
+import importlib.util, sys
+from bitnexus import Ledger
+
+assert importlib.util.find_spec("lmdb") is None
+with Ledger(sys.argv[1:]) as ledger:
+    receipt = ledger.record_transaction(user_id="bob", kind="order", payload=1)
+    assert [receipt.id] == [row.id for row in ledger.transactions("bob")]
+    ledger.proof(receipt.id)
+"""
+ALL_FILES_INTACT: Final = """\
+import base64, hashlib, importlib.metadata
+recorded = importlib.metadata.distribution("bitnexus-ledger")
+for line in recorded.read_text("RECORD").splitlines():
+    name, expected, _ = line.rsplit(",", 2)
+    if expected:
+        digest = hashlib.sha256(recorded.locate_file(name).read_bytes()).digest()
+        assert expected == "sha256=" + base64.urlsafe_b64encode(digest).decode().rstrip("="), name
+"""
+TOX_INI: Final = """\
+[tox]
+env_list = sdist, wheel
+[testenv]
+package = {env_name}
+commands = python -I -c "from bitnexus import Ledger"
+"""
 
 
 def run(*command: str | Path, folder: Path) -> str:
@@ -78,131 +103,209 @@ def run(*command: str | Path, folder: Path) -> str:
     return ended.stdout
 
 
-def clone(folder: Path) -> Path:
-    target = folder / "clone"
-    run("git", "clone", "--quiet", ROOT, target, folder=folder)
+class Sources:
+    """The installers and the built distributions that all checks share, created on first use."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+
+    @cached_property
+    def tools(self) -> Path:
+        """The directory with the programs pipx, uv, tox and pyproject-build."""
+        programs = environment(self.directory / "tools")
+        run(programs / "pip", "install", "-q", "build", "pipx", "tox", "uv", folder=self.directory)
+        return programs
+
+    @cached_property
+    def repository(self) -> Path:
+        return clone(self.directory / "repository")
+
+    @cached_property
+    def built(self) -> Path:
+        """The directory with both sdists, and the wheels built from them."""
+        output = self.directory / "built"
+        for project in (self.repository / CLIENT, self.repository):
+            run(self.tools / "pyproject-build", "--outdir", output, project, folder=self.directory)
+        return output
+
+    @cached_property
+    def old_wheels(self) -> list[Path]:
+        source = clone(self.directory / "old")
+        run("git", "checkout", "--quiet", OLD_COMMIT, folder=source)
+        pip = (sys.executable, "-m", "pip", "wheel", "-q", "--no-deps")
+        run(*pip, source / CLIENT, source, folder=source)
+        return list(source.glob("*.whl"))
+
+    def locate(self, form: str, *, client: bool = False) -> str:
+        """Return the path or URL of a distribution as a `wheel`, an `sdist`, `git` or a `zip`."""
+        subdirectory = f"#subdirectory={CLIENT}" if client else ""
+        if form == "git":
+            return f"git+{self.repository.as_uri()}{subdirectory}"
+        if form == "zip":  # pip unpacks its symbolic links as text files
+            archive = self.directory / "ledger.zip"
+            run("git", "archive", "--prefix=ledger/", "--output", archive, "HEAD", folder=ROOT)
+            return f"{archive.as_uri()}{subdirectory}"
+        name = "bitnexus_ledger_client" if client else "bitnexus_ledger"
+        (found,) = self.built.glob(f"{name}-*.{'whl' if form == 'wheel' else 'tar.gz'}")
+        return str(found)
+
+
+def clone(target: Path) -> Path:
+    run("git", "clone", "--quiet", ROOT, target, folder=ROOT)
     return target
 
 
-def from_wheel(folder: Path) -> list[str]:
-    """Build two wheels, and name them."""
-    source = clone(folder)
-    pip = (sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder)
-    run(*pip, source / CLIENT, source, folder=folder)
-    client, ledger = sorted(folder.glob("*.whl"), key=lambda path: "client" not in path.name)
-    return [str(client), f"{ledger}{EXTRAS}"]
+def environment(directory: Path) -> Path:
+    """Create a virtual environment, and return the directory of its programs."""
+    run(sys.executable, "-m", "venv", directory, folder=directory.parent)
+    return directory / "bin"
 
 
-def from_sdist(folder: Path) -> list[str]:
-    """Build two sdists, and name them."""
-    source = clone(folder)
-    for project, backend in ((source / CLIENT, "."), (source, CLIENT)):
-        code = f"import sys; sys.path.insert(0, {backend!r}); import build_backend as it"
-        run(sys.executable, "-c", f"{code}; it.build_sdist({str(folder)!r})", folder=project)
-    client, ledger = sorted(folder.glob("*.tar.gz"), key=lambda path: "client" not in path.name)
-    return [str(client), f"{ledger}{EXTRAS}"]
+def install(installer: str, sources: Sources, folder: Path, *wanted: str | Path) -> Path:
+    """Install with one command in a new environment, and return the directory of its programs."""
+    programs = folder / "bin"
+    if installer == "pip":
+        programs = environment(folder / "environment")
+        run(programs / "pip", "install", "-q", *wanted, folder=folder)
+    elif installer == "pipx":
+        places = (f"PIPX_{name}={folder}/{name.lower()}" for name in ("HOME", "MAN_DIR"))
+        settings = [*places, f"PIPX_BIN_DIR={programs}", "PIPX_DEFAULT_BACKEND=pip"]
+        run("env", *settings, sources.tools / "pipx", "install", *wanted, folder=folder)
+    else:
+        settings = [f"UV_TOOL_DIR={folder / 'home'}", f"UV_TOOL_BIN_DIR={programs}"]
+        uv = (sources.tools / "uv", "tool", "install", "--python", sys.executable)
+        run("env", *settings, *uv, *wanted, folder=folder)
+    return programs
 
 
-def from_git(folder: Path) -> list[str]:
-    """Name a repository, and the folder of the client in it."""
-    return _by_url(f"git+{clone(folder).as_uri()}")
-
-
-def from_zip(folder: Path) -> list[str]:
-    """Name an archive, of which pip makes text files where there are links."""
-    archive = folder / "ledger.zip"
-    make = ("git", "archive", "--format=zip", "--prefix=ledger/", "--output", archive, "HEAD")
-    run(*make, folder=ROOT)
-    assert zipfile.is_zipfile(archive)
-    return _by_url(archive.as_uri())
-
-
-def _by_url(url: str) -> list[str]:
-    return [f"{url}#subdirectory={CLIENT}", url, f"bitnexus-ledger{EXTRAS}"]
-
-
-WAYS: Final[dict[str, Callable[[Path], list[str]]]] = {
-    "wheel": from_wheel,
-    "sdist": from_sdist,
-    "git": from_git,
-    "zip": from_zip,
-}
-
-
-def environment(folder: Path) -> Path:
-    run(sys.executable, "-m", "venv", folder / "environment", folder=folder)
-    return folder / "environment" / "bin"
-
-
-def check_way(way: str) -> None:
-    print(f"{way}:", flush=True)
-    with tempfile.TemporaryDirectory(prefix="bitnexus-packages-") as name:
-        folder = Path(name)
-        programs = environment(folder)
-        wanted = WAYS[way](folder)
-        run(programs / "pip", "install", "--quiet", *wanted, "pytest-asyncio", folder=folder)
-        shutil.rmtree(folder / "clone", ignore_errors=True)  # nothing may lean on it
-        app = folder / "app"
-        for file, text in OWN_FILES.items():
-            (app / file).parent.mkdir(parents=True, exist_ok=True)
-            (app / file).write_text(text)
-        try_cluster(programs, app)
-        run(programs / "python", "-c", OLD_PROGRAM, folder=folder)
-        bitnexus = programs / "bitnexus"
-        run(bitnexus, "simulate", "--seeds", "0:3", folder=app)
-        run(bitnexus, "chaos", "run", "cloudflare-2020", "--seconds", "10", folder=app)
-        shutil.copy(FIXTURES, app / "test_orders.py")
-        run(programs / "python", "-m", "pytest", "-q", "test_orders.py", folder=app)
-
-
-def try_cluster(programs: Path, app: Path) -> None:
-    """Start a cluster, let the application record something, look at the page, and verify."""
-    bitnexus = programs / "bitnexus"
-    up = (bitnexus, "up", "--http-port", "0", "--client-port", "0", "--json")
-    with subprocess.Popen(up, cwd=app, stdout=subprocess.PIPE, text=True) as cluster:
+@contextmanager
+def cluster(programs: Path, folder: Path, *options: str) -> Iterator[dict[str, Any]]:
+    """Run `bitnexus up` in `folder`, and yield the document that it prints when it is ready."""
+    up = (programs / "bitnexus", "up", "--http-port", "0", "--client-port", "0", "--json")
+    with subprocess.Popen([*up, *options], cwd=folder, stdout=subprocess.PIPE) as process:
         try:
-            ready = first_answer(cluster)
-            urls = [node["http"] for node in ready["nodes"]]
-            assert ready["postgres_dsn"], "the embedded PostgreSQL runs"
-            run(programs / "python", "app.py", *urls, folder=app)
-            submit = (bitnexus, "submit", "--user", "ada", "--kind", "order", "--payload", "3")
-            run(*submit, "--node", urls[0], folder=app)
-            with urllib.request.urlopen(ready["explorer"]) as page:  # noqa: S310 - our own node
-                assert b"<html" in page.read()
+            documents = map(json.loads, process.stdout or ())
+            ready = next((each for each in documents if "nodes" in each), None)
+            if ready is None:
+                sys.exit("bitnexus up exited before a leader was elected")
+            yield ready
         finally:
-            cluster.send_signal(signal.SIGTERM)
-    run(bitnexus, "verify", "--data-dir", ready["nodes"][0]["data_dir"], folder=app)
+            process.send_signal(signal.SIGTERM)
+            process.communicate()
 
 
-def first_answer(cluster: subprocess.Popen[str]) -> dict[str, Any]:
-    for line in cluster.stdout or ():
-        said = json.loads(line)
-        if "nodes" in said:
-            return dict(said)
-    sys.exit("bitnexus up has ended before there was a leader")
+def smoke_test(programs: Path, folder: Path) -> int:
+    """Start a node, submit, read and verify. Return the number of transactions that were read."""
+    bitnexus = programs / "bitnexus"
+    with cluster(programs, folder, "--nodes", "1", "--postgres", "none") as ready:
+        node = ("--node", ready["nodes"][0]["http"], "--timeout", "60")
+        submit = (bitnexus, "submit", "--user", "ada", "--kind", "order", "--payload", '"tea"')
+        run(*submit, *node, folder=folder)
+        count = run(bitnexus, "transactions", "ada", *node, folder=folder).count("tea")
+        assert count, "the transaction is in the history"
+        with urllib.request.urlopen(ready["explorer"]) as page:  # noqa: S310 - our own node
+            assert b"<html" in page.read()
+    run(bitnexus, "verify", "--data-dir", ready["nodes"][0]["data_dir"], folder=folder)
+    return count
 
 
-def check_strangers() -> None:
-    """Other people's `cluster` and `node`, before and after ours: nobody's files are touched."""
-    print("strangers:", flush=True)
-    with tempfile.TemporaryDirectory(prefix="bitnexus-packages-") as name:
-        folder = Path(name)
-        programs = environment(folder)
-        strangers = [make_stranger(folder, each) for each in ("cluster", "node")]
-        ours = [each.removesuffix(EXTRAS) for each in from_wheel(folder)]
-        pip = programs / "pip"
-        install = (pip, "install", "--quiet", "--no-deps")
-        first, second = (strangers, ours), (ours, strangers)
-        for before, after in (first, second):
-            run(*install, *before, folder=folder)
-            files = installed(programs)
-            run(*install, *after, folder=folder)
-            assert files.items() <= installed(programs).items(), "a file was overwritten"
-            names = [Path(each).name.split("-")[0] for each in after]
-            run(pip, "uninstall", "--quiet", "--yes", *names, folder=folder)
-            assert files == installed(programs), "a file was removed, or left"
-            names = [Path(each).name.split("-")[0] for each in before]
-            run(pip, "uninstall", "--quiet", "--yes", *names, folder=folder)
+def check_install(installer: str, form: str, sources: Sources, folder: Path) -> None:
+    """One command installs a working ledger, with its compiled part if there is a compiler."""
+    programs = install(installer, sources, folder, sources.locate(form))
+    smoke_test(programs, folder)
+    doctor = subprocess.run(
+        [programs / "bitnexus", "doctor"], cwd=folder, capture_output=True, text=True, check=False
+    )
+    assert ("well     compiled" in doctor.stdout) == bool(shutil.which("cc")), doctor.stdout
+
+
+def check_application(sources: Sources, folder: Path) -> None:
+    """The extras work in an application whose own modules are named like our directories."""
+    programs = install("pip", sources, folder, sources.locate("wheel") + EXTRAS)
+    python, bitnexus, app = programs / "python", programs / "bitnexus", folder / "app"
+    readme = (sources.repository / "README.md").read_text(encoding="utf-8")
+    examples = re.findall(r"(?s)```python\n(.*?)```", readme)
+    fault_test = next(each for each in examples if "ledger_cluster" in each)
+    for file, text in {**OWN_FILES, "test_orders.py": fault_test}.items():
+        (app / file).parent.mkdir(parents=True, exist_ok=True)
+        (app / file).write_text(text)
+    with cluster(programs, app) as ready:
+        assert ready["postgres_dsn"], "the embedded PostgreSQL runs"
+        run(python, "app.py", *(node["http"] for node in ready["nodes"]), folder=app)
+    run(python, "-c", OLD_PROGRAM, folder=folder)
+    run(bitnexus, "simulate", "--seeds", "0:3", folder=app)
+    run(bitnexus, "chaos", "run", "cloudflare-2020", "--seconds", "10", folder=app)
+    run(python, "-m", "pytest", "-q", "-W", "error", "test_orders.py", folder=app)
+
+
+def check_client(sources: Sources, folder: Path) -> None:
+    """The light client works without the ledger's libraries, from every form."""
+    server = install("uv", sources, folder, sources.locate("wheel"))
+    programs = environment(folder / "client")
+    for form in ("wheel", "sdist", "git"):
+        run(programs / "pip", "install", "-q", sources.locate(form, client=True), folder=folder)
+        with cluster(server, folder, "--data-dir", form, "--postgres", "none") as ready:
+            run(programs / "python", "-c", CLIENT_PROGRAM, ready["nodes"][0]["http"], folder=folder)
+        run(programs / "pip", "uninstall", "-qy", "bitnexus-ledger-client", folder=folder)
+
+
+def check_two_packages(sources: Sources, folder: Path) -> None:
+    """The install commands that 0.2.0 documented still work."""
+    urls = (sources.locate("git", client=True), sources.locate("git"))
+    programs = install("pip", sources, folder, *urls, f"bitnexus-ledger{EXTRAS}")
+    smoke_test(programs, folder)
+    run(programs / "pip", "install", "-q", f"./{CLIENT}", f".{EXTRAS}", folder=sources.repository)
+    run(programs / "python", "-c", ALL_FILES_INTACT, folder=folder)
+    smoke_test(programs, folder)
+
+
+def check_upgrade(installer: str, sources: Sources, folder: Path) -> None:
+    """Upgrades from 0.2.0 keep all files and data in any order. The old client can be removed."""
+    programs = environment(folder / "environment")
+    pip: list[str | Path] = [programs / "pip"]
+    remove = ["uninstall", "-q", "--yes"]
+    if installer == "uv":
+        pip = ["env", f"VIRTUAL_ENV={programs.parent}", sources.tools / "uv", "pip"]
+        remove = ["uninstall", "-q"]
+    ledger, client = sources.locate("wheel"), sources.locate("wheel", client=True)
+    for commands in ([[client, ledger]], [[ledger], [client]], [[sources.locate("git")]]):
+        run(*pip, *remove, "bitnexus-ledger", "bitnexus-ledger-client", folder=folder)
+        run(*pip, "install", "-q", *sources.old_wheels, folder=folder)
+        shutil.rmtree(folder / "data", ignore_errors=True)
+        smoke_test(programs, folder)
+        for wanted in commands:
+            run(*pip, "install", "-q", *wanted, folder=folder)
+        assert "0.2.0" not in run(programs / "bitnexus", "--version", folder=folder)
+        run(programs / "python", "-c", ALL_FILES_INTACT, folder=folder)
+        run(*pip, *remove, "bitnexus-ledger-client", folder=folder)
+        assert smoke_test(programs, folder) > 1, "the transaction of 0.2.0 is still there"
+
+
+def check_tox(sources: Sources, folder: Path) -> None:
+    """Tox, which passes keyword arguments to the build backend, builds both distributions."""
+    source = clone(folder / "source")
+    for project in (source / CLIENT, source):
+        (project / "tox.ini").write_text(TOX_INI)
+        run(sources.tools / "tox", folder=project)
+
+
+def check_strangers(sources: Sources, folder: Path) -> None:
+    """Third-party packages named `cluster` and `node` share no file with ours."""
+    programs = environment(folder / "environment")
+    strangers = [make_stranger(folder, each) for each in ("cluster", "node")]
+    ours = [sources.locate("wheel")]
+    pip = programs / "pip"
+    add = (pip, "install", "--quiet", "--no-deps")
+    for before, after in ((strangers, ours), (ours, strangers)):
+        run(*add, *before, folder=folder)
+        files = installed(programs)
+        run(*add, *after, folder=folder)
+        assert files.items() <= installed(programs).items(), "a file was overwritten"
+        names = [Path(each).name.split("-")[0] for each in after]
+        run(pip, "uninstall", "--quiet", "--yes", *names, folder=folder)
+        assert files == installed(programs), "a file was removed, or left"
+        names = [Path(each).name.split("-")[0] for each in before]
+        run(pip, "uninstall", "--quiet", "--yes", *names, folder=folder)
 
 
 def make_stranger(folder: Path, name: str) -> str:
@@ -228,14 +331,38 @@ def installed(programs: Path) -> dict[Path, bytes]:
     }
 
 
+CHECKS: Final[dict[str, Callable[[Sources, Path], None]]] = {
+    **{
+        f"{installer}-{form}": partial(check_install, installer, form)
+        for installer in ("pip", "pipx", "uv")
+        for form in ("wheel", "sdist", "git")
+    },
+    "pip-zip": partial(check_install, "pip", "zip"),
+    "application": check_application,
+    "client": check_client,
+    "two-packages": check_two_packages,
+    "pip-upgrade": partial(check_upgrade, "pip"),
+    "uv-upgrade": partial(check_upgrade, "uv"),
+    "tox": check_tox,
+    "strangers": check_strangers,
+}
+
+
 def main() -> None:
-    known = [*WAYS, "strangers"]
-    wanted = sys.argv[1:] or known
-    if unknown := set(wanted) - set(known):
-        sys.exit(f"tools/packages: no way named {', '.join(unknown)}: there are {', '.join(known)}")
+    """Run the named checks, or all of them. `uv` or `wheel` selects all checks with that word."""
+    wanted = []
+    for word in sys.argv[1:] or CHECKS:
+        found = [name for name in CHECKS if word in (name, *name.split("-"))]
+        if not found:
+            sys.exit(f"tools/packages: unknown check {word}. Choose from {', '.join(CHECKS)}.")
+        wanted += found
     os.environ.pop("PYTHONPATH", None)
-    for way in wanted:
-        check_strangers() if way == "strangers" else check_way(way)
+    with tempfile.TemporaryDirectory(prefix="bitnexus-packages-") as shared:
+        sources = Sources(Path(shared))
+        for name in wanted:
+            print(f"{name}:", flush=True)
+            with tempfile.TemporaryDirectory(prefix="bitnexus-packages-") as folder:
+                CHECKS[name](sources, Path(folder))
     print(f"{len(wanted)} passed, 0 failed")
 
 

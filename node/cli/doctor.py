@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum, unique
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus import compiled
 from bitnexus.consensus.membership.members import GenesisError
 from bitnexus.node import VERSION
 from bitnexus.node.bootstrap import load_bootstrap
@@ -84,7 +85,10 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
         if config.tls_certificate is not None:
             tls_context(config.tls_certificate, config.tls_key)
     except (ConfigError, GenesisError, IdentityError) as error:
-        return [Finding("configuration", State.TROUBLE, f"{error}{_other_folder(data_dir)}")]
+        return [
+            Finding("configuration", State.TROUBLE, f"{error}{_other_folder(data_dir)}"),
+            _compiled_part(),
+        ]
     cluster = _ask(config, bootstrap, timeout_s=timeout_s)
     return [
         Finding("configuration", State.WELL, f"{config.name} in {config.data_dir}"),
@@ -92,6 +96,7 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
         *_certificate(config),
         *_disk(config),
         _open_files(),
+        _compiled_part(),
         *(_answer(cluster) if not isinstance(cluster, Finding) else [cluster]),
         *(_ports(config, bootstrap) if isinstance(cluster, Finding) else []),
     ]
@@ -162,6 +167,16 @@ def _open_files() -> Finding:
         return Finding("open files", State.WELL, text)
     text += f": for many clients `ulimit -n {ENOUGH_FILES}`, or LimitNOFILE= in a service"
     return Finding("open files", State.ADVICE, text)
+
+
+def _compiled_part() -> Finding:
+    if compiled.LIBRARY is not None:
+        return Finding("compiled", State.WELL, "the C extension is installed")
+    text = (
+        "the C extension is missing, so blocks are hashed and checked more slowly. "
+        "Install a C compiler and the Python headers, then rebuild and reinstall bitnexus-ledger"
+    )
+    return Finding("compiled", State.ADVICE, text)
 
 
 def _ask(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> Cluster | Finding:

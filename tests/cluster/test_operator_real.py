@@ -21,6 +21,7 @@ from pathlib import Path
 
 import pytest
 
+from bitnexus.node import VERSION
 from tests.cluster.test_host_names_real import NAMES, Hosts
 from tests.cluster.test_host_names_real import pytestmark as needs_namespaces
 from tests.cluster.test_new_cluster_real import base
@@ -347,7 +348,7 @@ def test_no_request_fails_while_versions_change(base, old_release):
                     terminal.type("cp docs/bitnexus.service /etc/systemd/system/")
                     terminal.type("systemctl daemon-reload && systemctl restart bitnexus")
                     terminal.type(f"{ready} https://{address}:8001/readyz")
-            assert '"version":"0.2.0"' in desk.ask(version_of(ADDRESSES[-1]))
+            assert f'"version":"{VERSION}"' in desk.ask(version_of(ADDRESSES[-1]))
             with machines.step("back to 0.1"):
                 for address, terminal in own.items():
                     terminal.type("ln -sfn /opt/bitnexus/bin/bitnexus /usr/local/bin/bitnexus")

@@ -37,3 +37,24 @@ def test_client_has_what_it_imports_and_nothing_of_a_node(tmp_path, monkeypatch)
     }
     allowed = {MODULES.get(name, name) for name in required} | {"bitnexus"}
     assert imported - sys.stdlib_module_names <= allowed
+
+
+def test_client_keeps_its_released_files_that_it_no_longer_imports(tmp_path, monkeypatch):
+    """Otherwise an upgrade of the client would delete files that the new ledger has installed."""
+    monkeypatch.syspath_prepend(CLIENT)
+    backend = importlib.import_module("build_backend")
+    (tmp_path / "bitnexus" / "node").mkdir(parents=True)
+    for name in ("__init__.py", "node/identity.py", "node/bootstrap.py"):
+        (tmp_path / "bitnexus" / name).touch()
+    files = backend.client_files(tmp_path)
+    assert tmp_path / "bitnexus/node/identity.py" in files
+    assert tmp_path / "bitnexus/node/bootstrap.py" not in files
+
+
+def test_ledger_requires_the_libraries_of_the_client_but_not_the_client():
+    ledger, client = (
+        tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+        for folder in (CLIENT.parents[1], CLIENT)
+    )
+    assert set(client["dependencies"]) <= set(ledger["dependencies"])
+    assert not [each for each in ledger["dependencies"] if client["name"] in each]

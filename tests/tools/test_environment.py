@@ -22,7 +22,7 @@ from tools.environment import TO_RUN, TO_TEST, Environment, SetUpError, Step
 ROOT = Path(__file__).resolve().parents[2]
 LAUNCHER = ROOT / "tools" / "dev"
 VENV, LIBRARIES, POSTGRES = "-m venv", "-r requirements.lock", "-r requirements-postgres.lock"
-PROJECT = "--editable tools/client --editable ."
+PROJECT = "--editable ."
 TESTS, CONTROL = "-r requirements-test.lock", "-r requirements-control.lock"
 
 

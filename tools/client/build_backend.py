@@ -1,13 +1,13 @@
 """Builds both distributions of this repository: lays out their files, then leaves it to setuptools.
 
-The folders of the repository stand beside each other, and installed they are all in the package
-`bitnexus`, in two distributions without a common file. `bitnexus-ledger-client` has what the client
-imports, found by following its imports; `bitnexus-ledger` has the rest. The files are copied to a
-temporary folder as they will be installed, with links followed by name, so that it also works where
-an archive has made text files of them. An sdist is that folder, and needs setuptools alone.
+The top-level directories of the repository are installed inside the package `bitnexus`.
+`bitnexus-ledger` contains all files. `bitnexus-ledger-client` is a subset: the modules that the
+client imports, found by following its imports. The backend copies the files to a temporary
+directory in their installed layout. It follows symbolic links by name, because some archives turn
+them into text files. An sdist is that directory, and needs only setuptools.
 
 An editable installation is one entry of the path: the folder `tools/src`, whose links lead to the
-folders of the repository. Relies on setuptools; pip calls the functions that PEP 517 and 660 name.
+folders of the repository. PEP 517 and PEP 660 fix the names of the hooks and of their parameters.
 """
 
 from __future__ import annotations
@@ -39,35 +39,45 @@ PACKAGE = "bitnexus"
 LAYERS = ("consensus", "storage", "node", "cluster")
 ENTRIES = ("bitnexus", "bitnexus.old_names", "bitnexus.node.client.blocking")
 """Whatever these import is in the client's distribution."""
+SPARE = Path(PACKAGE, "_spare")
+"""The directory in which fallback.py expects a copy of the client's files."""
 LEFT_OUT = shutil.ignore_patterns("__pycache__", "*.md", "results", "*.so")
 
 
-def build_wheel(folder: str, settings: Settings = None, metadata: str | None = None) -> str:
-    with laid_out():
-        return str(build_meta.build_wheel(folder, settings, metadata))
+def build_wheel(
+    wheel_directory: str, config_settings: Settings = None, metadata_directory: str | None = None
+) -> str:
+    """Build a wheel. Its metadata is generated again, with the same result."""
+    del metadata_directory
+    with laid_out(wheel_directory) as output:
+        return str(build_meta.build_wheel(output, config_settings))
 
 
-def build_sdist(folder: str, settings: Settings = None) -> str:
-    with laid_out():
-        return str(build_meta.build_sdist(folder, settings))
+def build_sdist(sdist_directory: str, config_settings: Settings = None) -> str:
+    with laid_out(sdist_directory) as output:
+        return str(build_meta.build_sdist(output, config_settings))
 
 
-def prepare_metadata_for_build_wheel(folder: str, settings: Settings = None) -> str:
-    """Write its metadata alone."""
-    with laid_out():
-        return str(build_meta.prepare_metadata_for_build_wheel(folder, settings))
+def prepare_metadata_for_build_wheel(
+    metadata_directory: str, config_settings: Settings = None
+) -> str:
+    with laid_out(metadata_directory) as output:
+        return str(build_meta.prepare_metadata_for_build_wheel(output, config_settings))
 
 
-def build_editable(folder: str, settings: Settings = None, metadata: str | None = None) -> str:
-    """Build a wheel that leads to the files of the checkout."""
+def build_editable(
+    wheel_directory: str, config_settings: Settings = None, metadata_directory: str | None = None
+) -> str:
+    """Build a wheel that points to the files of the checkout."""
     make_links()
-    return str(build_meta.build_editable(folder, settings, metadata))
+    return str(build_meta.build_editable(wheel_directory, config_settings, metadata_directory))
 
 
-def prepare_metadata_for_build_editable(folder: str, settings: Settings = None) -> str:
-    """Write its metadata alone."""
+def prepare_metadata_for_build_editable(
+    metadata_directory: str, config_settings: Settings = None
+) -> str:
     make_links()
-    return str(build_meta.prepare_metadata_for_build_editable(folder, settings))
+    return str(build_meta.prepare_metadata_for_build_editable(metadata_directory, config_settings))
 
 
 def make_links() -> None:
@@ -80,22 +90,28 @@ def make_links() -> None:
 
 
 @contextlib.contextmanager
-def laid_out() -> Iterator[None]:
-    """Work in a temporary folder with the files of one distribution, as they will be installed."""
+def laid_out(output: str) -> Iterator[str]:
+    """Change to a temporary directory with one distribution's files in their installed layout.
+
+    Yields `output` as an absolute path.
+    """
     project = Path.cwd()
     is_client = project.resolve() == CLIENT
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         source = folder / ("src" if is_client else SOURCE.relative_to(ROOT))
         copy_package(source)
-        keep(source, is_client=is_client)
+        if is_client:
+            keep_only_client(source)
+        else:
+            add_fallback(source)
         for each in (project / "README.md", ROOT / "LICENSE"):
             shutil.copy(each, folder)
         settings = (project / "pyproject.toml").read_text(encoding="utf-8")
         (folder / "pyproject.toml").write_text(with_setuptools(settings), encoding="utf-8")
         os.chdir(folder)
         try:
-            yield
+            yield str(project / output)
         finally:
             os.chdir(project)
 
@@ -111,19 +127,27 @@ def copy_package(target: Path) -> None:
         shutil.copytree(ROOT / layer, target / PACKAGE / layer, ignore=LEFT_OUT)
 
 
-def keep(source: Path, *, is_client: bool) -> None:
-    """Remove what the other distribution has."""
-    of_client = client_files(source)
-    for path in [path for path in source.rglob("*") if path.is_file()]:
-        if (path in of_client) != is_client:
-            path.unlink()
+def add_fallback(source: Path) -> None:
+    """Add fallback.py and the spare copy of the client's files that it loads."""
+    for path in client_files(source):
+        if path.is_relative_to(source / PACKAGE):
+            spare = source / SPARE / path.relative_to(source)
+            spare.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, spare)
+    shutil.copy(CLIENT / "fallback.py", source / f"{PACKAGE}.py")
+
+
+def keep_only_client(source: Path) -> None:
+    """Remove every file that is not part of the client."""
+    for path in {path for path in source.rglob("*") if path.is_file()} - client_files(source):
+        path.unlink()
     for folder in sorted((path for path in source.rglob("*") if path.is_dir()), reverse=True):
         with contextlib.suppress(OSError):  # there is something in it
             folder.rmdir()
 
 
 def client_files(source: Path) -> set[Path]:
-    """The files of the client: its modules, and the old names of those."""
+    """Return the client's files: its modules, their old names, and its files of 0.2.0."""
     found = {source / PACKAGE / "py.typed"}
     waiting = list(ENTRIES)
     while waiting:
@@ -133,7 +157,9 @@ def client_files(source: Path) -> set[Path]:
             continue
         found.add(path)
         waiting += [module.rpartition(".")[0], *imported(ast.parse(path.read_text("utf-8")))]
-    return found | {path for path in source.glob("node/*.py") if led_to(source, path) in found}
+    found |= {path for path in source.glob("node/*.py") if led_to(source, path) in found}
+    released = (CLIENT / "files-0.2.0.txt").read_text(encoding="utf-8").splitlines()
+    return found | {source / name for name in released if (source / name).is_file()}
 
 
 def led_to(source: Path, old: Path) -> Path | None:

@@ -80,9 +80,17 @@ def test_a_node_that_does_not_run_could_or_could_not(folder):
     assert "this node itself, if it hangs" in found["ports"]["text"]
 
 
-def test_a_folder_that_is_none_is_one_finding(tmp_path, folder):
+@pytest.mark.parametrize(("library", "state"), [(object(), "well"), (None, "advice")])
+def test_doctor_reports_the_compiled_part_even_without_a_node(
+    tmp_path, monkeypatch, library, state
+):
+    monkeypatch.setattr(doctor.compiled, "LIBRARY", library)
+    assert state == findings(tmp_path, ExitCode.FAILED)["compiled"]["state"]
+
+
+def test_a_directory_without_a_node_is_a_configuration_problem(tmp_path, folder):
     found = findings(tmp_path, ExitCode.FAILED)
-    assert ["configuration"] == list(found)
+    assert ["configuration", "compiled"] == list(found)
     assert found["configuration"]["text"].endswith(f"name the folder of a node, such as {folder}")
     (folder / "identity.key").unlink()
     assert "identity.key" in findings(folder, ExitCode.FAILED)["configuration"]["text"]

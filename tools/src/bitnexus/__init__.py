@@ -1,8 +1,10 @@
 """BitNexus Ledger: `from bitnexus import Ledger, LedgerClient, Node`, and what they raise.
 
-Each name is imported when it is first asked for, so that a client does not pay for a node. What
-comes from `bitnexus.node.runtime.node` and its like is part of the distribution `bitnexus-ledger`,
-all else of `bitnexus-ledger-client`, which does without PostgreSQL, LMDB and a server.
+Each name is imported on first use, so that a client does not load the code of a node.
+`bitnexus-ledger` contains all names. `bitnexus-ledger-client` lacks `Node` and the other names that
+need PostgreSQL, LMDB or a server.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it started.
 """
 
 from __future__ import annotations
