@@ -330,6 +330,8 @@ class End(Line, tag="end", frozen=True, kw_only=True, gc=False):
     """Nodes whose chain could not be read at the end, and why that was expected."""
     seen: tuple[str, ...] = ()
     """What the harness saw that must not be, and that no other line tells."""
+    has_unrecorded_clients: bool = False
+    """Clients whose calls are not in this history may have written to the cluster."""
 
 
 AnyOperation = Write | Read | Receipt | Head | BlockRead | Events | Status | Change

@@ -28,6 +28,8 @@ class Journal:
         self.skipped: Counter[str] = Counter()
         self.breaches: list[str] = []
         """What the harness itself saw that must not be: the history's end tells it."""
+        self.has_unrecorded_clients = False
+        """See `End.has_unrecorded_clients`."""
         self.highest_told = 0
         """The last block that any answer has told of."""
         self.acknowledged: list[str] = []

@@ -95,7 +95,9 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
     tally = checker.Tally()
     has_chain = bool(case.every(ChainBlock))
     if has_chain and case.end is not None:  # by half a chain honest nodes would be liars
-        ledger = checker.tally_history(tally, case.operations, case.chain)
+        ledger = checker.tally_history(
+            tally, case.operations, case.chain, has_all_writes=not case.end.has_unrecorded_clients
+        )
         check_chains(tally, case)
         check_events(tally, case)
         check_money(tally, case, ledger)

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import io
 import shutil
+import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +28,8 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.testbed import ClusterHistory, ClusterNemesis, LedgerCluster
 
-FIXTURE = "ledger_cluster"
+CLUSTER: pytest.StashKey[LedgerCluster] = pytest.StashKey()
+"""Set by our fixture only. An application may have its own fixture named `ledger_cluster`."""
 MARKER = "ledger(nodes, postgres, seed, settings): the cluster that this test is given"
 REPORT_FILE = "report.html"
 
@@ -52,8 +54,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """The marker, for `--strict-markers`."""
+    """Register the marker, and keep suites with `-W error` working alongside pytest-asyncio.
+
+    Our `pytest` extra installs pytest-asyncio, which warns at startup in every project that has not
+    configured it. With `-W error`, that warning would crash suites that have no async test.
+    """
+    warnings.filterwarnings("ignore", '.*"asyncio_default_fixture_loop_scope" is unset')
     config.addinivalue_line("markers", MARKER)
 
 
@@ -73,9 +81,11 @@ def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[L
     cluster = LedgerCluster(
         SessionOptions(out=tmp_path / "ledger", title=request.node.nodeid, **wanted)
     )
+    request.node.stash[CLUSTER] = cluster
     try:
         yield cluster.start()
     finally:
+        del request.node.stash[CLUSTER]
         cluster.finish()
 
 
@@ -95,7 +105,7 @@ def history(ledger_cluster: LedgerCluster) -> ClusterHistory:
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
     """A test that has passed so far fails where its history breaks a rule."""
     result = yield
-    cluster = getattr(item, "funcargs", {}).get(FIXTURE)
+    cluster = item.stash.get(CLUSTER, None)
     if cluster is not None:
         _check(item, cluster)
     return result

@@ -6,6 +6,7 @@ against the chain. Relies on `node.client.ledger`, and on `history` for what lin
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from bitnexus.cluster.chaos.evidence import place_of, told_by
@@ -13,6 +14,7 @@ from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, Write, di
 from bitnexus.cluster.chaos.history import Receipt as ReceiptLine
 from bitnexus.cluster.chaos.workloads import transfer_of
 from bitnexus.node.api.shapes import NewTransaction
+from bitnexus.node.client.blocking import Ledger
 from bitnexus.node.client.ledger import (
     BatchError,
     ConflictError,
@@ -197,6 +199,16 @@ class RecordingClient(LedgerClient):
             block_hash=None if receipt is None else receipt.block_hash,
             transfer=transfer_of(new.kind, new.payload),
         )
+
+
+class RecordingLedger(Ledger):
+    """A blocking `Ledger` that records its calls, for Flask, Django and other synchronous code."""
+
+    def __init__(self, urls: Sequence[str], make: Callable[[], RecordingClient]) -> None:
+        """`make` creates the client that performs and records the calls."""
+        super().__init__(urls)
+        self._make = partial(make)
+        self._client = make()
 
 
 def _outcome_of(outcome: Receipt | BaseException | None) -> Outcome:

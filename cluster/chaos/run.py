@@ -259,6 +259,7 @@ class Run:
                 is_interrupted=self.asked_to_stop.is_set(),
                 unreachable=unreachable,
                 seen=tuple(journal.breaches),
+                has_unrecorded_clients=journal.has_unrecorded_clients,
             )
         )
 

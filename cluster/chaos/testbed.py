@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import mmap
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import msgspec
@@ -20,7 +23,7 @@ from bitnexus.cluster.chaos.history import HistoryReader
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FAULT_DEFAULTS, FaultKind
 from bitnexus.cluster.chaos.nemesis import Nemesis
-from bitnexus.cluster.chaos.recording import RecordingClient
+from bitnexus.cluster.chaos.recording import RecordingClient, RecordingLedger
 from bitnexus.cluster.chaos.run import HISTORY_FILE, Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Fault, Scenario, injection
 
@@ -206,8 +209,18 @@ class ClusterHistory:
 
     def client(self, urls: list[str], *, timeout_s: float = DEFAULT_TIMEOUT_S) -> RecordingClient:
         """A `LedgerClient` whose calls are written down; use it with `async with`."""
+        return self._factory(urls, timeout_s)()
+
+    def blocking_client(
+        self, urls: list[str], *, timeout_s: float = DEFAULT_TIMEOUT_S
+    ) -> RecordingLedger:
+        """Return a `Ledger` that records its calls. Use it with `with`."""
+        return RecordingLedger(urls, self._factory(urls, timeout_s))
+
+    def _factory(self, urls: list[str], timeout_s: float) -> Callable[[], RecordingClient]:
         self._clients += 1
-        return RecordingClient(
+        return partial(
+            RecordingClient,
             urls,
             number=self._clients,
             add=self.add,
@@ -218,6 +231,9 @@ class ClusterHistory:
 
 class LedgerCluster:
     """A real cluster of node processes, behind a network that can be broken.
+
+    Code that has the cluster's URLs can write without being recorded. So reading `urls`,
+    `port_urls` or `url` turns off the rules that need a record of every write.
 
     It lives on a thread of its own, with the proxies that stand for the network: what blocks the
     owner's loop does not freeze it. Everything public here may be called from any thread.
@@ -244,6 +260,9 @@ class LedgerCluster:
         self._life: Future[tuple[str, ...]] | None = None
         self._strikes: list[Strike] = []
         self._numbers = 0
+        self._pid = os.getpid()
+        self._has_unrecorded_clients = mmap.mmap(-1, 1)
+        """A flag in shared memory, so that a forked server of the application can set it."""
 
     @property
     def context(self) -> FaultContext:
@@ -263,6 +282,7 @@ class LedgerCluster:
 
     @property
     def port_urls(self) -> list[str]:
+        self._has_unrecorded_clients[0] = True
         return [node.port_url for node in self.context.site.nodes.values()]
 
     @property
@@ -271,6 +291,7 @@ class LedgerCluster:
 
     def url(self, name: str) -> str:
         """HTTP of one node; raises KeyError."""
+        self._has_unrecorded_clients[0] = True
         return self.context.site.nodes[name].client_url
 
     def leader(self) -> str | None:
@@ -279,7 +300,14 @@ class LedgerCluster:
 
     def client(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> RecordingClient:
         """A `LedgerClient` for all nodes whose calls are written down."""
-        return self.history.client(self.urls, timeout_s=timeout_s)
+        return self.history.client(self._client_urls(), timeout_s=timeout_s)
+
+    def blocking_client(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> RecordingLedger:
+        """Return a blocking `Ledger` for all nodes that records its calls."""
+        return self.history.blocking_client(self._client_urls(), timeout_s=timeout_s)
+
+    def _client_urls(self) -> list[str]:
+        return [self.context.site.nodes[name].client_url for name in self.names]
 
     def start(self) -> Self:
         """Start it and wait for its first leader; raises ClusterError."""
@@ -307,7 +335,10 @@ class LedgerCluster:
 
     def add(self, line: AnyLine) -> None:
         assert self._loop is not None, "the session was started"
-        self._loop.call_soon_threadsafe(self.context.journal.add, line)
+        if os.getpid() == self._pid:
+            self._loop.call_soon_threadsafe(self.context.journal.add, line)
+        else:  # the thread that writes the history does not exist in a forked process
+            self._has_unrecorded_clients[0] = True
 
     def finish(self) -> tuple[str, ...]:
         """Heal, stop the nodes and read their chains; what the harness itself saw that must not be.
@@ -355,6 +386,7 @@ class LedgerCluster:
         try:
             await self._finished.wait()
         finally:
+            context.journal.has_unrecorded_clients = bool(self._has_unrecorded_clients[0])
             await self._heal()
 
     def _injection(self, fault: Fault) -> Injection:

@@ -178,17 +178,33 @@ def check_history(operations: Iterable[Operation], chain: Sequence[Entry]) -> li
     return tally.breaches
 
 
-def tally_history(tally: Tally, operations: Iterable[Operation], chain: Sequence[Entry]) -> Ledger:
-    """The same, counted into `tally`; returns the chain with what was found out about it."""
+def tally_history(
+    tally: Tally,
+    operations: Iterable[Operation],
+    chain: Sequence[Entry],
+    *,
+    has_all_writes: bool = True,
+) -> Ledger:
+    """The same, counted into `tally`; returns the chain with what was found out about it.
+
+    If `has_all_writes` is false, an unrecorded client may have offered any transaction at any time.
+    The rules that depend on a transaction's first offer are then skipped.
+    """
     every = list(operations)
     writes = [each for each in every if isinstance(each, Write)]
     reads = [each for each in every if isinstance(each, Read) and each.rows is not None]
     lookups = [each for each in every if isinstance(each, Lookup)]
     sights = [each for each in every if isinstance(each, Sight)]
     ledger = Ledger(chain, tally)
-    check_writes(tally, ledger, writes)
-    check_order(tally, ledger)
+    conflicts = check_writes(tally, ledger, writes)
+    if has_all_writes:
+        _check_conflicts(tally, ledger, conflicts)
+        _check_offered(tally, ledger, writes)
+        check_order(tally, ledger)
+    else:
+        ledger.offers = [None] * len(chain)
     seen = check_reads(tally, ledger, writes, reads)
+    tally.looked[Rule.FUTURE] += len(seen) if has_all_writes else 0
     check_indexes(tally, ledger, seen, known_indexes(writes, seen, lookups, sights))
     check_sessions(tally, ledger, writes, seen)
     check_lookups(tally, ledger, writes, lookups)
@@ -238,8 +254,8 @@ class Ledger:
         return self._last_offers.get(user, [])
 
 
-def check_writes(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> None:
-    """Acknowledged: there, as it was. Conflict: never there. What is there was offered."""
+def check_writes(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> list[tuple[Write, int]]:
+    """Check each write's outcome against the chain. Return the conflicts with their entries."""
     conflicts: list[tuple[Write, int]] = []
     counts = dict.fromkeys(Fate, 0)
     for write in writes:
@@ -270,10 +286,9 @@ def check_writes(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> None:
                 ledger.offers[number] = write
     tally.looked[Rule.ACKNOWLEDGED] += counts[Fate.ACKNOWLEDGED]
     tally.looked[Rule.KEPT] += counts[Fate.ACKNOWLEDGED]
-    for rule in (Rule.CONFLICT, Rule.CONFLICT_PRESENT, Rule.CONFLICT_FUTURE):
+    for rule in (Rule.CONFLICT, Rule.CONFLICT_PRESENT):
         tally.looked[rule] += counts[Fate.CONFLICT]
-    _check_conflicts(tally, ledger, conflicts)
-    _check_offered(tally, ledger, writes)
+    return conflicts
 
 
 def check_order(tally: Tally, ledger: Ledger) -> None:
@@ -301,6 +316,7 @@ def _check_receipt(tally: Tally, write: Write, row: Row) -> None:
 
 def _check_conflicts(tally: Tally, ledger: Ledger, conflicts: list[tuple[Write, int]]) -> None:
     """Whoever conflicted with a write that is there had that offered before the answer."""
+    tally.looked[Rule.CONFLICT_FUTURE] += len(conflicts)
     for write, number in conflicts:
         offer = ledger.offers[number]
         if offer is not None and offer.invoke_us > write.complete_us:
@@ -383,7 +399,6 @@ def check_reads(
             shows = () if tally.is_full(Rule.FUTURE) else _offered_late(ledger, read, length)
             tally.breach(Rule.FUTURE, detail, *shows)
     tally.looked[Rule.STALE] += sum(1 for read, _ in seen if not read.is_local)
-    tally.looked[Rule.FUTURE] += len(seen)
     return seen
 
 

@@ -6,6 +6,7 @@ installed here.
 
 import asyncio
 import json
+import multiprocessing
 import subprocess
 import sys
 import tomllib
@@ -13,11 +14,13 @@ from importlib import import_module
 
 import pytest
 
-from bitnexus.cluster.chaos.history import HistoryReader
+from bitnexus import Ledger
+from bitnexus.cluster.chaos.history import HistoryReader, Outcome, Write
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.recording import RecordingClient
 from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
+from bitnexus.cluster.checker.check import Rule
 from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient, NewTransaction
 from bitnexus.node.input.uuid7 import uuid7
@@ -102,7 +105,7 @@ def test_it():
 
 def test_plugin_costs_nothing_without_its_fixtures(tmp_path):
     """Nothing is imported for them, no process is started, and options and marker are there."""
-    code, told = run_pytest(tmp_path, "--strict-markers", code=NOTHING)
+    code, told = run_pytest(tmp_path, "--strict-markers", "-W", "error", code=NOTHING)
     assert 0 == code, told
     code, told = run_pytest(tmp_path, "--help")
     assert 0 == code, told
@@ -261,3 +264,70 @@ def test_every_client_call_is_recorded_with_its_outcome(tmp_path):
     assert verdict.is_sound, verdict.sentence
     assert {"ok": 2, "conflict": 2} == verdict.outcomes["write"]
     assert ({"ok": 1}, {"ok": 1}) == (verdict.outcomes["read"], verdict.outcomes["receipt"])
+
+
+ORDER = {"user_id": "ada", "kind": "order", "payload": "tea"}
+
+
+def looked_at(verdict, rule):
+    return next(each.looked_at for each in verdict.rules if each.rule == rule)
+
+
+@pytest.mark.cluster
+@pytest.mark.ledger(nodes=1)
+def test_application_may_mix_its_own_client_with_a_recording_client(ledger_cluster, nemesis):
+    with Ledger(ledger_cluster.urls) as own, ledger_cluster.blocking_client() as recorded:
+        first = own.record_transaction(**ORDER)
+        with nemesis.kill("node1"):
+            pass
+        recorded.record_transaction(**ORDER)
+        assert 2 == len(list(recorded.transactions("ada")))
+        # The history has only this retry, which starts after a later transaction was acknowledged.
+        assert first == recorded.record_transaction(**ORDER, transaction_id=first.id)
+    verdict = ledger_cluster.judge()
+    assert verdict.is_sound, verdict.sentence
+    assert (2, 0) == (looked_at(verdict, Rule.ACKNOWLEDGED), looked_at(verdict, Rule.OFFERED))
+
+
+@pytest.mark.cluster
+def test_lost_write_is_found_although_the_application_has_its_own_client(tmp_path):
+    cluster = LedgerCluster(SessionOptions(out=tmp_path / "ledger", title="lost", nodes=1))
+    try:
+        with Ledger(cluster.start().urls) as own:
+            own.record_transaction(**ORDER)
+        now_us = cluster.history.now_us
+        call = {"client": 1, "node": "node1", "start_us": now_us, "end_us": now_us}
+        cluster.add(Write(**call, outcome=Outcome.OK, user="eve", id="x", content="", place=(1, 0)))
+        verdict = cluster.judge()
+    finally:
+        cluster.finish()
+    assert Rule.ACKNOWLEDGED in [each.rule for each in verdict.broken]
+
+
+@pytest.mark.cluster
+@pytest.mark.ledger(nodes=1)
+def test_blocking_client_records_its_calls_and_keeps_every_rule_on(ledger_cluster):
+    with ledger_cluster.blocking_client() as ledger:
+        assert isinstance(ledger, Ledger)
+        receipt = ledger.record_transaction(**ORDER, key="order-17")
+        with pytest.raises(ConflictError):
+            ledger.record_transaction(**ORDER | {"payload": "jam"}, key="order-17")
+        ledger.record_transactions([NewTransaction(**ORDER)])
+        assert 2 == len(list(ledger.transactions("ada")))
+        assert "committed" == ledger.receipt(receipt.id).status
+    verdict = ledger_cluster.judge()
+    expected = {"write": {"ok": 2, "conflict": 1}, "read": {"ok": 1}, "receipt": {"ok": 1}}
+    assert expected.items() <= verdict.outcomes.items()
+    assert 2 == looked_at(verdict, Rule.OFFERED)
+
+
+@pytest.mark.cluster
+@pytest.mark.ledger(nodes=1)
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_blocking_client_in_a_forked_server_does_not_fail_the_test(ledger_cluster):
+    with ledger_cluster.blocking_client() as ledger:
+        fork = multiprocessing.get_context("fork")
+        server = fork.Process(target=ledger.record_transaction, kwargs=ORDER)
+        server.start()
+        server.join()
+        assert 1 == len(list(ledger.transactions("ada")))
