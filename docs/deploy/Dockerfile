@@ -5,7 +5,7 @@ WORKDIR /source
 COPY . .
 RUN python -m venv /opt/bitnexus \
     && /opt/bitnexus/bin/pip install --no-cache-dir --require-hashes --requirement requirements.lock \
-    && /opt/bitnexus/bin/pip install --no-cache-dir --no-deps ./tools/client .
+    && /opt/bitnexus/bin/pip install --no-cache-dir --no-deps .
 
 FROM python:3.13-slim-bookworm
 COPY --from=build /opt/bitnexus /opt/bitnexus
