@@ -204,8 +204,8 @@ class RecordingClient(LedgerClient):
 class RecordingLedger(Ledger):
     """A blocking `Ledger` that records its calls, for Flask, Django and other synchronous code."""
 
-    def __init__(self, urls: Sequence[str], make: Callable[[], RecordingClient]) -> None:
-        """`make` creates the client that performs and records the calls."""
+    def __init__(self, urls: Sequence[str], make: Callable[[], LedgerClient]) -> None:
+        """`make` creates the `RecordingClient` that performs the calls."""
         super().__init__(urls)
         self._make = partial(make)
         self._client = make()
