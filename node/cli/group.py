@@ -86,14 +86,13 @@ class _AsGiven:
         wanted = param.type_descriptor.annotation
         if value is None:
             return () if param.multiple or param.nargs == -1 else None
-        if wanted in (Path, list[Path]):
+        is_scp_target = param.name == "copy_to"
+        if wanted in (Path, list[Path]) or is_scp_target:
             if value == "-" and (ctx.command.name, param.name) in _DASH_MEANS:
                 return _DASH_MEANS[ctx.command.name, param.name]
             for text in value if isinstance(value, list | tuple) else (value,):
-                if isinstance(text, str):
+                if isinstance(text, str) and not (is_scp_target and text.startswith("scp://")):
                     _check_local_path(text, max(param.opts, key=len))
-        elif param.name == "copy_to" and isinstance(value, str) and not value.startswith("scp://"):
-            _check_local_path(value, "--copy-to")  # scp would take either for a file or a host
         if wanted is str and isinstance(value, str):
             return value
         if wanted == list[str] and isinstance(value, list | tuple):
