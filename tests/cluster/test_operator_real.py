@@ -287,11 +287,11 @@ def test_cluster_lives_through_losses(base):
         with load(machines, desk) as recorded:
             machines.make_fresh("node2")
             with machines.step("a new node in the place of a lost one"):
-                desk.type("rm -r node2")
+                desk.type('mv node2 "$(mktemp -d retired.XXXX)"')
                 assert "member replace node2" in desk.type(
                     "bitnexus cluster add . --node 10.77.0.2"
                 )
-                desk.type("scp -rp node2 root@10.77.0.2:")
+                desk.type("scp -rp node2 root@10.77.0.2: && rm node2/identity.key.unused")
                 desk.type("ssh root@10.77.0.2 sh node2/install-service.sh")
                 desk.type("bitnexus member replace node2 --file node2/member.json --wait")
             with machines.step("new certificates for all"):
@@ -310,12 +310,12 @@ def test_cluster_lives_through_losses(base):
             machines.make_fresh(name)
         with machines.step("three new machines, from the backup and the key of one node"):
             desk.type("bitnexus node recover --unsafe --yes --data-dir node1 --from-backup backup")
-            desk.type("scp -rp node1 root@10.77.0.1:")
+            desk.type('scp -rp node1 root@10.77.0.1: && mv node1/chain "$(mktemp -d retired.XXXX)"')
             desk.type("ssh root@10.77.0.1 sh node1/install-service.sh")
-            desk.type("rm -r node2 node3")
+            desk.type('mv node2 node3 "$(mktemp -d retired.XXXX)"')
             for name, address in (("node2", "10.77.0.2"), ("node3", "10.77.0.3")):
                 desk.type(f"bitnexus cluster add . --node {address}")
-                desk.type(f"scp -rp {name} root@{address}:")
+                desk.type(f"scp -rp {name} root@{address}: && rm {name}/identity.key.unused")
                 desk.type(f"ssh root@{address} sh {name}/install-service.sh")
                 desk.type(f"bitnexus member add --file {name}/member.json --wait")
         check(desk, recorded)

@@ -24,7 +24,7 @@ __all__ = ["database", "postgres"]
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
 
 
-async def bitnexus(*arguments):
+async def bitnexus(*arguments, warns=False):
     """Run a command as a process of its own: LMDB lets one process open a chain only once."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -34,7 +34,8 @@ async def bitnexus(*arguments):
         stderr=asyncio.subprocess.PIPE,
     )
     _, errors = await process.communicate()
-    assert (0, b"") == (process.returncode, errors)
+    assert 0 == process.returncode, errors
+    assert errors.startswith(b"warning: ") if warns else b"" == errors
 
 
 async def test_a_backup_under_load_makes_a_member_that_fetches_only_the_rest(tmp_path, monkeypatch):
@@ -69,7 +70,8 @@ async def asked_for_backup(town, name, output):
     """Back a running node up; what its disk knew to be committed must be in it."""
     node = town.nodes[name]
     before = node._chain.hard_state.commit_index
-    await bitnexus("backup", "--data-dir", node.config.data_dir, "--output", output)
+    # An embedded node has no HTTP server that could confirm that it is current.
+    await bitnexus("backup", "--data-dir", node.config.data_dir, "--output", output, warns=True)
     assert len(chain_of(output)) > before > 0
     assert node.applied_index > before
 
