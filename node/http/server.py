@@ -201,6 +201,7 @@ class HttpServer:
             return
         has_others = self._credentials.refresh()
         self._node.credentials_alarm = self._credentials.alarm
+        self._node.access_digest = self._credentials.access_digest
         if has_others:
             self.service.forget_clients()
             self.service.api.events.cut_all()

@@ -39,6 +39,8 @@ class Report(Message, frozen=True):
     """The sender's monotonic clock, or 0."""
     echo_us: int = 0
     """The receiver's last `sent_us` plus the time for which the sender has held it, or 0."""
+    access_digest: bytes = b""
+    """The digest of the sender's access file, or empty if it has none."""
 
 
 _KIND: Final = slice(1, 8)

@@ -65,6 +65,8 @@ class _Heard:
     """When the member last reported each stall."""
     clock_offset_us: int | None = None
     """Its `sent_us` minus the local time of arrival. None once the report has been echoed."""
+    access_differs_s: float = 0.0
+    """For how long its access file has differed from the local access file."""
 
 
 class MembersWatch:
@@ -125,6 +127,7 @@ class MembersWatch:
         self._committed = max(self._committed, self._raft.log.commit_index)
         self._count(now_s)
         report = self._own_report()
+        self._compare_access(report.access_digest, passed_s)
         for key, heard in self._heard.items():
             now_us = self._clock_us()
             echo_us = 0 if heard.clock_offset_us is None else now_us + heard.clock_offset_us
@@ -218,6 +221,21 @@ class MembersWatch:
             )
         return tuple(found)
 
+    @property
+    def access_alarm(self) -> str | None:
+        """The alarm for members whose access file differs from the local access file."""
+        names = [
+            member.name
+            for member in self._members
+            if (heard := self._heard.get(member.public_key)) and heard.access_differs_s >= ALARM_S
+        ]
+        if not names:
+            return None
+        return (
+            f"ACCESS: the access file differs from the file of {', '.join(names)}, so a revoked "
+            "token may still work. Copy the current file to every node with `bitnexus token copy`"
+        )
+
     def health(self) -> dict[MemberId, MemberHealth]:
         """How each member is, this one included."""
         return {
@@ -291,6 +309,17 @@ class MembersWatch:
         elif self._has_quorum and self._replica.obstacle is None and (why := self._no_majority()):
             self._has_quorum = False
             _log.error("quorum_lost", reason=why)
+
+    def _compare_access(self, own_digest: bytes, passed_s: float) -> None:
+        """Count for how long each member has reported a different access file."""
+        before = self.access_alarm
+        for key, heard in self._heard.items():
+            digest = b"" if heard.report is None else heard.report.access_digest
+            is_known = own_digest and digest and not self._is_silent(key, heard)
+            differs = is_known and digest != own_digest
+            heard.access_differs_s = heard.access_differs_s + passed_s if differs else 0.0
+        if (alarm := self.access_alarm) not in {None, before}:
+            _log.warning("access_files_differ", detail=alarm)
 
     def _note_silence(self, member: Member, passed_s: float) -> None:
         """Log once that a member is lost, and that it is back."""

@@ -98,6 +98,7 @@ class Node:
         self.arriving = 0  # transactions whose bodies wait to be decoded; the HTTP server counts
         self.decoding = 0  # those, and the ones that are being decoded
         self.credentials_alarm: str | None = None  # the HTTP server keeps it up
+        self.access_digest = b""  # set by the HTTP server, reported to the other members
         self._log_queue = current_queue()
         self._read_durations = Histogram()
         self._ended = asyncio.Event()
@@ -367,7 +368,8 @@ class Node:
     def _own_alarms(self) -> tuple[str, ...]:
         """Those of this node alone, which it tells the others."""
         found = alarms_of(self._replica, self._repairs, self._indexer, self._checkpointer)
-        own = (*self._stalls.alarms, self._disk_space.alarm, self.credentials_alarm)
+        access = (self.credentials_alarm, self._watch.access_alarm)
+        own = (*self._stalls.alarms, self._disk_space.alarm, *access)
         single = tuple(alarm for alarm in own if alarm is not None)
         unusable = self._transport.unusable.values()
         return (*found, *unusable, *self._readers.alarms, *single, *self._alarm_monitor.alarms)
@@ -654,6 +656,7 @@ class Node:
             version=VERSION,
             disk_id=self._key_guard.disk_id,
             stalls=tuple(self._stalls.stalls),
+            access_digest=self.access_digest,
         )
 
     def _leave(self) -> None:

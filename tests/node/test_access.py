@@ -12,6 +12,7 @@ from bitnexus.node.access import (
     Client,
     add_client,
     changes_between,
+    clients_digest,
     digest_of,
     load_clients,
     remove_client,
@@ -303,3 +304,18 @@ def test_the_difference_of_two_files_is_told_by_names(tmp_path):
         load_clients(one), load_clients(other)
     )
     assert {"added": "shop"} == changes_between(None, load_clients(one))
+
+
+def test_digest_depends_on_every_permission_but_not_on_layout(tmp_path):
+    def digest(text):
+        (tmp_path / "access.toml").write_text(text)
+        return clients_digest(load_clients(tmp_path / "access.toml"))
+
+    other = ENTRY.replace("shop", "bank").replace("ab", "cd")
+    assert digest(ENTRY + other) == digest(f"# a comment\n{other}\n\n{ENTRY}")
+    variants = [
+        *("", ENTRY, ENTRY + other, ENTRY.replace("ab", "cd"), ENTRY.replace("record", "read")),
+        *(ENTRY + 'users = ["a"]', ENTRY + 'users = ["a*"]'),
+        *(ENTRY + 'users = ["a", " strict-ids"]', ENTRY + "expires = 2999-01-01T00:00:00Z"),
+    ]
+    assert len(variants) == len(set(map(digest, variants)))

@@ -89,6 +89,20 @@ def test_a_broken_connection_shortens_the_wait():
     assert "degraded: node2 silent for 2 s" == stage.words
 
 
+def test_different_access_file_raises_an_alarm_until_it_is_copied():
+    stage = Stage()
+    old, new = (msgspec.structs.replace(REPORT, access_digest=one) for one in (b"old", b"new"))
+    stage.own = new
+    stage.pass_time(10, b=old, c=REPORT)  # node3 runs 0.2 or has no access file
+    assert stage.watch.access_alarm is None
+    with capture_logs() as logs:
+        stage.pass_time(5, b=old, c=REPORT)
+    assert ["access_files_differ"] == [line["event"] for line in logs]
+    assert "differs from the file of node2, so" in stage.watch.access_alarm
+    stage.pass_time(2, b=new, c=REPORT)
+    assert stage.watch.access_alarm is None
+
+
 def test_own_standstill_is_nobodys_silence():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
