@@ -6,52 +6,62 @@ checks that the node makes of itself, so that both say the same.
 
 from __future__ import annotations
 
-import asyncio
 import resource
 import statistics
 import time
+from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from enum import StrEnum, unique
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from bitnexus.consensus import compiled
 from bitnexus.consensus.membership.members import GenesisError
+from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node import VERSION
+from bitnexus.node.access import STRICT_IDS, format_time
+from bitnexus.node.api.shapes import Cluster, Problem
 from bitnexus.node.bootstrap import load_bootstrap
-from bitnexus.node.cli.calls import open_client
-from bitnexus.node.cli.errors import ExitCode, error_text
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.local_node import NoResponseError, certifies, get
 from bitnexus.node.cli.output import counted, tell
-from bitnexus.node.client.errors import AccessError, LedgerClientError
+from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
+from bitnexus.node.client.retrying import check_token
 from bitnexus.node.config import (
     NODE_FILE,
     ConfigError,
-    join_address,
     load_config,
     split_address,
-    url_of,
 )
 from bitnexus.node.credentials import read_clients
 from bitnexus.node.files.modes import open_files
 from bitnexus.node.http.listening import ListenError, listen
 from bitnexus.node.http.tls import tls_context
 from bitnexus.node.identity import IdentityError
+from bitnexus.node.offline.backup import open_to_read
+from bitnexus.node.offline.chain_builder import roster_of
+from bitnexus.node.peers.http_place import is_unspecified
+from bitnexus.node.rights import Right
 from bitnexus.node.runtime.certificate_alarm import DAY_S, certificate_alarm, expiry_s
 from bitnexus.node.runtime.disk_probe import sync_time_us
 from bitnexus.node.runtime.disk_space import AHEAD_BYTES
-from bitnexus.storage.errors import StorageFailedError
+from bitnexus.storage.errors import StorageError, StorageFailedError
 from bitnexus.storage.lmdb.free_space import free_bytes_at
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from bitnexus.node.api.shapes import Cluster
+    from bitnexus.node.access import Client
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
 
 PROBES: Final = 11
 SLOW_SYNC_US: Final = 20_000
 ENOUGH_FILES: Final = 4_096
+EXPIRY_WARNING_S: Final = 14 * DAY_S
 _GIB: Final = 1 << 30
 _MICROS_PER_MILLI: Final = 1_000
 
@@ -80,8 +90,7 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
     try:
         config = load_config(data_dir)
         bootstrap = load_bootstrap(config)
-        if config.access_file is not None:
-            read_clients(config.access_file)
+        clients = {} if config.access_file is None else read_clients(config.access_file)
         if config.tls_certificate is not None:
             tls_context(config.tls_certificate, config.tls_key)
     except (ConfigError, GenesisError, IdentityError) as error:
@@ -89,16 +98,15 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
             Finding("configuration", State.TROUBLE, f"{error}{_other_folder(data_dir)}"),
             _compiled_part(),
         ]
-    cluster = _ask(config, bootstrap, timeout_s=timeout_s)
     return [
         Finding("configuration", State.WELL, f"{config.name} in {config.data_dir}"),
         *_modes(config),
         *_certificate(config),
+        *_tokens(clients.values()),
         *_disk(config),
         _open_files(),
         _compiled_part(),
-        *(_answer(cluster) if not isinstance(cluster, Finding) else [cluster]),
-        *(_ports(config, bootstrap) if isinstance(cluster, Finding) else []),
+        *_node(config, bootstrap, timeout_s=timeout_s),
     ]
 
 
@@ -179,27 +187,64 @@ def _compiled_part() -> Finding:
     return Finding("compiled", State.ADVICE, text)
 
 
-def _ask(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> Cluster | Finding:
-    """What the node says, or why it says nothing."""
-    own = bootstrap.own or next(
-        (one for one in bootstrap.genesis.members if one.name == config.name), None
-    )
-    if config.tls_certificate is not None and own is not None:
-        url = url_of(own.http, beside="https://")  # the address that its certificate is for
-    else:
-        url = url_of(join_address(config.http_host, config.http_port))
+def _tokens(clients: Iterable[Client]) -> Iterator[Finding]:
+    now_s = time.time()
+    for client in clients:
+        if client.expires is not None and client.is_expired(now_s + EXPIRY_WARNING_S):
+            verb = "expired" if client.is_expired(now_s) else "expires"
+            text = (
+                f"the token of {client.name} {verb} at {format_time(client.expires)}: replace it "
+                "with `bitnexus token new` and `bitnexus token remove`"
+            )
+            yield Finding("tokens", State.ADVICE, text)
+        if Right.RECORD in client.rights_for_users and not client.strict_ids:
+            text = (
+                f"{client.name} is scoped to some users but can probe and take the ids behind "
+                f'the keys of other users: add "{STRICT_IDS}" to its users in the access file, '
+                "unless it is used by an importer of version 0.2"
+            )
+            yield Finding("tokens", State.ADVICE, text)
 
-    async def ask() -> Cluster:
-        async with open_client([url], timeout_s=timeout_s) as ledger:
-            return await ledger.cluster()
 
+def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list[Finding]:
+    """Query the node, and check its ports if it does not respond."""
+    token = environment_token()
+    if token is not None:
+        try:
+            check_token(token, source=TOKEN_VARIABLE)
+        except ValueError as error:
+            raise CommandError(str(error), ExitCode.USAGE) from error
     try:
-        return asyncio.run(ask())
-    except AccessError as error:
-        return Finding("node", State.ADVICE, f"it runs, and says no more: {error_text(error)}")
-    except LedgerClientError as error:
-        text = f"it does not answer: start it, or read the end of its log ({error_text(error)})"
-        return Finding("node", State.TROUBLE, text)
+        status, body = get(config, "/api/v1/cluster", token=token, timeout_s=timeout_s)
+        if status == HTTPStatus.UNAUTHORIZED:
+            return _readiness(config, has_token=token is not None, timeout_s=timeout_s)
+        if status != HTTPStatus.OK:
+            detail = msgspec.json.decode(body, type=Problem).detail
+            return [Finding("node", State.TROUBLE, f"it responds with status {status}: {detail}")]
+        cluster = msgspec.json.decode(body, type=Cluster)
+    except NoResponseError as error:
+        text = f"it does not answer: start it, or read the end of its log ({error})"
+        return [Finding("node", State.TROUBLE, text), *_ports(config, bootstrap)]
+    except DECODE_ERRORS:
+        other = "a program that is not a ledger node"
+    else:
+        if cluster.node == config.name:
+            return [*_answer(cluster), _versions(cluster), *_address(config, cluster)]
+        other = f"the node {cluster.node}"
+    text = f"HTTP port {config.http_port} is used by {other}: set another http_port in {NODE_FILE}"
+    return [Finding("node", State.TROUBLE, text)]
+
+
+def _readiness(config: NodeConfig, *, has_token: bool, timeout_s: float) -> list[Finding]:
+    """Report what a node shows without a valid token."""
+    status, body = get(config, "/readyz", timeout_s=timeout_s)
+    ready = Finding("node", State.WELL, "it is running and ready")
+    if status != HTTPStatus.OK:
+        detail = msgspec.json.decode(body, type=Problem).detail
+        ready = Finding("node", State.TROUBLE, f"it is running but not ready: {detail}")
+    cause = "was refused by the node" if has_token else "is not set"
+    text = f"alarms, members and versions were not checked, because {TOKEN_VARIABLE} {cause}"
+    return [ready, Finding("cluster", State.ADVICE, text)]
 
 
 def _answer(cluster: Cluster) -> Iterator[Finding]:
@@ -217,18 +262,54 @@ def _answer(cluster: Cluster) -> Iterator[Finding]:
         lag = checkpoint.lag_blocks
         text = f"the copy is {counted(lag, 'block')} behind" if lag else "the copy is in step"
         yield Finding("PostgreSQL", State.WELL, text)
-    versions = {one.name: one.version for one in cluster.members if one.version is not None}
-    if set(versions.values()) | {cluster.version} <= {VERSION}:
-        yield Finding("versions", State.WELL, f"all run {VERSION}")
-    else:
-        listed = ", ".join(f"{name} runs {version}" for name, version in sorted(versions.items()))
-        text = f"installed here is {VERSION}; {listed}: restart or update those that are behind"
-        yield Finding("versions", State.ADVICE, text)
+
+
+def _versions(cluster: Cluster) -> Finding:
+    """Compare the members' versions with the installed version."""
+    versions = {member.name: member.version for member in cluster.members}
+    versions[cluster.node] = versions.get(cluster.node) or cluster.version
+    if set(versions.values()) == {VERSION}:
+        return Finding("versions", State.WELL, f"all run {VERSION}")
+    listed = ", ".join(
+        f"{name} runs {version}" if version else f"{name} reports no version (0.1, or not running)"
+        for name, version in sorted(versions.items())
+    )
+    text = f"installed here is {VERSION}; {listed}: restart or update those that are behind"
+    return Finding("versions", State.ADVICE, text)
+
+
+def _address(config: NodeConfig, cluster: Cluster) -> Iterator[Finding]:
+    """Check the node against the HTTP address to which other members send clients."""
+    for member in cluster.members:
+        if member.name != config.name:
+            continue
+        host, port = split_address(member.http)
+        listed = f"the cluster lists it at {member.http}"
+        if port != config.http_port:
+            text = (
+                f"{listed}, but it listens on port {config.http_port}. Unless that port is "
+                f"forwarded, change http_port in {NODE_FILE} or run `bitnexus member move`"
+            )
+            yield Finding("address", State.ADVICE, text)
+        file = config.tls_certificate
+        if file is not None and not is_unspecified(host) and not certifies(file, host):
+            text = f"{listed}, but {file} is not valid for {host}: issue a certificate for it"
+            yield Finding("address", State.TROUBLE, text)
+
+
+def _peer_address(config: NodeConfig, bootstrap: Bootstrap) -> str | None:
+    """Return the node's peer address from its chain, or from its setup files if it has none."""
+    key = bootstrap.identity.public_key
+    members = [*bootstrap.seeds.values(), bootstrap.own, *bootstrap.genesis.members]
+    with suppress(StorageError), closing(open_to_read(config.data_dir)) as chain:
+        if chain.last_index >= bootstrap.seeds_index:
+            members = [*roster_of(chain).latest.members, *members]
+    return next((one.peer for one in members if one is not None and one.public_key == key), None)
 
 
 def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[Finding]:
     """Whether a node that does not run could listen."""
-    peer = config.peer_bind or (bootstrap.own.peer if bootstrap.own is not None else None)
+    peer = config.peer_bind or _peer_address(config, bootstrap)
     places = {"HTTP": (config.http_host, config.http_port)}
     if peer is not None:
         places["peer"] = split_address(peer)

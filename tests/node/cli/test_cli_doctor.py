@@ -1,14 +1,22 @@
 """`bitnexus doctor` finds what is wrong with a node, and says what to do."""
 
+from datetime import UTC, datetime, timedelta
+
+import msgspec
 import pytest
 
 from bitnexus.cluster.new.authority import Authority
+from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node import VERSION
+from bitnexus.node.access import add_client
 from bitnexus.node.cli import doctor
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.config import NODE_FILE, dump_toml
+from bitnexus.node.config import NODE_FILE, dump_toml, load_config
+from bitnexus.node.credentials import Credentials
 from bitnexus.node.http.listening import listen
-from bitnexus.node.outcomes import MemberHealth, MemberState, Verdict, VerdictState
+from bitnexus.node.outcomes import MemberHealth, MemberState, MemberStatus, Verdict, VerdictState
+from bitnexus.node.rights import Right
+from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import cluster_folders, free_ports
@@ -106,3 +114,107 @@ def test_files_certificate_and_disk_are_looked_at(folder, monkeypatch):
     assert "valid for 799 more days" == found["certificate"]["text"]
     assert "free or add space" in found["disk"]["text"]
     assert ("advice", True) == (found["fsync"]["state"], "80.0 ms" in found["fsync"]["text"])
+
+
+@pytest.fixture
+def secured(tmp_path, monkeypatch):
+    """The directory of a node made by `cluster new`, and its running FakeNode."""
+    monkeypatch.delenv("BITNEXUS_TOKEN", raising=False)
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    peer, http = free_ports(2)
+    place = ("--nodes", "127.0.0.1", "--peer-port", peer, "--http-port", http)
+    run("cluster", "new", "ledger", *place, "--folder", tmp_path / "ledger")
+    folder, node = tmp_path / "ledger" / "node1", healthy_node()
+    with serving(node, credentials=Credentials(load_config(folder))) as [url]:
+        # The node was moved: its member.json still has the first port.
+        port = int(url.rpartition(":")[2])
+        configure(folder, http_port=port, access_file="access.toml", tls_certificate="tls.pem")
+        move(node, f"127.0.0.1:{port}")
+        yield folder, node
+
+
+def move(node, http):
+    node.membership = Membership((msgspec.structs.replace(node.member, http=http),))
+
+
+def sign_in(folder, monkeypatch):
+    monkeypatch.setenv("BITNEXUS_TOKEN", (folder.parent / "administrator.token").read_text())
+
+
+def test_node_of_cluster_new_is_healthy_without_token_and_authority(secured):
+    folder, node = secured
+    found = findings(folder, ExitCode.OK)
+    assert "it is running and ready" == found["node"]["text"]
+    assert "BITNEXUS_TOKEN is not set" in found["cluster"]["text"]
+    assert "ports" not in found
+    node.leader = None
+    assert "not ready" in findings(folder, ExitCode.FAILED)["node"]["text"]
+
+
+def test_moved_node_is_checked_at_its_current_address(secured, monkeypatch):
+    folder, node = secured
+    sign_in(folder, monkeypatch)
+    found = findings(folder, ExitCode.OK)
+    assert ("well", False) == (found["cluster"]["state"], "address" in found)
+    move(node, "127.0.0.1:1")
+    assert "lists it at 127.0.0.1:1, but" in findings(folder, ExitCode.OK)["address"]["text"]
+    move(node, "127.0.0.9:1")
+    assert "not valid for 127.0.0.9" in findings(folder, ExitCode.FAILED)["address"]["text"]
+
+
+def test_token_is_not_sent_to_a_server_with_another_certificate(secured, monkeypatch):
+    folder, _ = secured
+    sign_in(folder, monkeypatch)
+    (folder / "other.pem").write_text(Authority.create("test").certify("node1", "127.0.0.1"))
+    configure(folder, http_port=load_config(folder).http_port, tls_certificate="other.pem")
+    assert "presents a certificate other than" in findings(folder, ExitCode.FAILED)["node"]["text"]
+
+
+def test_members_that_report_no_version_are_named(folder):
+    node = healthy_node()
+    old = msgspec.structs.replace(node.member, name="node2", public_key=bytes(32), peer="h:1")
+    node.membership = Membership((node.member, old))
+    node._member_status = lambda member: MemberStatus(
+        member,
+        "follower",
+        None,
+        MemberHealth(MemberState.UNKNOWN) if member is old else node.health,
+    )
+    with serving(node) as [url]:
+        configure(folder, http_port=int(url.rpartition(":")[2]))
+        found = findings(folder, ExitCode.OK)["versions"]
+    assert "advice" == found["state"]
+    assert f"node1 runs {VERSION}, node2 reports no version" in found["text"]
+
+
+def test_another_node_on_the_port_is_not_taken_for_this_node(folder):
+    node = healthy_node()
+    node.name = "node2"
+    with serving(node) as [url]:
+        configure(folder, http_port=int(url.rpartition(":")[2]))
+        assert "is used by the node node2" in findings(folder, ExitCode.FAILED)["node"]["text"]
+
+
+@pytest.mark.asyncio
+async def test_stopped_node_is_checked_at_the_peer_address_in_its_chain(folder):
+    (port,) = free_ports(1)
+    async with Node(load_config(folder)) as node:
+        await node.record_transaction(user_id="ada", kind="note", payload=1)
+        await node.administration.move("node1", peer=f"127.0.0.1:{port}", http=None, timeout_s=60)
+    texts = [one.text for one in doctor.examine(folder, timeout_s=5)]
+    assert f"peer port {port} is free" in texts
+
+
+def test_unrestricted_and_expiring_tokens_are_named(folder):
+    file, record, now = folder / "access.toml", frozenset({Right.RECORD}), datetime.now(UTC)
+    add_client(file, "strict", record, ["shop-*"], expires=now + timedelta(days=15))
+    add_client(file, "reader", frozenset({Right.READ}), ["shop-*"], strict_ids=False)
+    add_client(file, "loose", record, ["shop-*"], strict_ids=False)
+    add_client(file, "soon", record, expires=now + timedelta(days=13))
+    add_client(file, "past", record, expires=now - timedelta(days=1))
+    configure(folder, http_port=free_ports(1)[0], access_file="access.toml")
+    loose, soon, past = (
+        one.text for one in doctor.examine(folder, timeout_s=5) if one.check == "tokens"
+    )
+    assert loose.startswith("loose is scoped to some users but can probe")
+    assert ("soon expires at" in soon, "past expired at" in past) == (True, True)

@@ -1,0 +1,75 @@
+"""Sends a request to the node of a data directory, at the address that its configuration binds.
+
+The server must present the certificate in the node's own file. This needs no authority and no host
+name, so it also works with a private authority, an expired certificate or a node that was moved.
+"""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import TYPE_CHECKING
+
+from bitnexus.node.config import join_address, url_of
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from cryptography.x509 import Certificate
+
+    from bitnexus.node.config import NodeConfig
+
+
+class NoResponseError(Exception):
+    """The node did not respond, or another server did."""
+
+
+def get(
+    config: NodeConfig, path: str, *, token: str | None = None, timeout_s: float
+) -> tuple[int, bytes]:
+    """Return the status and the body of a GET request. Raises NoResponseError."""
+    address = url_of(join_address(config.http_host, config.http_port)).removeprefix("http://")
+    file = config.tls_certificate
+    connection = HTTPConnection(address, timeout=timeout_s)
+    if file is not None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE  # The certificate is compared below.
+        connection = HTTPSConnection(address, timeout=timeout_s, context=context)
+    try:
+        with closing(connection):
+            connection.connect()
+            if file is not None and connection.sock.getpeercert(binary_form=True) != _der(file):
+                raise NoResponseError(f"{address} presents a certificate other than {file}")
+            headers = {} if token is None else {"authorization": f"Bearer {token}"}
+            connection.request("GET", path, headers=headers)
+            response = connection.getresponse()
+            return response.status, response.read()
+    except (OSError, HTTPException) as error:
+        raise NoResponseError(f"{address}: {error}") from error
+
+
+def certifies(file: Path, host: str) -> bool:
+    """Return whether the certificate in a PEM file is valid for a host name or an IP address."""
+    from cryptography import x509
+
+    names = {
+        str(name.value).lower()
+        for extension in _leaf(file).extensions
+        if isinstance(extension.value, x509.SubjectAlternativeName)
+        for name in extension.value
+    }
+    return not names.isdisjoint({host.lower(), f"*.{host.lower().partition('.')[2]}"})
+
+
+def _der(file: Path) -> bytes:
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    return _leaf(file).public_bytes(Encoding.DER)
+
+
+def _leaf(file: Path) -> Certificate:
+    from cryptography import x509
+
+    return x509.load_pem_x509_certificates(file.read_bytes())[0]
