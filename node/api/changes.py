@@ -161,9 +161,10 @@ def leader_reply(status: ClusterStatus, asked: Asked) -> Reply:
     leader = None if status.leader is None else members.get(status.leader)
     own = members.get(status.node)
     if leader is None or leader is own:
-        return problem_reply(
-            passing_problem(ProblemKind.NO_LEADER, "no leader is known here; ask again")
-        )
+        verdict = status.verdict
+        cause = f" ({verdict.text})" if verdict is not None and leader is None else ""
+        detail = f"no leader is known here{cause}; ask again"
+        return problem_reply(passing_problem(ProblemKind.NO_LEADER, detail))
     address = _reachable(leader, own=own, reached_as=host_name(asked.headers))
     detail = ""
     if address is None:
