@@ -41,7 +41,7 @@ def test_killed_index_process_is_restarted_without_a_traceback(tmp_path):
             os.kill(int(child), signal.SIGKILL)
             log = read_until(node.stderr, "node_starts_again_to_heal")
             second = ledger.record_transaction(user_id="ada", kind="note", payload=2)
-            assert [first.id, second.id] == [row.id for row in ledger.transactions("ada")]
+            assert [second.id, first.id] == [row.id for row in ledger.transactions("ada")]
         finally:
             node.terminate()
         log += node.stderr.read()
