@@ -115,6 +115,7 @@ async def test_leader_with_a_frozen_index_transfers_leadership_until_all_are_fro
         await until(lambda: all(verdict_of(node).count("stalled") == 3 for node in nodes))
         await until(lambda: leader_of(nodes) and leader_of(nodes)._raft.may_propose)
         leader = leader_of(nodes)
+        await record(leader)  # a voter has responded, so a transfer would be possible
         check(leader)
         assert leader._raft.may_propose
 
