@@ -40,8 +40,10 @@ def get(
     try:
         with closing(connection):
             connection.connect()
-            if file is not None and connection.sock.getpeercert(binary_form=True) != _der(file):
-                raise NoResponseError(f"{address} presents a certificate other than {file}")
+            if file is not None:
+                assert isinstance(connection.sock, ssl.SSLSocket)
+                if connection.sock.getpeercert(binary_form=True) != _der(file):
+                    raise NoResponseError(f"{address} presents a certificate other than {file}")
             headers = {} if token is None else {"authorization": f"Bearer {token}"}
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
