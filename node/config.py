@@ -43,6 +43,9 @@ _MAX_PORT: Final = 65_535
 _MIN_HEARTBEAT_MS: Final = 5
 _MAX_ELECTION_MS: Final = 600_000
 _NAME: Final = re.compile(r"[a-z0-9-]{1,63}")
+_ORIGIN: Final = re.compile(
+    r"(?!http://.*:80$|https://.*:443$)[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?"
+)
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,253}")
 _WRONG_TYPE: Final = re.compile(r"^(?P<detail>.*) - at `\$\.(?P<key>[^`]+)`$", re.DOTALL)
 _WRONG_FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`$")
@@ -88,6 +91,8 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """Addresses and networks of the reverse proxies whose `X-Forwarded-For` names the client."""
     allowed_hosts: tuple[str, ...] = ()
     """Public names that a reverse proxy passes on; none is needed where tokens guard the node."""
+    cors_origins: tuple[str, ...] = ()
+    """Origins, such as `https://app.example`, whose web pages may call the HTTP API."""
     peer_bind: str | None = None
     """`host:port` where peers are received; None is the node's own peer address in the genesis."""
     client_bind: str | None = None
@@ -329,6 +334,13 @@ def _check_addresses(config: NodeConfig) -> None:
     for name in config.allowed_hosts:
         if not _HOST_NAME.fullmatch(name):
             raise _refusal("allowed_hosts", f"{name!r} is no name of a host, which has no port")
+    for origin in config.cors_origins:
+        if not _ORIGIN.fullmatch(origin):
+            detail = (
+                f"{origin!r} is not an origin. Write scheme://host[:port] in lower case, without a "
+                "path, a wildcard or the default port"
+            )
+            raise _refusal("cors_origins", detail)
     if config.peer_bind is not None:
         try:
             split_address(config.peer_bind)

@@ -4,6 +4,10 @@ The id of an event is its block's index, so whoever comes back with `Last-Event-
 it, at any node. Nothing is ever left out: where a block cannot be told the stream ends with an
 event that says why. A client is sent no more than it reads.
 
+A keep-alive implies that the node is current. While streams are open, the feed repeats a
+linearizable read. If that read times out and no block arrives, each stream ends with a `problem`
+event after its backlog.
+
 Each block is read, verified and encoded once for all streams.
 
 A page of blocks is read by the first stream that needs it, while the others wait for the same page;
@@ -18,36 +22,51 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.api.answers import block_detail, block_summary
+from bitnexus.node.api.event_filter import (
+    EVENT_END,
+    FILTER_PARAMETERS,
+    encode_rows,
+    encode_start,
+    read_filter,
+)
+from bitnexus.node.api.event_position import POSITION_PARAMETERS, read_position
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
     ProblemError,
     ProblemKind,
     back_off_s,
     error_problem,
-    fault_error,
     make_problem,
+    passing_problem,
 )
-from bitnexus.node.api.query import Choice, Whole
+from bitnexus.node.api.query import Choice
 from bitnexus.node.api.reply import StreamReply, encode_json
 from bitnexus.node.http.connection_limits import ConnectionLimit
 from bitnexus.node.http.counted_turns import Turns
-from bitnexus.node.runtime.futures import cancelled
+from bitnexus.node.outcomes import LedgerError, NoLeaderError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.asked import Asked
+    from bitnexus.node.api.event_filter import Row, TransactionFilter
+    from bitnexus.node.api.event_position import Position
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
-    from bitnexus.node.runtime.status import AppliedBlocks
+    from bitnexus.node.api.shapes import Problem
+    from bitnexus.node.runtime.node import Node
 
-HEARTBEAT_S: Final = 5.0
-"""A stream on which nothing came for so long says that it is alive."""
+HEARTBEAT_S: Final = 3.0
+"""An idle stream sends a keep-alive after this time, or a third later. Clients wait 7 s."""
+LEADER_TIMEOUT_S: Final = 5.0
+"""How long a node may be without a leader before its streams end: several elections."""
 DEFAULT_STREAMS: Final = 1_000
 KEPT_BYTES: Final = 16 << 20
 """What the cache holds: some twenty pages of small events, with what Python takes for each."""
@@ -60,6 +79,10 @@ STOP_GRACE_S: Final = 0.5
 
 _ENTRY_BYTES: Final = 512
 """What an event in the cache takes besides its data: objects, its set of holders, its place."""
+_ROW_BYTES: Final = 256
+"""The memory of a cached row in addition to its text."""
+_POSITION_WAIT_S: Final = 1.0
+"""How long a response waits for the leader if the subscriber is ahead of this node."""
 _PAGE_BYTES: Final = 256 << 10
 _PAGES_AT_ONCE: Final = 2
 _CHUNKS_PER_TURN: Final = 16
@@ -73,38 +96,52 @@ _HEADERS: Final = (
     (b"x-accel-buffering", b"no"),
 )
 _HEARTBEAT: Final = b": alive\n\n"
+_PROGRESS: Final = b"event: progress\n"
 _STOPPING: Final = b'event: end\ndata: {"detail":"this node is stopping"}\n\n'
-LAST_EVENT_ID: Final = "Last-Event-ID"
-_MAX_INDEX: Final = (1 << 63) - 1
-_MAX_DIGITS: Final = 19
 EVENT_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    Whole("from", 0, _MAX_INDEX, None, "The first block; without it the next that is committed"),
+    *POSITION_PARAMETERS,
     Choice("transactions", ("true", "false"), "false tells each block without its transactions"),
+    *FILTER_PARAMETERS,
 )
 
 
+class View(Enum):
+    """The encoding of a block that a stream needs."""
+
+    HEADER = auto()
+    FULL = auto()
+    ROWS = auto()
+
+
 class Event:
-    """One event as it is sent, and who is in the middle of sending it."""
+    """One encoded block, and the streams that are sending it."""
 
-    __slots__ = ("data", "holders")
+    __slots__ = ("data", "holders", "memory_bytes", "rows")
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes, rows: Sequence[Row] = ()) -> None:
+        """For filtered streams, `data` is the start of the event and `rows` follow it."""
         self.data = data
+        self.rows = rows
         self.holders: set[Stream] = set()
-
-    @property
-    def memory_bytes(self) -> int:
-        """The memory it takes, estimated."""
-        return len(self.data) + _ENTRY_BYTES
+        # A row holds its user id and kind twice: as fields and in the JSON.
+        rows_bytes = sum(len(row.data) + len(row.user_id) + len(row.kind) for row in rows)
+        self.memory_bytes = len(data) + _ENTRY_BYTES + rows_bytes + len(rows) * _ROW_BYTES
 
 
 class Stream:
     """One consumer: what it is sent next, and how it is told of news."""
 
-    def __init__(self, first: int, *, is_full: bool, cut: Callable[[], None]) -> None:
+    def __init__(
+        self, position: Position, view: View, *, opened_in_round: int, cut: Callable[[], None]
+    ) -> None:
         """`cut` closes its connection at once, whatever is still to be sent."""
-        self.next = first
-        self.is_full = is_full
+        self.next = position.first
+        self.unverified: Position | None = position
+        """The start position, until it is known to be in the chain."""
+        self.view = view
+        self.opened_in_round = opened_in_round
+        self.keep_alive = _HEARTBEAT
+        """A comment, or a progress event if the filter has skipped the latest block."""
         self.cut = cut
         self.news = asyncio.Event()
         self.is_sending = False
@@ -121,6 +158,7 @@ class Stream:
             await write(data)
         finally:
             self.is_sending = False
+        self.keep_alive = _HEARTBEAT
         self.sent_at = asyncio.get_running_loop().time()
 
 
@@ -129,24 +167,31 @@ class EventFeed:
 
     def __init__(
         self,
-        source: AppliedBlocks,
+        node: Node,
         *,
         max_streams: int = DEFAULT_STREAMS,
         heartbeat_s: float = HEARTBEAT_S,
+        leader_timeout_s: float = LEADER_TIMEOUT_S,
         kept_bytes: int = KEPT_BYTES,
         held_bytes: int = HELD_BYTES,
     ) -> None:
         self.heartbeat_s = heartbeat_s
         self.turns = Turns(_CHUNKS_PER_TURN)
         self.is_stopping = False
-        self._source = source
+        self.leader_timeout_s = leader_timeout_s
+        self._node = node
+        self._source = node.applied_blocks
+        self._round = self._confirmed_round = 0
+        """The numbers of the last linearizable read that started, and of the last to succeed."""
+        self._stale: Problem | None = None
+        """Why this node may lack committed blocks, if the last read failed."""
         self._streams: dict[Stream, None] = {}
         self._admitted: ConnectionLimit[Stream] = ConnectionLimit(max_streams)
-        self._watch: asyncio.Task[None] | None = None
+        self._watchers: list[asyncio.Task[None]] = []
         self._pages = asyncio.Semaphore(_PAGES_AT_ONCE)
-        self._reading: dict[tuple[int, bool], asyncio.Task[None]] = {}
+        self._reading: dict[tuple[int, View], asyncio.Task[None]] = {}
         self._kept_bytes, self._held_bytes = kept_bytes, held_bytes
-        self._cache: OrderedDict[tuple[int, bool], Event] = OrderedDict()
+        self._cache: OrderedDict[tuple[int, View], Event] = OrderedDict()
         self._cached_bytes = 0
         self._held: dict[Event, None] = {}
         self._held_now = 0
@@ -165,16 +210,27 @@ class EventFeed:
         """The last block there is an event of."""
         return self._source.commit_index
 
+    async def verify(self, position: Position) -> None:
+        """Raise ProblemError if a position is certainly not in the chain.
+
+        If no leader responds in time, the stream repeats the check before its first event.
+        """
+        is_current = False
+        if position.last_seen > self.last_index:
+            with suppress(LedgerError):
+                await self._node.read_barrier(timeout_s=_POSITION_WAIT_S)
+                is_current = True
+        await position.verify(self._node, is_current=is_current)
+
     def open(
-        self, first: int | None, *, is_full: bool, source: str, cut: Callable[[], None]
+        self, position: Position, *, view: View, source: str, cut: Callable[[], None]
     ) -> Stream:
-        """Return a new stream that begins with block `first`, or with the next that is applied.
+        """Return a new stream. The caller must `close` it.
 
         Raises ProblemError where there are too many already and its source has its share, or the
         node stops.
         """
-        start = self.last_index + 1 if first is None else first
-        stream = Stream(start, is_full=is_full, cut=cut)
+        stream = Stream(position, view, opened_in_round=self._round, cut=cut)
         if self.is_stopping or not self._admitted.take(stream, source):
             self._counts["event_streams_refused_total"] += 1
             detail = f"this node has {self._admitted.limit} streams, as many as it may; ask another"
@@ -185,23 +241,24 @@ class EventFeed:
         for leaving in self._admitted.make_room():
             self._cut(leaving)
         self._streams[stream] = None
-        if self._watch is None:
-            self._watch = asyncio.get_running_loop().create_task(self._look_out(self.last_index))
+        if not self._watchers:
+            watchers = (self._look_out(self.last_index), self._watch_leader())
+            self._watchers = [asyncio.create_task(watcher) for watcher in watchers]
         return stream
 
-    async def close(self, stream: Stream) -> None:
-        """End a stream; the last one stops what watches for news."""
+    def close(self, stream: Stream) -> None:
+        """Release the slot of a stream. The last stream stops the background tasks."""
         del self._streams[stream]
         self._admitted.leave(stream)
-        if not self._streams and self._watch is not None:
-            watch, self._watch = self._watch, None
-            await cancelled(watch)
+        if not self._streams:
+            self._stale = None
+            while self._watchers:
+                self._watchers.pop().cancel()
 
     def stop(self) -> None:
         """Have every stream say that the node stops, and end; who does not listen is cut off."""
         self.is_stopping = True
-        for stream in self._streams:
-            stream.news.set()
+        self._wake_all()
         asyncio.get_running_loop().call_later(STOP_GRACE_S, self._cut_who_does_not_read)
 
     def cut_all(self) -> None:
@@ -212,24 +269,36 @@ class EventFeed:
     async def take(self, stream: Stream) -> list[Event]:
         """Return the stream's next events, about a chunk of them; none where there are none yet.
 
-        Whoever has sent one of them calls `let_go`. Raises DamagedBlockError where the next block
-        is damaged on this disk.
+        The caller calls `let_go` after sending them. Raises DamagedBlockError if the next block is
+        damaged, and ProblemError if the position is invalid or the node is not current.
         """
+        if stream.unverified is not None:
+            is_current = self._confirmed_round > stream.opened_in_round
+            if await stream.unverified.verify(self._node, is_current=is_current):
+                stream.unverified = None
+        if stream.unverified is not None or stream.next > self.last_index:
+            if self._stale is not None:
+                raise ProblemError(self._stale)
+            return []
         taken: list[Event] = []
         size_bytes = 0
         while stream.next <= self.last_index and size_bytes < CHUNK_BYTES:
-            event = self._cache.get((stream.next, stream.is_full))
+            event = self._cache.get((stream.next, stream.view))
             if event is None:
                 if taken:
                     break
-                event = await self._read(stream.next, is_full=stream.is_full)
-            size_bytes += len(event.data)
+                event = await self._read(stream.next, stream.view)
+            size_bytes += event.memory_bytes if event.rows else len(event.data)
             if taken and size_bytes > CHUNK_BYTES:
                 break
             event.holders.add(stream)
             taken.append(event)
             stream.next += 1
         return taken
+
+    def needs_keep_alive(self, stream: Stream) -> bool:
+        """Return whether a stream has sent nothing for the heartbeat interval."""
+        return asyncio.get_running_loop().time() - stream.sent_at >= self.heartbeat_s
 
     def let_go(self, stream: Stream, events: Sequence[Event]) -> None:
         """The stream has sent these, or will not."""
@@ -238,34 +307,33 @@ class EventFeed:
             if not event.holders and event in self._held:
                 self._forget(event)
 
-    async def _read(self, first: int, *, is_full: bool) -> Event:
+    async def _read(self, first: int, view: View) -> Event:
         """Return the event of a block that is not in the cache; one read serves all who wait."""
-        key = (first, is_full)
+        key = (first, view)
         while (event := self._cache.get(key)) is None:
             reading = self._reading.get(key)
             if reading is None:
-                reading = asyncio.get_running_loop().create_task(self._read_page(first, is_full))
+                reading = asyncio.get_running_loop().create_task(self._read_page(first, view))
                 self._reading[key] = reading
                 reading.add_done_callback(partial(self._on_read, key))
             # Who gives up must not end it for the others.
             await asyncio.shield(reading)
         return event
 
-    async def _read_page(self, first: int, is_full: bool) -> None:  # noqa: FBT001 - a part of the key
+    async def _read_page(self, first: int, view: View) -> None:
         async with self._pages:
             blocks = await self._source.committed_blocks(first, _PAGE_BYTES)
-            encode = partial(_encode, blocks, is_full)
-            datas = await asyncio.to_thread(encode)
+            events = await asyncio.to_thread(_encode, blocks, view)
         # The first is asked for now, and must not be the one that makes room for the others.
-        for block, data in reversed(list(zip(blocks, datas, strict=True))):
-            self._put((block.index, is_full), Event(data))
+        for block, event in reversed(list(zip(blocks, events, strict=True))):
+            self._put((block.index, view), event)
 
-    def _on_read(self, key: tuple[int, bool], done: asyncio.Task[None]) -> None:
+    def _on_read(self, key: tuple[int, View], done: asyncio.Task[None]) -> None:
         del self._reading[key]
         if not done.cancelled():
             done.exception()  # those who wait raise it; there may be none left
 
-    def _put(self, key: tuple[int, bool], event: Event) -> None:
+    def _put(self, key: tuple[int, View], event: Event) -> None:
         if key in self._cache:
             self._cache.move_to_end(key)
             return
@@ -297,21 +365,53 @@ class EventFeed:
             if stream.is_sending:
                 self._cut(stream)
 
+    def _wake_all(self) -> None:
+        for stream in self._streams:
+            stream.news.set()
+
     async def _look_out(self, seen: int) -> None:
-        """Tell the streams of each block beyond `seen`, and of nothing when a heartbeat is due."""
+        """Wake all streams for each block beyond `seen`, and idle streams for a keep-alive."""
         while True:
             try:
-                async with asyncio.timeout(self.heartbeat_s):
+                async with asyncio.timeout(self.heartbeat_s / 3):
                     seen = await self._source.wait_committed(seen)
             except TimeoutError:
-                seen = self.last_index
-            for stream in self._streams:
-                stream.news.set()
+                for stream in filter(self.needs_keep_alive, self._streams):
+                    stream.news.set()
+            else:
+                self._stale = None
+                self._wake_all()
+
+    async def _watch_leader(self) -> None:
+        """Repeat a linearizable read to detect that this node no longer receives blocks."""
+        while True:
+            self._round += 1
+            before = self.last_index
+            try:
+                await self._node.read_barrier(timeout_s=self.leader_timeout_s)
+            except LedgerError as error:
+                if self.last_index == before:  # otherwise the node is catching up
+                    self._stale = _stale_problem(error)
+                    self._wake_all()
+            else:
+                self._stale, self._confirmed_round = None, self._round
+                for stream in self._streams:
+                    if stream.unverified is not None:
+                        stream.news.set()
+            await asyncio.sleep(self.heartbeat_s)
 
 
-def _encode(blocks: Sequence[Block], is_full: bool) -> list[bytes]:  # noqa: FBT001 - a part of the key
-    shape = block_detail if is_full else block_summary
-    return [b"id: %d\ndata: %b\n\n" % (one.index, encode_json(shape(one))) for one in blocks]
+def _stale_problem(error: LedgerError) -> Problem:
+    kind = ProblemKind.NO_LEADER if isinstance(error, NoLeaderError) else ProblemKind.UNAVAILABLE
+    detail = f"this node may lack committed blocks ({error}). Resume at another node"
+    return passing_problem(kind, detail)
+
+
+def _encode(blocks: Sequence[Block], view: View) -> list[Event]:
+    if view is View.ROWS:
+        return [Event(encode_start(block), encode_rows(block)) for block in blocks]
+    shape = block_detail if view is View.FULL else block_summary
+    return [Event(b"id: %d\ndata: %b\n\n" % (one.index, encode_json(shape(one)))) for one in blocks]
 
 
 class HasEvents(Protocol):
@@ -325,46 +425,44 @@ class HasEvents(Protocol):
 async def follow_blocks(api: HasEvents, asked: Asked) -> StreamReply:
     """Answer with the blocks from where the client wants them, until the node stops."""
     feed = api.events
-    first = asked.query.optional_whole("from")
-    name = LAST_EVENT_ID.lower().encode("ascii")
-    if given := [value for key, value in asked.headers if key == name]:
-        # A browser that comes back sends its first URL again, and the header beside it.
-        first = _read_index(given) + 1
+    wanted = read_filter(asked)
+    position = read_position(asked, last_index=feed.last_index)
+    await feed.verify(position)
     if asked.method == "HEAD":  # takes the place of no stream
         return StreamReply(_HEADERS, None)
-    is_full = asked.query.choice("transactions") == "true"
-    stream = feed.open(first, is_full=is_full, source=asked.source, cut=asked.cut)
-    return StreamReply(_HEADERS, partial(_serve, feed, stream))
+    view = View.FULL if asked.query.choice("transactions") == "true" else View.HEADER
+    stream = feed.open(
+        position, view=view if wanted is None else View.ROWS, source=asked.source, cut=asked.cut
+    )
+    return StreamReply(_HEADERS, partial(_serve, feed, stream, wanted), partial(feed.close, stream))
 
 
-async def _serve(feed: EventFeed, stream: Stream, write: Write) -> None:
-    """Send events until the node stops, or a block is damaged; no faster than the client reads."""
+async def _serve(
+    feed: EventFeed, stream: Stream, wanted: TransactionFilter | None, write: Write
+) -> None:
+    """Send events, no faster than the client reads, until the node stops or cannot continue."""
     put = partial(stream.put, write)
-    try:
-        # An id without data moves the client's last id and is no event: who comes back before the
-        # first block goes on here too.
-        start = b"id: %d\n\n" % (stream.next - 1) if stream.next else b""
-        await put(b"retry: %d\n\n%b" % (_RETRY_MS, start))
-        while not stream.is_gone:
-            if feed.is_stopping:
-                await put(_STOPPING)
-                return
-            stream.news.clear()
-            try:
-                events = await feed.take(stream)
-            except HANDLED_ERRORS as error:
-                problem = encode_json(error_problem(error))
-                await put(b"event: problem\ndata: %b\n\n" % problem)
-                return
-            if events:
-                await _tell(feed, stream, events, put)
-                continue
-            if asyncio.get_running_loop().time() - stream.sent_at >= feed.heartbeat_s:
-                await put(_HEARTBEAT)
+    # An id without data is no event, but sets the position at which the client reconnects.
+    start = b"id: %d\n\n" % (stream.next - 1) if stream.next else b""
+    await put(b"retry: %d\n\n%b" % (_RETRY_MS, start))
+    while not stream.is_gone:
+        if feed.needs_keep_alive(stream):
+            await put(stream.keep_alive)
+        if feed.is_stopping:
+            await put(_STOPPING)
+            return
+        stream.news.clear()
+        try:
+            events = await feed.take(stream)
+        except HANDLED_ERRORS as error:
+            await put(b"event: problem\ndata: %b\n\n" % encode_json(error_problem(error)))
+            return
+        if not events:
             await stream.news.wait()
-    finally:
-        stream.is_gone = True
-        await feed.close(stream)
+        elif wanted is None:
+            await _tell(feed, stream, events, put)
+        else:
+            await _send_matches(feed, stream, wanted, events, put)
 
 
 async def _tell(feed: EventFeed, stream: Stream, events: list[Event], put: Write) -> None:
@@ -380,10 +478,29 @@ async def _tell(feed: EventFeed, stream: Stream, events: list[Event], put: Write
         feed.let_go(stream, events)
 
 
-def _read_index(given: list[bytes]) -> int:
-    text = given[0]
-    is_index = len(given) == 1 and text.isdigit() and len(text) <= _MAX_DIGITS
-    if not is_index or int(text) >= _MAX_INDEX:
-        detail = "must be the index of a block, once"
-        raise fault_error(ProblemKind.INVALID_REQUEST, f"header.{LAST_EVENT_ID}", detail)
-    return int(text)
+async def _send_matches(
+    feed: EventFeed, stream: Stream, wanted: TransactionFilter, events: list[Event], put: Write
+) -> None:
+    """Send the matching transactions in chunks, so that a slow stream holds no copy of a block."""
+    chunk = bytearray()
+    rows: list[bytes] = []
+    try:
+        await feed.turns.take()
+        for event in events:
+            rows = wanted.select(event.rows)
+            if not rows:
+                continue
+            for number, row in enumerate(rows):
+                chunk += b"," if number else event.data
+                chunk += row
+                if len(chunk) >= CHUNK_BYTES:
+                    await put(bytes(chunk))
+                    chunk.clear()
+                    await feed.turns.take()
+            chunk += EVENT_END
+            feed.sent += 1
+        if chunk:
+            await put(bytes(chunk))
+        stream.keep_alive = _HEARTBEAT if rows else _PROGRESS + events[-1].data + EVENT_END
+    finally:
+        feed.let_go(stream, events)

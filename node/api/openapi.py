@@ -13,7 +13,7 @@ import msgspec
 from bitnexus.node.api.query import Choice, Text, Whole
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.routes import refusal
-from bitnexus.node.api.shapes import BatchEntry, Problem
+from bitnexus.node.api.shapes import BatchEntry, FilteredBlock, Problem
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -49,6 +49,7 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     """Return the document as JSON. `version` is the project's."""
     # No route lists these: `BatchAnswer` has only a reference, and 401 and 403 are added below.
     named: set[type] = {BatchEntry, Problem}
+    named.add(FilteredBlock)  # the data of an event, for which OpenAPI 3.1 has no field
     for route in routes:
         named.update(route.body)
         for answer in route.answers:

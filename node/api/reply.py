@@ -34,6 +34,8 @@ class StreamReply:
     headers: tuple[tuple[bytes, bytes], ...]
     run: Callable[[Write], Awaitable[None]] | None
     """None for HEAD."""
+    close: Callable[[], None] = lambda: None
+    """Releases its resources. The server calls it once, even if `run` was never called."""
 
 
 def encode_json(value: msgspec.Struct) -> bytes:

@@ -18,7 +18,8 @@ from bitnexus.node.api.changes import (
     remove_member,
     transfer_leadership,
 )
-from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, LAST_EVENT_ID, follow_blocks
+from bitnexus.node.api.event_position import LAST_EVENT_ID
+from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, follow_blocks
 from bitnexus.node.api.explorer import HTML, read_checker, read_file, read_page
 from bitnexus.node.api.health import read_live, read_metrics, read_ready
 from bitnexus.node.api.proof_shapes import Consistency, Proof
@@ -319,14 +320,18 @@ ROUTES: Final[tuple[Route, ...]] = (
         (
             Answer(
                 200,
-                "Events whose id is the block's index and whose data is the block as JSON, as of"
-                " /blocks/{index}. Comments are heartbeats. An event `end` says that the node"
-                " stops, one of type `problem` has the problem details of a block that cannot be"
-                " told: go on at another node with Last-Event-ID",
+                "Each event has a block's index as its id. Its data is a BlockDetail, or a"
+                " BlockSummary with `transactions=false`. With `user_prefix` or `kind`, the data"
+                " is a FilteredBlock, and a `progress` event without transactions reports skipped"
+                " blocks. Comments are keep-alives. An `end` event means that the node is"
+                " stopping. A `problem` event has problem details: the node has lost its leader or"
+                " a block is damaged. Resume at another node with Last-Event-ID",
                 (),
                 EVENT_STREAM.decode("ascii"),
             ),
             refusal(400, "A parameter or the header is not as described"),
+            refusal(403, "The token may not read, or it is scoped to users and there is no filter"),
+            refusal(410, "The position is past the end of the chain, or `previous_hash` differs"),
             refusal(
                 503, "This node has as many streams as it may, or stops; Retry-After says when"
             ),
@@ -335,6 +340,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         header_parameters=(
             (LAST_EVENT_ID, "The index of the last block that was received; it outdoes `from`"),
         ),
+        for_users=True,
     ),
     Route(
         _LEDGER + "head",

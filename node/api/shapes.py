@@ -257,6 +257,15 @@ class BlockDetail(BlockSummary, frozen=True, kw_only=True):
     transactions: list[RecordedTransaction]
 
 
+class FilteredBlock(Shape, frozen=True, kw_only=True):
+    """The transactions of one block that match a filter. A progress mark has no transactions."""
+
+    index: Index
+    hash: Hash
+    timestamp: Time
+    transactions: list[HistoryItem]
+
+
 class BlockPage(Shape, frozen=True, kw_only=True):
     """Blocks in ascending order. `last_index` is the last that is committed on this node."""
 

@@ -162,6 +162,7 @@ async def _serve_started(
     node: Node, config: NodeConfig, credentials: Credentials, asked: asyncio.Event
 ) -> BaseException | None:
     """Open the servers of a node that has started, and stop all of it in the end; returns why."""
+    from bitnexus.node.api.events import LEADER_TIMEOUT_S
     from bitnexus.node.http.server import HttpServer
 
     async with AsyncExitStack() as servers:
@@ -177,6 +178,9 @@ async def _serve_started(
             credentials=credentials,
             trusted_proxies=config.trusted_proxies,
             allowed_hosts=config.allowed_hosts,
+            cors_origins=config.cors_origins,
+            # An election may need several rounds, and must not end the event streams.
+            leader_timeout_s=max(LEADER_TIMEOUT_S, 4 * config.election_timeout_max_ms / 1_000),
         )
         servers.push_async_callback(server.stop)
         await server.start()

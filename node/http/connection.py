@@ -97,6 +97,8 @@ class Connection(asyncio.Protocol):
     """Whether `_go_on` will be called."""
     _connection: bytes = b""
     """The field of the answer under way that says how the connection goes on."""
+    _cors: bytes = b""
+    """The CORS header fields of that response."""
     _is_head_only: bool = False
     _is_streaming: bool = False
     """Whether an answer has begun and is still being made."""
@@ -255,6 +257,7 @@ class Connection(asyncio.Protocol):
         if head is None:
             self._note_beginning(data)
             return 0
+        self._cors = head.sender.cors
         fields, start = head.sender.fields, len(head.text)
         end = start + fields.body_bytes
         if end <= len(data) and not fields.is_chunked:
@@ -353,7 +356,7 @@ class Connection(asyncio.Protocol):
         service.api.counts[reply.status] += 1
         if self._is_stopping:
             self._connection = CLOSE
-        data = service.responses.encode(reply, self._connection)
+        data = service.responses.encode(reply, self._connection + self._cors)
         if self._is_head_only and reply.body:
             data = data[: -len(reply.body)]
         self.transport.write(data)
@@ -372,7 +375,7 @@ class Connection(asyncio.Protocol):
             headers = (*headers, _CHUNKED)
         elif reply.run is not None:
             self._connection = CLOSE  # which is where the answer ends
-        self.transport.write(service.responses.encode_start(headers, self._connection))
+        self.transport.write(service.responses.encode_start(headers, self._connection + self._cors))
         if reply.run is not None:
             is_chunked = self._connection is not CLOSE
             await reply.run(self._write_chunk if is_chunked else self._write_part)
@@ -396,7 +399,7 @@ class Connection(asyncio.Protocol):
         """
         service = self._service
         service.api.counts[reply.status] += 1
-        self.transport.write(service.responses.encode(reply, CLOSE))
+        self.transport.write(service.responses.encode(reply, CLOSE + self._cors))
         self._lingering_since = self._loop.time()
         self._head = self._chunks = self._begun_at = self._idle_since = None
         self._buffer.clear()

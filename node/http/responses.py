@@ -43,23 +43,23 @@ class Responses:
         self._common = b"date: %b\r\nx-content-type-options: nosniff\r\n" % date
         self._heads.clear()
 
-    def encode(self, reply: Reply, connection: bytes) -> bytes:
-        """Return a whole answer; `connection` is CLOSE, KEEP_ALIVE or nothing."""
+    def encode(self, reply: Reply, fields: bytes) -> bytes:
+        """Return a whole response. `fields` are encoded header fields, such as CLOSE."""
         body = reply.body
         if reply.headers:
-            return b"%b%d\r\n\r\n%b" % (self._make_head(reply, connection), len(body), body)
-        kind = (reply.status, reply.content_type, connection)
+            return b"%b%d\r\n\r\n%b" % (self._make_head(reply, fields), len(body), body)
+        kind = (reply.status, reply.content_type, fields)
         head = self._heads.get(kind)
         if head is None:
-            head = self._heads[kind] = self._make_head(reply, connection)
+            head = self._heads[kind] = self._make_head(reply, fields)
         return b"%b%d\r\n\r\n%b" % (head, len(body), body)
 
-    def encode_start(self, headers: tuple[tuple[bytes, bytes], ...], connection: bytes) -> bytes:
+    def encode_start(self, headers: tuple[tuple[bytes, bytes], ...], fields: bytes) -> bytes:
         """Return the head of an answer that is sent as it is made."""
         own = b"".join(b"%b: %b\r\n" % field for field in headers)
-        return b"%b%b%b%b\r\n" % (_STATUS_LINES[HTTPStatus.OK], self._common, connection, own)
+        return b"%b%b%b%b\r\n" % (_STATUS_LINES[HTTPStatus.OK], self._common, fields, own)
 
-    def _make_head(self, reply: Reply, connection: bytes) -> bytes:
+    def _make_head(self, reply: Reply, fields: bytes) -> bytes:
         """Return all that comes before the length of the body."""
         own = b"".join(b"%b: %b\r\n" % field for field in reply.headers)
         if not any(name == _CACHE_CONTROL for name, _ in reply.headers):
@@ -69,7 +69,7 @@ class Responses:
         return b"%b%b%b%bcontent-type: %b\r\ncontent-length: " % (
             status,
             self._common,
-            connection,
+            fields,
             own,
             content_type,
         )

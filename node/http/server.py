@@ -7,7 +7,7 @@ import resource
 import time
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.api.events import DEFAULT_STREAMS
+from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S
 from bitnexus.node.config import join_address
 from bitnexus.node.http.authentication import Authentication
 from bitnexus.node.http.buffer_limits import unread_beyond
@@ -55,9 +55,11 @@ class HttpServer:
         on_fault: Callable[[BaseException], None] | None = None,
         more_metrics: Callable[[], Mapping[str, int]] = dict,
         max_streams: int = DEFAULT_STREAMS,
+        leader_timeout_s: float = LEADER_TIMEOUT_S,
         credentials: Credentials | None = None,
         allowed_hosts: Iterable[str] = (),
         trusted_proxies: Iterable[str] = (),
+        cors_origins: Iterable[str] = (),
     ) -> None:
         """Nothing is opened before `start`; port 0 lets the system choose.
 
@@ -66,7 +68,8 @@ class HttpServer:
         `Host` must then name this machine, or be one of `allowed_hosts`. `trusted_proxies` are
         those whose `X-Forwarded-For` counts, see `sources`. `on_failure` hears that
         the server as a whole cannot go on; `on_fault` of every fault of our own in answering one
-        request, which is logged and answered with 500 all the same.
+        request, which is logged and answered with 500 all the same. Event streams end after
+        `leader_timeout_s` without a leader. Web pages of `cors_origins` may call the API.
         """
         self.host = host
         self.port = port
@@ -94,6 +97,8 @@ class HttpServer:
             more_metrics=more_metrics,
             # Whoever follows the chain must leave room for whoever writes to it.
             max_streams=min(max_streams, self._max_connections // 2),
+            leader_timeout_s=leader_timeout_s,
+            cors_origins=cors_origins,
         )
 
     @property

@@ -16,7 +16,7 @@ import structlog
 from bitnexus.node.access import ANYBODY, Client
 from bitnexus.node.api.authorization import STRANGER, require_user
 from bitnexus.node.api.context import ApiContext, Asked
-from bitnexus.node.api.events import DEFAULT_STREAMS, EventFeed
+from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
 from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
 from bitnexus.node.api.openapi import make_document
@@ -33,6 +33,7 @@ from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, is_submit
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
 from bitnexus.node.http.buffer_limits import Room
 from bitnexus.node.http.connection_limits import ConnectionLimit
+from bitnexus.node.http.cors import Cors
 from bitnexus.node.http.reading import Reading
 from bitnexus.node.http.requests import (
     HEAD_END,
@@ -58,7 +59,7 @@ from bitnexus.node.http.work import (
 from bitnexus.node.input.idempotency_key import IDEMPOTENCY_KEY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Iterable, Mapping
 
     from bitnexus.node.api.routes import Route
     from bitnexus.node.http.authentication import Authentication
@@ -94,6 +95,8 @@ class Sender(msgspec.Struct, frozen=True):
     """That of a client that has shown a valid token."""
     has_key: bool
     """Whether the ids of what it records follow from an `Idempotency-Key`."""
+    cors: bytes
+    """The encoded CORS header fields of its response."""
 
 
 class Head(msgspec.Struct, frozen=True):
@@ -134,7 +137,7 @@ class Served(Caller, Protocol):
 class Service:
     """Answers the requests to one node."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the settings are keyword-only
         self,
         node: Node,
         authentication: Authentication,
@@ -145,12 +148,14 @@ class Service:
         on_fault: Callable[[BaseException], None] | None = None,
         more_metrics: Callable[[], Mapping[str, int]] = dict,
         max_streams: int = DEFAULT_STREAMS,
+        leader_timeout_s: float = LEADER_TIMEOUT_S,
+        cors_origins: Iterable[str] = (),
     ) -> None:
         """`on_fault` hears of every fault of our own; without it such a fault is only logged.
 
         Without `sources` each address is one.
         """
-        feed = EventFeed(node.applied_blocks, max_streams=max_streams)
+        feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
         self.api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
         self.connections: set[Served] = set()
         self.admitted: ConnectionLimit[Served] = ConnectionLimit(max_connections)
@@ -159,6 +164,7 @@ class Service:
         self.responses = Responses()
         self.sources = sources or Sources()
         self._authentication = authentication
+        self._cors = Cors(cors_origins)
         self._scheme = scheme
         self._on_fault = on_fault
         self._batches = Batches(self)
@@ -289,7 +295,8 @@ class Service:
         client = self._authentication.client_of(fields)
         name = None if client in {ANYBODY, STRANGER} else client.name
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
-        return Sender(fields, client, self._authentication.host_refusal(fields), name, has_key)
+        refusal = self._authentication.host_refusal(fields)
+        return Sender(fields, client, refusal, name, has_key, self._cors.response_fields(fields))
 
     def _ask(self, connection: Caller, head: Head, body: bytes) -> Asked:
         """Return a request as its handler sees it."""

@@ -15,6 +15,7 @@ import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections import deque
+from contextlib import closing
 from functools import lru_cache, partial
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Final, Protocol, cast
@@ -354,8 +355,9 @@ class Single(Work):
             if isinstance(reply, Reply):
                 self.answer_all(reply)
             else:
-                (connection,) = self._connections
-                await connection.answer_stream(reply)
+                with closing(reply):
+                    if self._connections:  # the client may have disconnected already
+                        await self._connections[0].answer_stream(reply)
 
 
 class Batches:

@@ -1,6 +1,7 @@
 """A client of the stream of blocks, without a network, and blocks for it."""
 
 import asyncio
+from contextlib import closing
 from types import SimpleNamespace
 
 from bitnexus.consensus.block import encode_transaction
@@ -57,7 +58,8 @@ class Consumer:
             return
         self.status = 200
         assert reply.run is not None
-        await reply.run(self._write)
+        with closing(reply):
+            await reply.run(self._write)
         self.is_over = True
 
     async def _write(self, data):

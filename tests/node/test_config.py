@@ -31,6 +31,7 @@ trusted_proxies = ["10.0.0.7", "fd00::/64"]
 peer_bind = "[::1]:7002"
 client_bind = "192.0.2.1:9002"
 allowed_hosts = ["ledger.example"]
+cors_origins = ["https://app.example"]
 client_keys = ["rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"]
 insecure_clients = true
 heartbeat_ms = 20
@@ -90,6 +91,7 @@ def test_every_key_is_read(tmp_path):
         insecure_http=True,
         trusted_proxies=("10.0.0.7", "fd00::/64"),
         allowed_hosts=("ledger.example",),
+        cors_origins=("https://app.example",),
         peer_bind="[::1]:7002",
         client_bind="192.0.2.1:9002",
         client_keys=("rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7",),

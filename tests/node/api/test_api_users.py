@@ -31,6 +31,7 @@ FOR_USERS = {
     "readCluster",
     "readAccess",
     "listMembers",
+    "followBlocks",
 }
 OPEN = {
     "readLive",
@@ -95,15 +96,19 @@ async def test_a_call_that_tells_of_all_users_is_refused(http, route):
         async with http.stream(method, path, headers=HELD) as answer:
             pass  # a stream has no end
         is_refused = answer.status_code == 403
-        # A proof would be of a transaction, and there is none of that id.
-        may = (FOR_USERS | OPEN) - {"proveTransaction"}
+        # A proof would be of a transaction, and there is none of that id. Events need a filter.
+        may = (FOR_USERS | OPEN) - {"proveTransaction", "followBlocks"}
         assert is_refused != (route.operation_id in may), answer.status_code
     assert (route.operation_id in FOR_USERS) == route.for_users
 
 
 @pytest.mark.asyncio
 async def test_the_refusal_of_a_stream_or_a_block_names_the_reason(http):
-    for path in ("events", "events?transactions=false", "blocks", "blocks/latest", "blocks/0"):
+    for path in ("events", "events?transactions=false"):
+        assert "Set user_prefix" in forbidden(
+            await http.get(f"/api/v1/ledger/{path}", headers=HELD)
+        )
+    for path in ("blocks", "blocks/latest", "blocks/0"):
         detail = forbidden(await http.get(f"/api/v1/ledger/{path}", headers=HELD))
         assert "this call tells of all" in detail
 

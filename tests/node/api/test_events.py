@@ -6,12 +6,14 @@ import tracemalloc
 
 import pytest
 import pytest_asyncio
+import uvloop
 
-from bitnexus.node.api.events import Event, EventFeed
-from tests.node.api_fixture import problem_of, stage
+from bitnexus.node.api.events import Event, EventFeed, View
+from bitnexus.node.outcomes import BehindError
+from tests.node.api_fixture import api_stage, problem_of, stage
 from tests.node.event_consumer import Consumer, seal
 from tests.node.fake_ledger import FakeNode
-from tests.node.http_line import Line
+from tests.node.http_line import Line, until
 
 __all__ = ["stage"]
 
@@ -43,7 +45,7 @@ async def follow():
 async def test_every_block_comes_once_and_in_order(node, follow):
     """Those there are, and each new one; the data is the block as the other calls tell it."""
     seal(node, count=7)
-    consumer = follow(EventFeed(node.applied_blocks), b"from=0")
+    consumer = follow(EventFeed(node), b"from=0")
     await consumer.until_index(7)
     for index in range(8, 20):
         seal(node)
@@ -58,7 +60,7 @@ async def test_every_block_comes_once_and_in_order(node, follow):
 async def test_without_a_beginning_it_is_the_next_block(node, follow):
     """And the id of the last one is told at once, so that coming back leaves nothing out."""
     seal(node, count=3)
-    feed = EventFeed(node.applied_blocks)
+    feed = EventFeed(node)
     consumer = follow(feed)
     await consumer.until(lambda: b"id: 3\n\n" in consumer.data)
     assert [] == consumer.indexes
@@ -73,7 +75,7 @@ async def test_without_a_beginning_it_is_the_next_block(node, follow):
 async def test_the_header_outdoes_the_query(node, follow):
     """A browser that comes back sends its first URL, and the header beside it."""
     seal(node, count=6)
-    consumer = follow(EventFeed(node.applied_blocks), b"from=1", (b"last-event-id", b"4"))
+    consumer = follow(EventFeed(node), b"from=1", (b"last-event-id", b"4"))
     await consumer.until_index(6)
     assert [5, 6] == consumer.indexes
 
@@ -81,9 +83,15 @@ async def test_the_header_outdoes_the_query(node, follow):
 @pytest.mark.asyncio
 async def test_a_client_that_is_ahead_of_this_node_waits(node, follow):
     """It was at another node before: nothing is told twice."""
-    consumer = follow(EventFeed(node.applied_blocks), b"", (b"last-event-id", b"3"))
+
+    async def lag(**_):
+        seal(node)
+        raise BehindError("the node is catching up")
+
+    node.read_barrier = lag
+    consumer = follow(EventFeed(node), b"", (b"last-event-id", b"3"))
     await consumer.until(lambda: b"id: 3\n\n" in consumer.data)
-    seal(node, count=5)
+    seal(node, count=5 - node.applied_index)
     await consumer.until_index(5)
     assert [4, 5] == consumer.indexes
 
@@ -91,7 +99,7 @@ async def test_a_client_that_is_ahead_of_this_node_waits(node, follow):
 @pytest.mark.asyncio
 async def test_a_quiet_stream_says_that_it_is_alive(node, follow):
     """With comments, which are no events."""
-    consumer = follow(EventFeed(node.applied_blocks, heartbeat_s=0.001), b"from=0")
+    consumer = follow(EventFeed(node, heartbeat_s=0.001), b"from=0")
     await consumer.until(lambda: consumer.data.count(b": alive\n\n") >= 3)
     assert [0] == consumer.indexes
 
@@ -101,7 +109,7 @@ async def test_many_consumers_cost_one_read(node, follow):
     """A thousand that begin at once, and each new block after that."""
     seal(node, count=8)
     chain = node.applied_blocks
-    feed = EventFeed(chain)
+    feed = EventFeed(node)
     consumers = [follow(feed, b"from=0") for _ in range(MANY)]
     for consumer in consumers:
         await consumer.until_index(8)
@@ -129,7 +137,7 @@ async def test_cancelled_subscriber_does_not_cancel_a_shared_read(node, follow):
         return await inner(first, max_bytes)
 
     chain.committed_blocks = slow
-    feed = EventFeed(chain)
+    feed = EventFeed(node)
     one, other = follow(feed, b"from=0"), follow(feed, b"from=0")
     await one.until(lambda: b"retry" in one.data)
     await other.until(lambda: b"retry" in other.data)
@@ -143,7 +151,7 @@ async def test_cancelled_subscriber_does_not_cancel_a_shared_read(node, follow):
 async def test_a_slow_client_is_sent_no_more_than_it_reads(node, follow):
     """Nothing is taken for it while it does not; then it goes on, without a gap."""
     seal(node, count=2)
-    feed = EventFeed(node.applied_blocks)
+    feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
     await consumer.until_index(2)
     consumer.reads.clear()
@@ -162,7 +170,7 @@ async def test_a_slow_client_is_sent_no_more_than_it_reads(node, follow):
 @pytest.mark.asyncio
 async def test_memory_held_by_slow_subscribers_is_bounded(node, follow):
     """Those that have held a large event for longest are cut off; the others see every block."""
-    feed = EventFeed(node.applied_blocks, kept_bytes=50_000, held_bytes=150_000)
+    feed = EventFeed(node, kept_bytes=50_000, held_bytes=150_000)
     slow = []
     fast = follow(feed, b"from=1")
     for index in range(1, 9):
@@ -186,10 +194,10 @@ async def test_memory_held_by_slow_subscribers_is_bounded(node, follow):
 
 def test_small_events_count_with_all_they_take(node):
     """Python's objects take more than the data of a block without transactions."""
-    feed = EventFeed(node.applied_blocks, kept_bytes=2_000_000)
+    feed = EventFeed(node, kept_bytes=2_000_000)
     tracemalloc.start()
     for index in range(20_000):
-        feed._put((index, False), Event(b"%0200d" % index))
+        feed._put((index, View.HEADER), Event(b"%0200d" % index))
     taken_bytes, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert 1_500_000 < taken_bytes < 2_500_000
@@ -200,7 +208,7 @@ async def test_a_damaged_block_ends_the_stream_with_its_problem(node, follow):
     """All before it come, nothing after it does, and after its repair the client goes on."""
     seal(node, count=8)
     node.damaged = {4}
-    feed = EventFeed(node.applied_blocks)
+    feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
     await consumer.task
     assert consumer.is_over
@@ -222,7 +230,7 @@ async def test_a_damaged_block_ends_the_stream_with_its_problem(node, follow):
 @pytest.mark.asyncio
 async def test_the_end_of_the_node_is_told(node, follow):
     """A last event, a whole answer, and nobody new."""
-    feed = EventFeed(node.applied_blocks)
+    feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
     await consumer.until_index(0)
     feed.stop()
@@ -238,7 +246,7 @@ async def test_the_end_of_the_node_is_told(node, follow):
 async def test_shutdown_does_not_wait_for_a_stalled_subscriber(node, follow, monkeypatch):
     """Its connection is cut off."""
     monkeypatch.setattr("bitnexus.node.api.events.STOP_GRACE_S", 0.001)
-    feed = EventFeed(node.applied_blocks)
+    feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
     await consumer.until_index(0)
     consumer.reads.clear()
@@ -255,7 +263,7 @@ async def test_shutdown_does_not_wait_for_a_stalled_subscriber(node, follow, mon
 @pytest.mark.asyncio
 async def test_there_are_only_so_many_streams(node, follow):
     """One more is told to go elsewhere, or to come later; who leaves makes room."""
-    feed = EventFeed(node.applied_blocks, max_streams=1)
+    feed = EventFeed(node, max_streams=1)
     first = follow(feed, b"from=0")
     await first.until_index(0)
     second = follow(feed)
@@ -268,13 +276,13 @@ async def test_there_are_only_so_many_streams(node, follow):
     third = follow(feed, b"from=0")
     await third.until_index(0)
     await third.leave()
-    assert feed._watch is None
+    assert not feed._watchers
 
 
 @pytest.mark.asyncio
 async def test_evicted_subscriber_resumes_once_a_stream_is_free(node, follow):
     """Its source has its share of the streams until then; the other one is left alone."""
-    feed = EventFeed(node.applied_blocks, max_streams=2)
+    feed = EventFeed(node, max_streams=2)
     first, second = [follow(feed, b"from=0", source="many") for _ in range(2)]
     for consumer in (first, second):
         await consumer.until_index(0)
@@ -299,6 +307,13 @@ BAD = [
     (b"from=1&from=2", [], "query.from"),
     (b"since=1", [], "query.since"),
     (b"transactions=no", [], "query.transactions"),
+    (b"previous_hash=" + b"a" * 64, [], "query.previous_hash"),
+    (b"from=0&previous_hash=" + b"a" * 64, [], "query.previous_hash"),
+    (b"from=1&previous_hash=abc", [], "query.previous_hash"),
+    (b"kind=", [], "query.kind"),
+    (b"user_prefix=%00", [], "query.user_prefix"),
+    (b"user_prefix=" + b"a" * 2000, [], "query.user_prefix"),
+    (b"kind=a&transactions=false", [], "query.transactions"),
     (b"", [b"-1"], "header.Last-Event-ID"),
     (b"", [b""], "header.Last-Event-ID"),
     (b"", [b"1", b"1"], "header.Last-Event-ID"),
@@ -313,13 +328,13 @@ BAD = [
 @pytest.mark.asyncio
 async def test_invalid_start_position_is_refused(node, follow, query, ids, place):
     """400 that names it; no stream is opened."""
-    feed = EventFeed(node.applied_blocks)
+    feed = EventFeed(node)
     consumer = follow(feed, query, *((b"last-event-id", one) for one in ids))
     await consumer.task
     (reply,) = consumer.replies
     problem = json.loads(reply.body)
     assert (400, place) == (reply.status, problem["errors"][0]["path"])
-    assert feed._watch is None
+    assert not feed._watchers
 
 
 @pytest.mark.asyncio
@@ -353,11 +368,33 @@ async def test_a_client_that_leaves_is_noticed(stage):
             if "data" in part:
                 break
         assert 1 == feed.metrics["event_streams"]
-        watch = feed._watch
-        assert watch is not None
+        watchers = list(feed._watchers)
     async with asyncio.timeout(10):
-        await asyncio.wait({watch})
+        await asyncio.wait(watchers)
     assert 0 == feed.metrics["event_streams"]
+
+
+@pytest.mark.parametrize("turns", range(4))
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_client_that_disconnects_at_once_releases_its_slot(run, turns):
+    """The disconnect arrives before, while or after the handler opens the stream."""
+
+    async def disconnect():
+        async with api_stage() as stage:
+            line = await Line(stage).open()
+            request = f"GET {EVENTS} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+            if not turns:
+                line.end.transport.abort()
+            line.end.data_received(request)
+            for _ in range(turns - 1):
+                await asyncio.sleep(0)
+            line.end.transport.abort()
+            await line.end.gone
+            line.writer.transport.abort()
+            await until(lambda: not stage.server.service._tasks)
+            assert 0 == stage_feed(stage).metrics["event_streams"]
+
+    run(disconnect())
 
 
 @pytest.mark.asyncio

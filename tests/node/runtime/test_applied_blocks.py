@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
-from bitnexus.node.api.events import EventFeed
+from bitnexus.node.api.event_position import Position
+from bitnexus.node.api.events import EventFeed, View
 from bitnexus.node.runtime.status import AppliedBlocks
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
+from tests.node.fake_ledger import FakeNode
 from tests.storage.builders import Author
 
 pytestmark = pytest.mark.asyncio
@@ -54,13 +56,16 @@ async def test_only_what_is_applied_is_read():
 async def test_an_applied_block_that_is_not_there_is_a_fault_and_is_not_waited_for():
     """A block is applied once it is saved; a stream that read on until it came would never end."""
     applied, _ = applied_blocks(SAVED + 1)
-    feed = EventFeed(applied)
-    stream = feed.open(SAVED + 1, is_full=False, source="", cut=lambda: None)
+    node = FakeNode()
+    node.applied_blocks = applied
+    feed = EventFeed(node)
+    stream = feed.open(Position(SAVED + 1), view=View.HEADER, source="", cut=lambda: None)
+    stream.unverified = None
 
     async with asyncio.timeout(5):
         with pytest.raises(AssertionError, match="applied, and not on the disk"):
             await feed.take(stream)
-    await feed.close(stream)
+    feed.close(stream)
 
 
 async def test_the_blocks_before_a_damaged_one_are_read_and_the_damage_is_told():

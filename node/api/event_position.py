@@ -1,0 +1,98 @@
+"""Reads where an event stream starts, and checks that the position belongs to this chain.
+
+After a restore from backup, a subscriber may have received blocks that the chain no longer has.
+Continuing from its position would skip the blocks that replace them.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.node.api.problems import TYPE_PREFIX, ProblemError, ProblemKind, fault_error
+from bitnexus.node.api.query import Text, Whole
+from bitnexus.node.api.shapes import Problem
+
+if TYPE_CHECKING:
+    from bitnexus.node.api.asked import Asked
+    from bitnexus.node.runtime.node import Node
+
+LAST_EVENT_ID: Final = "Last-Event-ID"
+_MAX_INDEX: Final = (1 << 63) - 1
+_MAX_DIGITS: Final = 19
+_HASH: Final = re.compile(r"[0-9a-fA-F]{64}")
+POSITION_PARAMETERS: Final = (
+    Whole("from", 0, _MAX_INDEX, None, "The first block; without it the next that is committed"),
+    Text("previous_hash", "The hash of the block before `from`, in hex. A mismatch is 410"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """The first block to send, and optionally the hash that an earlier block must have."""
+
+    first: int
+    known_index: int = -1
+    known_hash: bytes | None = None
+
+    @property
+    def last_seen(self) -> int:
+        """The highest index that the subscriber claims to have received."""
+        return max(self.first - 1, self.known_index)
+
+    async def verify(self, node: Node, *, is_current: bool) -> bool:
+        """Return True if the position is in the chain, or False if the node may only be lagging.
+
+        `is_current` means that the node has applied everything that was committed when the request
+        arrived. Raises ProblemError if the position is not in the chain.
+        """
+        if self.last_seen > node.applied_index:
+            if not is_current:
+                return False
+            raise _lost(
+                f"the subscription resumes after block {self.last_seen}, "
+                f"but the chain ends at block {node.applied_index}"
+            )
+        if self.known_hash is not None:
+            actual = (await node.block(self.known_index)).hash
+            if actual != self.known_hash:
+                raise _lost(
+                    f"block {self.known_index} has hash {actual.hex()}, not {self.known_hash.hex()}"
+                )
+        return True
+
+
+def read_position(asked: Asked, *, last_index: int) -> Position:
+    """Return the position of a request; the default follows `last_index`. Raises ProblemError."""
+    start = asked.query.optional_whole("from")
+    first = last_index + 1 if start is None else start
+    name = LAST_EVENT_ID.lower().encode("ascii")
+    if given := [value for key, value in asked.headers if key == name]:
+        # A browser reconnects with its first URL and adds the header.
+        first = _read_index(given) + 1
+    previous_hash = asked.query.text("previous_hash")
+    if previous_hash is None:
+        return Position(first)
+    if not start or not _HASH.fullmatch(previous_hash):
+        detail = "must be 64 hex digits, and requires `from` of 1 or more"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.previous_hash", detail)
+    return Position(first, start - 1, bytes.fromhex(previous_hash))
+
+
+def _read_index(given: list[bytes]) -> int:
+    text = given[0]
+    is_index = len(given) == 1 and text.isdigit() and len(text) <= _MAX_DIGITS
+    if not is_index or int(text) >= _MAX_INDEX:
+        detail = "must be the index of a block, once"
+        raise fault_error(ProblemKind.INVALID_REQUEST, f"header.{LAST_EVENT_ID}", detail)
+    return int(text)
+
+
+def _lost(cause: str) -> ProblemError:
+    detail = (
+        f"{cause}. The ledger was restored from a backup, or the position belongs to another "
+        "ledger. Resume from an earlier block"
+    )
+    kind, title = TYPE_PREFIX + "position-lost", "The position is not in the chain"
+    return ProblemError(Problem(type=kind, title=title, status=410, detail=detail))
