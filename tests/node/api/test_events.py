@@ -383,6 +383,8 @@ def test_client_that_disconnects_at_once_releases_its_slot(run, turns):
         async with api_stage() as stage:
             line = await Line(stage).open()
             request = f"GET {EVENTS} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+            fair = stage.server.service.api.fair
+            fair._turn_s = fair._left_s = 1e-9  # under load, cancelling a task waits for its turn
             if not turns:
                 line.end.transport.abort()
             line.end.data_received(request)
