@@ -167,7 +167,7 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
         "description": parameter.description,
         "schema": schema,
     }
-    if isinstance(parameter, Whole) and parameter.is_required:
+    if not isinstance(parameter, Choice) and parameter.is_required:
         described["required"] = True
     return described
 

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 TYPE_PREFIX: Final = "urn:bitnexus:problem:"
+CLUSTER_ID_HEADER: Final = "bitnexus-cluster-id"
+"""A request header. A node rejects the request if the value is not its cluster id."""
 
 
 class ProblemKind(StrEnum):
@@ -40,6 +42,7 @@ class ProblemKind(StrEnum):
     NOT_FOUND = "not-found", 404, "There is nothing here"
     METHOD_NOT_ALLOWED = "method-not-allowed", 405, "This method does not work here"
     MISDIRECTED = "misdirected", 421, "The request is meant for another server"
+    CLUSTER_MISMATCH = "cluster-mismatch", 421, "The request names another cluster"
     VERSION = "http-version", 505, "This version of HTTP is not spoken here"
     TOO_SLOW = "too-slow", 408, "The body did not arrive in time"
     CONFLICT = "conflict", 409, "The id is taken by other content"

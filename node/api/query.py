@@ -47,10 +47,11 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """Any text, which the handler reads; it may be left out."""
+    """Any text, which the handler reads and validates."""
 
     name: str
     description: str
+    is_required: bool = False
 
 
 Parameter: TypeAlias = Whole | Choice | Text

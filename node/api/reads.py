@@ -44,8 +44,10 @@ from bitnexus.node.api.reply import Reply, encode_json, json_reply
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
 from bitnexus.node.http.fair_turns import NoSlotError
+from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.user_names import spelling_fault
-from bitnexus.node.outcomes import Selection
+from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.outcomes import HistoryRow, Selection
 from bitnexus.node.totals import Totals
 from bitnexus.storage.index.recent import Place
 
@@ -56,7 +58,7 @@ if TYPE_CHECKING:
     from bitnexus.node.access import Users
     from bitnexus.node.api.context import ApiContext, Asked
     from bitnexus.node.http.fair_turns import FairSlots
-    from bitnexus.node.outcomes import HistoryRow, ReceiptStatus
+    from bitnexus.node.outcomes import ReceiptStatus
     from bitnexus.node.runtime.node import Node
 
 MAX_PAGE_ROWS: Final = 1000
@@ -92,6 +94,14 @@ _MIN_INDEX: Final = Whole(
 AFTER: Final = Text("after", "The `next` of the page before")
 KIND: Final = Text("kind", "Only transactions of exactly this kind")
 READ_PARAMETERS: Final[tuple[Parameter, ...]] = (_CONSISTENCY, _MIN_INDEX, TIMEOUT)
+KEY_PARAMETERS: Final[tuple[Parameter, ...]] = (
+    Text(
+        "key",
+        "The idempotency key, without quotes, percent-encoded. A space is %20",
+        is_required=True,
+    ),
+    *READ_PARAMETERS,
+)
 HISTORY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     Whole("limit", 1, MAX_PAGE_ROWS, 100, "The most transactions in the answer"),
     AFTER,
@@ -178,6 +188,36 @@ async def read_receipt(api: ApiContext, asked: Asked) -> Reply:
     await barrier(api.node, asked.query)
     status = await api.node.receipt_status(identifier)
     return receipt_reply(await own_status(asked.client, api.node, status))
+
+
+async def read_transaction_by_id(api: ApiContext, asked: Asked) -> Reply:
+    """Respond with the committed transaction that has the id in the path."""
+    return await _transaction_reply(api, asked, read_id(asked.path), asked.client.users)
+
+
+async def read_transaction_by_key(api: ApiContext, asked: Asked) -> Reply:
+    """Respond with the transaction that the user in the path recorded under an idempotency key."""
+    user_id, key = asked.path["user_id"], asked.query.text("key")
+    if not key:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.key", "is required")
+    return await _transaction_reply(api, asked, id_of_reference(user_id, key), {user_id})
+
+
+async def _transaction_reply(
+    api: ApiContext, asked: Asked, identifier: bytes, users: Users | set[str] | None
+) -> Reply:
+    """Return a transaction of one of `users`. Any other id gets the response of an unused id."""
+    await barrier(api.node, asked.query)
+    receipt = (await api.node.receipt_status(identifier)).receipt
+    if receipt is not None:
+        async with slot(api.pages, asked, asked.query.whole("timeout_ms")):
+            raw = (await api.node.block(receipt.index)).transactions[receipt.position]
+        if users is None or decode_transaction(raw).user_id in users:
+            row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us)
+            return json_reply(_OK, history_item(row))
+    text = uuid_text(identifier)
+    detail = f"no committed transaction was found for the id {text}"
+    raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
 
 
 async def answer_receipt(node: Node, transaction_id: bytes) -> Reply:

@@ -29,6 +29,7 @@ from bitnexus.node.api.reads import (
     HEAD_PARAMETERS,
     HEAD_TYPE,
     HISTORY_PARAMETERS,
+    KEY_PARAMETERS,
     PROOF_PARAMETERS,
     READ_PARAMETERS,
     TOTALS_PARAMETERS,
@@ -43,6 +44,8 @@ from bitnexus.node.api.reads import (
     read_proof,
     read_receipt,
     read_totals,
+    read_transaction_by_id,
+    read_transaction_by_key,
     read_users,
 )
 from bitnexus.node.api.reply import JSON, PROBLEM_JSON, Reply
@@ -123,6 +126,12 @@ _NO_LEADER: Final = refusal(503, "No leader confirmed the read in time; Retry-Af
 _NOT_NOW: Final = refusal(503, "This node cannot answer now; the detail says why")
 _UNABLE: Final = (
     "This node has not come so far, no leader confirmed the read, or its disk is damaged there"
+)
+_ONE_TRANSACTION: Final = (
+    Answer(200, "The transaction", (shapes.HistoryItem,)),
+    _BAD_REQUEST,
+    refusal(404, "No such transaction is committed, or it is outside the token's scope"),
+    _NO_LEADER,
 )
 _BAD_BODY: Final = refusal(400, "The body is not JSON, or a parameter is wrong")
 _LATE_BODY: Final = refusal(408, "The body did not arrive in time")
@@ -251,6 +260,26 @@ ROUTES: Final[tuple[Route, ...]] = (
         ),
         path_parameters=_USER,
         parameters=HISTORY_PARAMETERS,
+        for_users=True,
+    ),
+    Route(
+        _LEDGER + "transactions-by-id/{id}",
+        "readTransaction",
+        "One committed transaction, by its id",
+        read_transaction_by_id,
+        _ONE_TRANSACTION,
+        path_parameters=_ID,
+        parameters=READ_PARAMETERS,
+        for_users=True,
+    ),
+    Route(
+        _LEDGER + "transactions-by-key/{user_id}",
+        "readTransactionByKey",
+        "One committed transaction, by its user and idempotency key",
+        read_transaction_by_key,
+        _ONE_TRANSACTION,
+        path_parameters=_USER,
+        parameters=KEY_PARAMETERS,
         for_users=True,
     ),
     Route(

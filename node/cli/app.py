@@ -17,7 +17,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.cli.checkpoint import checkpoint_app
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import IndexCommand, OneLineGroup
-from bitnexus.node.cli.ledger import block, receipt, submit, transactions
+from bitnexus.node.cli.ledger import block, receipt, submit, transaction, transactions
 from bitnexus.node.cli.member import member_app, transfer_leadership
 from bitnexus.node.cli.node_options import (
     JoinOption,
@@ -73,7 +73,7 @@ def bitnexus(
     assert not version, "the version is shown before anything else"
 
 
-for ledger_command in (submit, transactions, statement, totals, users, receipt):
+for ledger_command in (submit, transaction, transactions, statement, totals, users, receipt):
     app.command(rich_help_panel=_LEDGER)(ledger_command)
 app.command(rich_help_panel=_LEDGER, cls=IndexCommand)(block)
 

@@ -97,7 +97,7 @@ _KINDS: Final = {
     ExitCode.FOLDER_IN_USE: "DataFolderInUseError",
     ExitCode.FOLDER_UNWRITABLE: "OSError",
     ExitCode.FOLDER_FOREIGN: "FormatVersionError",
-    ExitCode.OTHER_CLUSTER: "CheckpointClusterError WrongClusterError",
+    ExitCode.OTHER_CLUSTER: "CheckpointClusterError ClusterMismatchError WrongClusterError",
     ExitCode.CORRUPT: "BrokenChainError DamagedBlockError DamagedStoreError",
     ExitCode.DISK_FAILED: "IndexDiskFailedError NoSpaceError StorageFailedError",
     ExitCode.POSTGRES: "CheckpointError",

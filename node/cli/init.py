@@ -46,6 +46,7 @@ from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import reading, write_new
 from bitnexus.node.cli.node_options import NodeOptions
 from bitnexus.node.cli.output import say, write_json
+from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.config import (
     CHAIN_FOLDER,
     GENESIS_FILE,
@@ -401,7 +402,7 @@ def _say_joining(data_dir: Path, file: Path, join_url: str | None, cluster: Intr
     say(f"      {cluster_id(cluster.genesis)}")
     say("      compare that with what another node's `bitnexus status --json` shows")
     say(f"next: bitnexus node run --data-dir {data_dir}")
-    say(f"      bitnexus member add --file {file} --node {join_url}")
+    say(f"      bitnexus member add --file {file} --node {hide_passwords(join_url)}")
 
 
 def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> Introduction:

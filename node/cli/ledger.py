@@ -49,6 +49,15 @@ _SHOWN_OF_BLOCK: Final = (
 )
 _HASH: Final = re.compile("[0-9a-fA-F]{64}")
 
+KeyOption = Annotated[
+    str | None,
+    typer.Option(
+        "--key",
+        metavar="TEXT",
+        help="An idempotency key, such as order-17. The id is derived from the user and the key.",
+    ),
+]
+
 
 _of_file: Final = partial(typer.Option, rich_help_panel="A file")
 
@@ -142,6 +151,7 @@ def submit(
             "--id", metavar="UUID", help="Its id, which makes a retry safe. (default: a new one)"
         ),
     ] = None,
+    key: KeyOption = None,
     file: Annotated[
         Path | None,
         _of_file(
@@ -160,8 +170,8 @@ def submit(
     """
     node_urls(nodes.node, may_be_ports=True)  # a wrong address is told before all else
     if file is not None:
-        if (payload, transaction_id) != (None, None):
-            raise CommandError("--payload and --id are not for --file", ExitCode.USAGE)
+        if (payload, transaction_id, key) != (None, None, None):
+            raise CommandError("--key, --payload and --id are not for --file", ExitCode.USAGE)
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)
@@ -174,7 +184,7 @@ def submit(
     value = _read_payload(payload)
     receipt = nodes.call(
         lambda ledger: ledger.record_transaction(
-            user_id=user, kind=kind, payload=value, transaction_id=identifier
+            user_id=user, kind=kind, payload=value, transaction_id=identifier, key=key
         ),
         may_be_ports=True,
     )
@@ -241,6 +251,36 @@ def transactions(
 def _history_row(item: HistoryItem) -> tuple[str, ...]:
     place = f"{item.index}/{item.position}"
     return (item.timestamp, place, item.kind, item.id, one_line(item.payload))
+
+
+@with_options()
+def transaction(
+    transaction_id: Annotated[
+        str | None, typer.Argument(metavar="[ID]", help="The transaction's id.")
+    ] = None,
+    *,
+    user: Annotated[str | None, typer.Option(help="The user who recorded it with --key.")] = None,
+    key: KeyOption = None,
+    nodes: Nodes,
+) -> None:
+    """Show one committed transaction, by its id or by --user and --key."""
+    if (user, key).count(None) != (0 if transaction_id is None else 2):
+        raise CommandError("give either an ID, or --user and --key", ExitCode.USAGE)
+    identifier = None if transaction_id is None else parse_id(transaction_id, "ID")
+    item = nodes.call(lambda ledger: ledger.transaction(identifier, user_id=user, key=key))
+    if nodes.as_json:
+        write_json(item)
+        return
+    print_fields(
+        [
+            ("id", item.id),
+            ("user", item.user_id),
+            ("kind", item.kind),
+            ("payload", one_line(item.payload)),
+            ("place", _place_text(item)),
+            ("time", item.timestamp),
+        ]
+    )
 
 
 @with_options()
@@ -354,5 +394,5 @@ def _read_closely(raw: bytes) -> object:
     return value
 
 
-def _place_text(receipt: Receipt) -> str:
+def _place_text(receipt: Receipt | HistoryItem) -> str:
     return f"block {receipt.index} position {receipt.position}"

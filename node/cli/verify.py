@@ -20,6 +20,7 @@ from bitnexus.node.cli.files import read_genesis
 from bitnexus.node.cli.output import counted, print_table, progress_bar, say, write_json
 from bitnexus.node.cli.restore import open_backup
 from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
+from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import CHAIN_FOLDER, GENESIS_FILE, INDEX_FOLDER, NODE_FILE, load_config
 from bitnexus.node.index.stored import open_index
@@ -333,12 +334,12 @@ async def verify_nodes(
         hashes: list[str] = []
         async with open_client([url], timeout_s=timeout_s) as ledger:
             last_index = (await ledger.cluster()).applied_index
-            with progress_bar(f"verify {url}", total=last_index + 1) as move:
+            with progress_bar(f"verify {hide_passwords(url)}", total=last_index + 1) as move:
                 finding = await _walk_node(ledger, last_index, auditor, hashes, longest, move)
         verdicts.append(
             Verdict(
                 subject="node",
-                where=url,
+                where=hide_passwords(url),
                 through=auditor.next_index - 1,
                 transactions=auditor.transactions,
                 finding=finding,

@@ -16,11 +16,13 @@ import functools
 import os
 import threading
 import weakref
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, LedgerClient
+from bitnexus.node.client.threads import new_loop_factory, start_thread, wakeup
 
 if TYPE_CHECKING:
     from collections.abc import (
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
         Generator,
         Sequence,
     )
+
+    from bitnexus.node.input.identifiers import HashLike
 
 Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")
@@ -43,44 +47,61 @@ class _LoopThread:
     """An event loop in a thread of its own. It ends with the program."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run, name="bitnexus-ledger", daemon=True)
+        self._on_closed: Callable[[], object] = lambda: None
         try:
-            self._thread.start()
+            self._loop = start_thread(new_loop_factory(), self._run)
         except RuntimeError as error:
-            self._loop.close()
             raise UsageError(f"the program is ending: {error}") from error
 
     def call(self, work: Coroutine[Any, Any, Value]) -> Value:
-        """Run `work` in the loop, and return what it returns; whatever interrupts ends it."""
-        if threading.current_thread() is self._thread:
+        """Run `work` in the loop and return its result. An interruption cancels it."""
+        if asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - exported by asyncio
             work.close()
             raise UsageError("a Ledger blocks, and this is its own event loop: use LedgerClient")
-        if not self._thread.is_alive():
+        if self._loop.is_closed():
             work.close()
             raise UsageError("the program is ending")
-        call = asyncio.run_coroutine_threadsafe(work, self._loop)
-        try:
-            return call.result()
-        except BaseException:
-            call.cancel()
-            raise
+        tasks: list[asyncio.Task[Value]] = []
+        with wakeup() as done:
+
+            def begin() -> None:
+                tasks.append(self._loop.create_task(work))
+                tasks[0].add_done_callback(lambda _: done.set())
+
+            try:
+                self._loop.call_soon_threadsafe(begin)
+                done.wait()
+            except BaseException:
+                self._call_soon(lambda: [task.cancel() for task in tasks])
+                raise
+        if tasks[0].cancelled():
+            # asyncio's own CancelledError would bypass the caller's `except Exception`.
+            from concurrent.futures import CancelledError
+
+            raise CancelledError
+        return tasks[0].result()
 
     def end_soon(self, resource: LedgerClient | _Source[Any]) -> None:
         """Close what nobody uses any more. It never waits: the garbage collector may call it."""
-        if self._thread.is_alive():
-            asyncio.run_coroutine_threadsafe(_closed(resource), self._loop)
+        self._call_soon(lambda: asyncio.run_coroutine_threadsafe(_closed(resource), self._loop))
 
     def stop(self) -> None:
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(_STOP_S)
+        with wakeup(_STOP_S) as closed:
+            self._on_closed = closed.set
+            self._call_soon(self._loop.stop)
+            closed.wait()
 
-    def _run(self) -> None:
+    def _call_soon(self, callback: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(callback)
+
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:
-            self._loop.run_forever()
-            self._loop.run_until_complete(self._end())
+            loop.run_forever()
+            loop.run_until_complete(self._end())
         finally:
-            self._loop.close()
+            loop.close()
+            self._on_closed()
 
     async def _end(self) -> None:
         # Callers have heard what became of their calls. What asyncio would still print is of
@@ -202,6 +223,7 @@ class Ledger:
         client_key: bytes | str | None = None,
         token: str | None = None,
         ca_file: str | None = None,
+        cluster_id: HashLike | None = None,
     ) -> None:
         """Take a list of node URLs, or a comma-separated string. Raises UsageError."""
         self._make = functools.partial(
@@ -212,6 +234,7 @@ class Ledger:
             client_key=client_key,
             token=token,
             ca_file=ca_file,
+            cluster_id=cluster_id,
         )
         self._client = self._make()
         self._thread: _LoopThread | None = None
@@ -239,8 +262,9 @@ class Ledger:
             thread = _process.loop_thread()
             if self._thread is not thread:
                 if self._thread is not None:
-                    _left_to_the_parent.append(self._client)
+                    _left_to_the_parent.append(parent := self._client)
                     self._client = self._make()
+                    self._client._pin.cluster_id = parent._pin.cluster_id  # noqa: SLF001 - our own
                 self._thread = thread
                 weakref.finalize(self, thread.end_soon, self._client).atexit = False
             return thread, self._client
@@ -251,6 +275,7 @@ class Ledger:
     history_page = _blocking(LedgerClient.history_page)
     totals = _blocking(LedgerClient.totals)
     users = _iterating(LedgerClient.users)
+    transaction = _blocking(LedgerClient.transaction)
     receipt = _blocking(LedgerClient.receipt)
     block = _blocking(LedgerClient.block)
     blocks = _blocking(LedgerClient.blocks)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 NODES_VARIABLE: Final = "BITNEXUS_NODES"
 TOKEN_VARIABLE: Final = "BITNEXUS_TOKEN"  # noqa: S105 - the name of a variable
@@ -20,6 +23,14 @@ def split_urls(text: str) -> list[str]:
 def environment_urls() -> list[str]:
     """Return the URLs in BITNEXUS_NODES."""
     return split_urls(os.environ.get(NODES_VARIABLE, ""))
+
+
+def environment_cluster_id(urls: Iterable[str]) -> str | None:
+    """Return BITNEXUS_CLUSTER_ID if any of `urls` is in BITNEXUS_NODES, which that id describes."""
+    listed = {url.rstrip("/") for url in environment_urls()}
+    if listed.isdisjoint(url.rstrip("/") for url in urls):
+        return None
+    return os.environ.get(CLUSTER_ID_VARIABLE, "").strip() or None
 
 
 def environment_token() -> str | None:

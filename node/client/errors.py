@@ -56,6 +56,10 @@ class NotFoundError(RejectedError):
     """There is no such block, transaction or member: check the name, or ask again later."""
 
 
+class ClusterMismatchError(RejectedError):
+    """None of the client's nodes belongs to its cluster. Check the URLs and the cluster id."""
+
+
 class ChangeRefusedError(RejectedError):
     """The cluster does not make this change: do first what `reason`, one word, calls for."""
 

@@ -241,16 +241,17 @@ class HttpClient:
         path: str,
         *,
         parameters: Mapping[str, str],
+        headers: Mapping[str, str] | None = None,
         body: bytes | None = None,
         connect_s: float,
     ) -> Response:
         """Return the whole answer of the server at `url`; raises RequestError."""
         target = _target(path, parameters)
-        head = _head(method, origin_of(url), target, self._rights, body)
+        head = _head(method, origin_of(url), target, {**self._rights, **(headers or {})}, body)
         async with self._connection(url, connect_s) as connection:
-            status, headers = await connection.send(head, body or b"")
-            content = b"".join([part async for part in connection.parts(status, headers)])
-        return Response(hide_passwords(url) + target, status, headers, content)
+            status, found = await connection.send(head, body or b"")
+            content = b"".join([part async for part in connection.parts(status, found)])
+        return Response(hide_passwords(url) + target, status, found, content)
 
     @asynccontextmanager
     async def stream(
@@ -340,7 +341,9 @@ def _words(error: Exception) -> str:
 
 
 def _target(path: str, parameters: Mapping[str, str]) -> str:
-    return f"{path}?{urllib_parse.urlencode(parameters)}" if parameters else path
+    # A node reads `+` as a plus sign, so a space must be `%20`.
+    query = urllib_parse.urlencode(parameters, quote_via=urllib_parse.quote)
+    return f"{path}?{query}" if query else path
 
 
 def _head(

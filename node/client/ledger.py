@@ -47,10 +47,13 @@ from bitnexus.node.api.shapes import (
     UserPage,
     read_outcome,
 )
+from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.coalescing import Coalescer
 from bitnexus.node.client.environment import (
+    CLUSTER_ID_VARIABLE,
     NODES_VARIABLE,
     TOKEN_VARIABLE,
+    environment_cluster_id,
     environment_token,
     environment_urls,
     split_urls,
@@ -163,6 +166,8 @@ class LedgerClient:
     CURVE key for client ports. A certificate is checked by those in `ca_file`, else in the
     file that SSL_CERT_FILE names, else by the authorities of the system.
     `urls` defaults to BITNEXUS_NODES, and `token` to BITNEXUS_TOKEN.
+    The client uses only nodes of the cluster `cluster_id`. Its default is BITNEXUS_CLUSTER_ID for
+    URLs in BITNEXUS_NODES, and otherwise the cluster of the first node that responds.
     With tcp URLs alone it records and looks receipts up; all else raises NoHttpError.
     """
 
@@ -175,6 +180,7 @@ class LedgerClient:
         client_key: bytes | str | None = None,
         token: str | None = None,
         ca_file: str | None = None,
+        cluster_id: HashLike | None = None,
     ) -> None:
         """Take a list of node URLs, or a comma-separated string. Raises UsageError."""
         if urls is None:
@@ -191,6 +197,9 @@ class LedgerClient:
         self._sends_keys = False
         self._ports: Ports | None = None
         self._http: Nodes | None = None
+        self._pin = ClusterPin(
+            None if cluster_id is None else as_hash("cluster_id", cluster_id).hex()
+        )
         try:
             self._prepare(urls, attempt_timeout_s, client_key, token, ca_file)
         except (ValueError, TypeError) as error:
@@ -208,6 +217,8 @@ class LedgerClient:
         for url in urls:
             if not isinstance(url, str):
                 raise TypeError(f"a URL must be a str, not {type(url).__name__}")
+        if self._pin.cluster_id is None and (named := environment_cluster_id(urls)):
+            self._pin.cluster_id = as_hash(CLUSTER_ID_VARIABLE, named).hex()
         port_urls = [url for url in urls if url.startswith(PORT_SCHEME)]
         http_urls = [url for url in urls if not url.startswith(PORT_SCHEME)]
         origins = [origin_of(url) for url in http_urls]
@@ -225,11 +236,15 @@ class LedgerClient:
             from bitnexus.node.client.zmq import Ports
 
             self._ports = Ports(
-                port_urls, attempt_timeout_s=attempt_timeout_s, client_key=client_key
+                port_urls, attempt_timeout_s=attempt_timeout_s, client_key=client_key, pin=self._pin
             )
         if http_urls:
             self._http = Nodes(
-                http_urls, attempt_timeout_s=attempt_timeout_s, token=token, ca_file=ca_file
+                http_urls,
+                attempt_timeout_s=attempt_timeout_s,
+                token=token,
+                ca_file=ca_file,
+                pin=self._pin,
             )
 
     async def __aenter__(self) -> Self:
@@ -483,6 +498,33 @@ class LedgerClient:
                 return
             parameters |= {"after": page.next, "min_index": str(page.read_index)}
 
+    async def transaction(
+        self,
+        transaction_id: IdLike | None = None,
+        *,
+        user_id: str | None = None,
+        key: str | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> HistoryItem:
+        """Return one committed transaction, by its id or by its `user_id` and `key`.
+
+        Raises NotFoundError if it is not committed.
+        """
+        parameters: dict[str, str] = {"consistency": consistency}
+        if transaction_id is not None and user_id is None and key is None:
+            path = f"{_TRANSACTIONS}-by-id/{as_uuid(transaction_id)}"
+        elif transaction_id is None and user_id and isinstance(key, str) and key:
+            path, parameters["key"] = f"{_TRANSACTIONS}-by-key/{_segment(user_id)}", key
+        else:
+            raise UsageError("pass either a transaction id, or a non-empty user_id and key")
+        try:
+            return await self._get(path, HistoryItem, parameters, is_timed=True)
+        except NotFoundError as error:
+            if error.problem.id is None:  # the route is missing, and the transaction may exist
+                detail = f"reading one transaction needs nodes of version 0.3 or later: {error}"
+                raise ProtocolError(detail) from error
+            raise
+
     async def receipt(
         self, transaction_id: IdLike, *, consistency: Consistency = "linearizable"
     ) -> ReceiptLookup:
@@ -572,7 +614,7 @@ class LedgerClient:
     ) -> ProvedTransaction:
         """Return a transaction that is proved to be in the chain; its `document` is the proof.
 
-        Without a `cluster_id` the result tells of which cluster it is: compare that.
+        The proof must belong to `cluster_id`, which defaults to the client's cluster.
 
         Raises:
             NotFoundError: it is not committed.
@@ -587,7 +629,7 @@ class LedgerClient:
         path = f"{_LEDGER}proofs/{wanted}"
         response = await self._fetch(path, parameters, is_timed=True)
         try:
-            proved = verify_proof(response.content, cluster_id=expected)
+            proved = verify_proof(response.content, cluster_id=expected or self._pin.cluster_id)
         except ProofError as error:
             raise NotProvedError(f"{response.host} gave a proof that is none: {error}") from error
         if proved.transaction.id != wanted.bytes:

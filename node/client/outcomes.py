@@ -20,6 +20,7 @@ from bitnexus.node.client.errors import (
     AccessError,
     BatchError,
     ChangeRefusedError,
+    ClusterMismatchError,
     ConflictError,
     InvalidContentError,
     LedgerClientError,
@@ -88,6 +89,8 @@ def refusal(problem: Problem) -> RejectedError:
     """What a problem is raised as that no further attempt would change."""
     if problem.type in _NOT_ALLOWED:
         return AccessError(problem)
+    if problem.type == TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH:
+        return ClusterMismatchError(problem)
     if problem.status == _NOT_FOUND:
         return NotFoundError(problem)
     if problem.reason is not None:

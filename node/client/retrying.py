@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
-from bitnexus.node.api.shapes import MAX_TIMEOUT_MS, Problem
+from bitnexus.node.api.problem_kinds import CLUSTER_ID_HEADER, TYPE_PREFIX, ProblemKind
+from bitnexus.node.api.shapes import MAX_TIMEOUT_MS, Hash, Problem
+from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.errors import UnavailableError, UsageError
 from bitnexus.node.client.http import (
     ConnectError,
@@ -68,6 +69,8 @@ _LONGEST_PAUSE_S: Final = 1.0
 _ENDLESS_S: Final = 1e9
 _ENDLESS_DIGITS: Final = 10
 
+_UNAUTHENTICATED: Final = 401
+_MISDIRECTED: Final = 421
 _TOO_MANY: Final = 429
 _NO_SPACE: Final = 507
 _NOT_RECORDED: Final = frozenset(
@@ -89,6 +92,12 @@ class Request(msgspec.Struct, frozen=True):
     body: bytes | None = None
     parameters: Mapping[str, str] = msgspec.field(default_factory=dict)
     is_timed: bool = False
+
+
+class _ClusterIdentity(msgspec.Struct):
+    """The part of `GET /api/v1/cluster` that identifies the cluster, in every version."""
+
+    cluster_id: Hash
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -177,8 +186,10 @@ class Nodes(NodePicker):
         attempt_timeout_s: float,
         token: str | None = None,
         ca_file: str | None = None,
+        pin: ClusterPin | None = None,
     ) -> None:
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
+        self._pin = pin or ClusterPin()
         self.urls = tuple(hide_passwords(url.rstrip("/")) for url in urls)
         """The URLs without their passwords, so that any message can include them."""
         self._with_password = dict(zip(self.urls, (url.rstrip("/") for url in urls), strict=True))
@@ -218,31 +229,66 @@ class Nodes(NodePicker):
 
         Its head must come within `head_s`.
         """
+        if url not in self._pin.checked:
+            await self._check_cluster(url, head_s)
         async with self._http.stream(
             self._with_password[url],
             path,
             parameters=parameters,
-            headers=headers,
+            headers={**headers, **self._pin_header()},
             connect_s=min(_CONNECT_TIMEOUT_S, head_s),
             wait=self._answered(url, head_s, "no answer began in time"),
         ) as opened:
             yield opened
 
     async def attempt(self, url: str, request: Request, attempt_s: float) -> Response:
-        """Make a request at one node, once; raises RequestError."""
+        """Send a request to one node, once. Raises RequestError or ClusterMismatchError."""
+        if url not in self._pin.checked:
+            clock = asyncio.get_running_loop().time
+            deadline = clock() + attempt_s
+            await self._check_cluster(url, attempt_s)
+            attempt_s = max(_SHORTEST_ATTEMPT_S, deadline - clock())
+        return await self._send(url, request, attempt_s)
+
+    async def _check_cluster(self, url: str, attempt_s: float) -> None:
+        """Compare a node's cluster id with the pin. Raises ConnectError to skip the node."""
+        try:
+            response = await self._send(url, Request("GET", "/api/v1/cluster"), attempt_s)
+        except ReadError as error:  # the caller's own request was not sent
+            raise ConnectError(url, str(error)) from error
+        if response.status_code in RETRIED:
+            raise ConnectError(url, problem_of(response).detail)
+        if response.status_code == _UNAUTHENTICATED:
+            return  # the caller's request gets the same response
+        # A proxy may hide this route. The node still checks the header of each request.
+        reported = None
+        with suppress(*DECODE_ERRORS):
+            reported = msgspec.json.decode(response.content, type=_ClusterIdentity).cluster_id
+        if not self._pin.admit(url, reported):
+            raise ConnectError(url, self._pin.exclude(url, among=self.urls))
+
+    def _pin_header(self) -> dict[str, str]:
+        return {} if self._pin.cluster_id is None else {CLUSTER_ID_HEADER: self._pin.cluster_id}
+
+    async def _send(self, url: str, request: Request, attempt_s: float) -> Response:
         parameters = dict(request.parameters)
         if request.is_timed:
             parameters["timeout_ms"] = str(node_timeout_ms(attempt_s))
         async with self._answered(url, attempt_s, "no whole answer in time"):
-            return await self._http.request(
+            response = await self._http.request(
                 request.method,
                 self._with_password.get(url, url),
                 request.path,
                 parameters=parameters,
+                headers=self._pin_header(),
                 body=request.body,
                 # Ended before the attempt is: where nothing was sent that must be told.
                 connect_s=min(_CONNECT_TIMEOUT_S, _without_way(attempt_s)),
             )
+        mismatch = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
+        if response.status_code == _MISDIRECTED and problem_of(response).type == mismatch:
+            raise ConnectError(url, self._pin.exclude(url, among=self.urls))
+        return response
 
     @asynccontextmanager
     async def _answered(self, url: str, seconds: float, otherwise: str) -> AsyncIterator[None]:

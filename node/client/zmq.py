@@ -7,6 +7,7 @@ at whichever node. Relies on `node.client.zmq_link` for the connections, and on
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from zmq import curve_keypair
@@ -29,6 +30,7 @@ from bitnexus.node.client.retrying import (
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.zmq_port.messages import (
+    CLUSTER_ID_LOOK_UP,
     LookUp,
     Nothing,
     Recorded,
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from uuid import UUID
 
+    from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.outcomes import Batch
     from bitnexus.node.client.retrying import Attempts
     from bitnexus.node.zmq_port.messages import PortOutcome
@@ -52,15 +55,22 @@ class Ports(NodePicker):
     """The client ports of one ledger's nodes."""
 
     def __init__(
-        self, urls: Sequence[str], *, attempt_timeout_s: float, client_key: bytes | None
+        self,
+        urls: Sequence[str],
+        *,
+        attempt_timeout_s: float,
+        client_key: bytes | None,
+        pin: ClusterPin,
     ) -> None:
         """`client_key` is the client's secret CURVE key; None makes one. Raises ValueError."""
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
+        self._pin = pin
         if client_key is None:
             client_key = z85.decode(curve_keypair()[1])
         if len(client_key) != _KEY_BYTES:
             raise ValueError(f"a client's key has {_KEY_BYTES} bytes")
         self._links = [PortLink(PortAddress.of(url), client_key) for url in urls]
+        self._names = [str(link.address) for link in self._links]
 
     def close(self) -> None:
         """Close every connection, and begin no further attempt."""
@@ -132,12 +142,30 @@ class Ports(NodePicker):
         """The first answer of any node. Raises OutOfTimeError."""
 
         async def ask(node: int) -> tuple[PortOutcome, ...] | Failure:
+            link = self._links[node]
             try:
-                return await self._links[node].ask(make, attempts.attempt_s())
+                if self._names[node] not in self._pin.checked:
+                    await self._check_cluster(node, attempts.attempt_s())
+                return await link.ask(make, attempts.attempt_s())
             except LinkError as error:
                 return Failure(str(error), may_be_recorded=error.may_be_recorded)
 
         return await attempts.first_answer(ask, size_bytes=size_bytes)
+
+    async def _check_cluster(self, node: int, timeout_s: float) -> None:
+        """Compare a node's cluster id with the pin. Raises LinkError to skip the node."""
+        name, timeout_ms = self._names[node], node_timeout_ms(timeout_s)
+        look_up = partial(
+            LookUp, id=CLUSTER_ID_LOOK_UP, is_linearizable=False, timeout_ms=timeout_ms
+        )
+        try:
+            outcomes = await self._links[node].ask(look_up, timeout_s)
+        except LinkError as error:  # the caller's own request was not sent
+            raise LinkError(str(error), may_be_recorded=False) from error
+        found = (one for one in outcomes if isinstance(one, Recorded) and one.index == 0)
+        if not self._pin.admit(name, next((one.block_hash.hex() for one in found), None)):
+            reason = self._pin.exclude(name, among=self._names)
+            raise LinkError(f"{name} {reason}", may_be_recorded=False)
 
 
 def _failure(problem: Problem) -> Failure:

@@ -20,6 +20,7 @@ import zmq
 from zmq.utils import z85
 
 from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.node.client.http import quote_invalid_url
 from bitnexus.node.client.retrying import Waits
 from bitnexus.node.config import join_address
 from bitnexus.node.identity import IdentityError, curve_public_z85
@@ -88,19 +89,20 @@ class PortAddress:
             host, port = parts.hostname, parts.port
             query = dict(parse_qsl(parts.query, strict_parsing=bool(parts.query)))
         except ValueError as error:
-            raise ValueError(f"{url!r} is not a URL: {error}") from error
+            raise ValueError(f"{quote_invalid_url(url)} is not a URL: {error}") from error
         key = query.pop("key", "")
         is_whole = parts.scheme == "tcp" and host and port and not parts.path.strip("/")
         if not is_whole or query or parts.fragment or not _HEX_KEY.fullmatch(key):
             raise ValueError(
-                f"{url!r} is not a node's client port, tcp://HOST:PORT?key=<its public key in hex>"
+                f"{quote_invalid_url(url)} is not a node's client port, "
+                "tcp://HOST:PORT?key=<its public key in hex>"
             )
         assert host is not None
         assert port is not None
         try:
             curve_public_z85(bytes.fromhex(key))
         except IdentityError as error:
-            raise ValueError(f"{url!r}: {error}") from error
+            raise ValueError(f"{quote_invalid_url(url)}: {error}") from error
         return cls(host, port, bytes.fromhex(key))
 
     def __str__(self) -> str:

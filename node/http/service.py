@@ -20,6 +20,7 @@ from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFee
 from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
 from bitnexus.node.api.openapi import make_document
+from bitnexus.node.api.problem_kinds import CLUSTER_ID_HEADER
 from bitnexus.node.api.problems import (
     ProblemError,
     ProblemKind,
@@ -80,6 +81,14 @@ _MAX_REMEMBERED_BYTES: Final = 2048
 """A longer head is read each time."""
 _LINE_END: Final = b"\r\n"
 _NO_BODY: Final = error_reply(fault_error(ProblemKind.INVALID_REQUEST, "body", "must not be there"))
+_CLUSTER_ID: Final = CLUSTER_ID_HEADER.encode("ascii")
+_OTHER_CLUSTER: Final = error_reply(
+    fault_error(
+        ProblemKind.CLUSTER_MISMATCH,
+        f"header.{CLUSTER_ID_HEADER}",
+        "is not the cluster id of this node. Nothing was done",
+    )
+)
 
 _log: Final = structlog.get_logger(__name__)
 
@@ -275,6 +284,9 @@ class Service:
             is_elsewhere = self._authentication.host_refusal(fields, line)
         if is_elsewhere is not None:
             return is_elsewhere
+        for named in fields.values(_CLUSTER_ID):
+            if named.lower() != self.api.node.cluster_id.hex().encode("ascii"):
+                return _OTHER_CLUSTER
         if route is None:
             return call.refusal
         client = sender.client

@@ -22,8 +22,10 @@ from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.files.folder_lock import FolderLock
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
+from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
 from bitnexus.node.input.rules import is_new
 from bitnexus.node.input.user_names import name_fault
+from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.log import current_queue
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.mempool import QueueLimits
@@ -77,7 +79,6 @@ from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.index.store import IndexStore
 
 if TYPE_CHECKING:
-    import uuid
     from collections.abc import Callable, Coroutine, Sequence
 
     from bitnexus.consensus.block import Block
@@ -173,15 +174,20 @@ class Node:
         user_id: str,
         kind: str,
         payload: object,
-        transaction_id: uuid.UUID | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
         timeout_s: float = 10.0,
     ) -> Receipt:
         """Records one transaction and returns its receipt once it is committed.
+
+        `key` is an idempotency key. The id is derived from `user_id` and `key`, as it is over HTTP.
 
         Raises:
             InvalidTransactionError: it breaks a rule; nothing is recorded.
             RefusedError: no receipt; its `refusal` says whether to retry with the same id.
         """
+        if transaction_id is not None or key is not None:
+            transaction_id = choose_id(transaction_id, user_id=user_id, key=key)
         raw = new_transaction(transaction_id, user_id=user_id, kind=kind, payload=payload)
         if (fault := name_fault(user_id)) is not None and (
             transaction_id is None or await is_new(self, id_of(raw), timeout_s=timeout_s)
@@ -289,13 +295,15 @@ class Node:
         self._check_running()
         return await self._reading.first_block_at(timestamp_us, self.applied_index)
 
-    async def receipt_status(self, transaction_id: bytes) -> ReceiptStatus:
+    async def receipt_status(self, transaction_id: IdLike) -> ReceiptStatus:
         """What this node knows of a transaction.
 
         Raises:
             DamagedBlockError: it is recorded in a block that is damaged on this disk.
         """
         self._check_running()
+        if not isinstance(transaction_id, bytes):
+            transaction_id = id_bytes(transaction_id)
         recorded = await self._reading.receipt(transaction_id)
         if recorded is not None:
             return recorded
@@ -319,14 +327,14 @@ class Node:
             raise BlockNotFoundError(index, self.applied_index)
         return await self._reading.block(index)
 
-    async def find_block(self, block_hash: bytes) -> Block | None:
+    async def find_block(self, block_hash: HashLike) -> Block | None:
         """The applied block with that hash; a second or more for each million blocks after it.
 
         Raises:
             DamagedBlockError: it is damaged on this disk.
         """
         self._check_running()
-        return await self._reading.find_block(block_hash, self.applied_index)
+        return await self._reading.find_block(to_hash(block_hash), self.applied_index)
 
     @property
     def administration(self) -> Administration:

@@ -50,6 +50,10 @@ MIN_TRANSACTION_BYTES: Final = 24
 """The shortest transaction there is: what claims to be a shorter one is not even decoded, or one
 message would become two million objects, in a tenth of a second and 130 MiB."""
 
+CLUSTER_ID_LOOK_UP: Final = b"bitnexus-cluster"
+"""A look-up of this id returns a receipt for block 0, whose hash is the cluster id. Nodes before
+0.3 find nothing. A new kind of request would make 0.1 close the connection."""
+
 _RECEIPT: Final = 0
 _ACCEPTED: Final = 1
 _REFUSED: Final = 2

@@ -29,8 +29,9 @@ from bitnexus.node.api.problems import (
 from bitnexus.node.api.transaction_decoder import check_batch, without_repeats
 from bitnexus.node.input.rules import Doubt, settle_doubts
 from bitnexus.node.input.user_names import are_taken, name_fault
-from bitnexus.node.outcomes import TransactionState
+from bitnexus.node.outcomes import Receipt, TransactionState
 from bitnexus.node.zmq_port.messages import (
+    CLUSTER_ID_LOOK_UP,
     nothing_fields,
     outcome_fields,
     problem_fields,
@@ -142,6 +143,10 @@ async def find_refusal(node: Node, doubtful: Doubtful) -> Problem | None:
 
 async def look_up(node: Node, request: LookUp) -> Fields:
     """What the node knows of an id, or why it cannot say."""
+    if request.id == CLUSTER_ID_LOOK_UP:
+        return outcome_fields(
+            Receipt(id=request.id, index=0, position=0, block_hash=node.cluster_id, timestamp_us=0)
+        )
     try:
         if request.is_linearizable:
             await node.read_barrier(timeout_s=request.timeout_ms / 1_000)

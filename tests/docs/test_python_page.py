@@ -51,7 +51,8 @@ def test_the_first_script(start):
 
 
 def test_a_payment_with_an_id_of_its_own(start):
-    first, again, other = output_of(start(PAYMENT))
+    first, again, other, amount = output_of(start(PAYMENT))
+    assert "-19.99" == amount
     assert first.startswith("Paid, receipt ")
     assert first == again
     assert "This order was paid already, with another amount." == other

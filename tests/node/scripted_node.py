@@ -81,6 +81,9 @@ class ScriptedNode:
             if target == "/livez":  # what a client asks before it sends a change
                 writer.write(_encode(Answer(200)))
                 continue
+            if target == "/api/v1/cluster":  # a client's first request checks the cluster id
+                writer.write(_encode(Answer(200, {"cluster_id": "ab" * 32})))
+                continue
             self.seen.append(Seen(method, target, body))
             step = self._script.pop(0)
             if not isinstance(step, Answer | HangUp | Silence):

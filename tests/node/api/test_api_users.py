@@ -25,6 +25,8 @@ FOR_USERS = {
     "addUpAmounts",
     "listUsers",
     "findReceipt",
+    "readTransaction",
+    "readTransactionByKey",
     "proveTransaction",
     "readHead",
     "proveConsistency",

@@ -89,6 +89,8 @@ CALLS = [
     ("GET", TOTALS + "/{user_id}", TOTALS + "/alice?to=x", b"", 400),
     ("GET", "/api/v1/ledger/users", "/api/v1/ledger/users", b"", 200),
     ("GET", "/api/v1/ledger/receipts/{id}", f"/api/v1/ledger/receipts/{ID}", b"", 200),
+    ("GET", TRANSACTIONS + "-by-id/{id}", f"{TRANSACTIONS}-by-id/{ID}", b"", 200),
+    ("GET", TRANSACTIONS + "-by-key/{user_id}", TRANSACTIONS + "-by-key/alice?key=x", b"", 404),
     ("GET", "/api/v1/ledger/blocks", "/api/v1/ledger/blocks", b"", 200),
     ("GET", "/api/v1/ledger/blocks/{index}", "/api/v1/ledger/blocks/latest", b"", 200),
     ("GET", "/api/v1/ledger/blocks/{index}", "/api/v1/ledger/blocks/9", b"", 404),

@@ -61,6 +61,7 @@ def test_all_the_commands_are_there():
         ("totals",),
         ("users",),
         ("receipt",),
+        ("transaction",),
         ("block",),
         ("status",),
         ("doctor",),

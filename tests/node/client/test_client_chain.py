@@ -123,6 +123,7 @@ async def test_two_chains_are_told_apart():
     for node in nodes:
         seal(node, count=3)
     nodes[0].damaged = {2}
+    nodes[1].cluster_id = nodes[0].cluster_id  # as after a recovery, which keeps the id
     async with http_apis(*nodes) as servers, client_of(servers) as ledger:
         with pytest.raises(ProtocolError, match="block 2 is not of the chain"):
             async for _ in ledger.events(0):
@@ -196,7 +197,7 @@ async def test_a_server_that_skips_or_repeats_is_left(stage, text):
             urls = [f"http://127.0.0.1:{port}", stage.server.url]
             async with LedgerClient(urls) as other, aclosing(other.events(1)) as events:
                 assert [1, 2, 3] == [(await anext(events)).index for _ in range(3)]
-        assert b"last-event-id: 0\r\n" in asked[0].lower()
+        assert b"last-event-id: 0\r\n" in asked[-1].lower()
         assert 3 == (await ledger.block("latest")).index
 
 

@@ -121,6 +121,7 @@ async def test_an_answer_that_never_ends_is_given_up():
     async with await asyncio.start_server(drip, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with LedgerClient([url]) as client, asyncio.timeout(10):
+            client._pin.checked.add(url)  # the endless response is for the transaction
             with pytest.raises(UnknownOutcomeError, match="no whole answer in time"):
                 await record(client, timeout_s=0.1)
             await gone.wait()

@@ -205,7 +205,7 @@ async def test_request_has_its_path_query_host_and_authorization():
     async with serving(answer) as (url, heads), http("secret") as client:
         await get(client, f"{url}/below/", after="a b&c\r\n")
         lines = heads[0].split("\r\n")
-        assert "GET /below/x?after=a+b%26c%0D%0A HTTP/1.1" == lines[0]
+        assert "GET /below/x?after=a%20b%26c%0D%0A HTTP/1.1" == lines[0]
         assert {f"host: {url.removeprefix('http://')}", "authorization: Bearer secret"} < {*lines}
     async with serving(answer) as (url, heads), http("secret") as client:
         await get(client, url.replace("//", "//ada:p%40ss@"))

@@ -132,6 +132,7 @@ async def test_a_node_that_does_not_answer_is_passed_over():
     """After the time one attempt may take."""
     async with ScriptedNode(Silence()) as first, ScriptedNode(committed) as second:
         async with LedgerClient([first.url, second.url], attempt_timeout_s=0.05) as client:
+            client._pin.checked.add(first.url)  # the check would take some of the attempt's time
             await record(client)
         assert "45" == first.seen[0].query["timeout_ms"]
 
@@ -307,30 +308,13 @@ async def test_the_deadline_bounds_what_a_node_is_given():
 @pytest.mark.asyncio
 async def test_reads_go_to_another_node_too():
     """A node without a leader is passed over; at the deadline the reason is told."""
-    cluster = Answer(
-        200,
-        {
-            "cluster_id": "ab" * 32,
-            "incarnation": "ab" * 32,
-            "name": "test",
-            "node": "n2",
-            "role": "leader",
-            "leader": "n2",
-            "term": 1,
-            "last_index": 0,
-            "commit_index": 0,
-            "applied_index": 0,
-            "members": [],
-            "alarms": [],
-            "of a later version": 1,
-        },
-    )
+    members = Answer(200, {"node": "n2", "leader": "n2", "members": [], "of a later version": 1})
     async with (
         ScriptedNode(problem(503, "no-leader")) as first,
-        ScriptedNode(cluster) as second,
+        ScriptedNode(members) as second,
         LedgerClient([first.url, second.url]) as client,
     ):
-        assert "n2" == (await client.cluster()).node
+        assert "n2" == (await client.members()).node
     async with LedgerClient([f"http://{NOWHERE}"], timeout_s=0.05) as client:
         watch_pauses(client)
         with pytest.raises(UnavailableError, match="ConnectError"):
@@ -346,7 +330,7 @@ async def test_answer_of_another_service_is_an_error():
             with pytest.raises(UnknownOutcomeError, match="no ledger"):
                 await record(client)
         with pytest.raises(ProtocolError):
-            await client.cluster()
+            await client.members()
         with pytest.raises(RejectedError, match="answered 418 without problem details"):
             await record(client)
 

@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.errors import (
         ChangeRefusedError as ChangeRefusedError,
     )
+    from bitnexus.node.client.errors import ClusterMismatchError as ClusterMismatchError
     from bitnexus.node.client.errors import (
         ConflictError as ConflictError,
     )
@@ -193,8 +194,8 @@ _NAMES: Final = {
     "ReceiptLookup RecordedTransaction Total TotalsPage Verdict",
     "node.client.ledger": "LedgerClient",
     "node.client.blocking": "Ledger",
-    "node.client.errors": "AccessError BatchError ChangeRefusedError ConflictError "
-    "InvalidContentError LedgerClientError LedgerFullError NoHttpError NotFoundError "
+    "node.client.errors": "AccessError BatchError ChangeRefusedError ClusterMismatchError "
+    "ConflictError InvalidContentError LedgerClientError LedgerFullError NoHttpError NotFoundError "
     "NotProvedError ProtocolError RejectedError UnavailableError UnknownChangeFateError "
     "UnknownOutcomeError UsageError",
     "node.config": "ConfigError NodeConfig load_config",

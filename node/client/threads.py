@@ -1,0 +1,107 @@
+"""Starts and waits for operating-system threads, also after gevent's monkey patching.
+
+Under gevent, `threading.Thread` starts a greenlet. asyncio stores the running loop per
+operating-system thread, so a loop in a greenlet appears to run in every other greenlet too, and
+Django then refuses all ORM calls. The client's loop therefore always gets a real thread.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from contextlib import contextmanager
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from bitnexus.node.client.lazy_imports import asyncio
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from queue import SimpleQueue
+
+Value = TypeVar("Value")
+
+
+class Wakeup(NamedTuple):
+    """A one-time signal to the thread or greenlet that created it. Any thread can call `set`."""
+
+    set: Callable[[], object]
+    wait: Callable[[], object]
+
+
+def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> Value:
+    """Create an object, pass it to `run` in a new daemon thread, and return it.
+
+    Raises RuntimeError during interpreter shutdown.
+    """
+    if not _is_gevent_active():
+        value = create()
+        threading.Thread(target=run, args=(value,), name="bitnexus-ledger", daemon=True).start()
+        return value
+    # gevent's sockets and selectors work only in the thread that created them.
+    original = import_module("gevent.monkey").get_original
+    created: SimpleQueue[Value | OSError] = original("queue", "SimpleQueue")()
+
+    def main() -> None:
+        try:
+            own = create()
+        except OSError as error:
+            created.put(error)
+        else:
+            created.put(own)
+            run(own)
+
+    original("_thread", "start_new_thread")(main, ())
+    if isinstance(outcome := created.get(), OSError):
+        raise outcome
+    return outcome
+
+
+def new_loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
+    """Return the constructor of an event loop that works on this platform."""
+    if not _is_gevent_active():
+        # The default loop on Windows cannot watch ZeroMQ's sockets.
+        return asyncio.SelectorEventLoop if os.name == "nt" else asyncio.new_event_loop
+
+    class GeventLoop(asyncio.SelectorEventLoop):
+        """Resolves names in a greenlet, because joining asyncio's executor would hang the exit."""
+
+        async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401 - as in socket
+            def resolve() -> object:
+                try:
+                    return import_module("gevent.socket").getaddrinfo(*args, **kwargs)
+                except (OSError, UnicodeError) as error:
+                    return error
+
+            done = asyncio.Event()
+            lookup = import_module("gevent").spawn(resolve)
+            lookup.link(lambda _: self.call_soon_threadsafe(done.set))
+            await done.wait()
+            if isinstance(outcome := lookup.get(), Exception):
+                raise outcome
+            return outcome
+
+    return GeventLoop
+
+
+@contextmanager
+def wakeup(timeout_s: float | None = None) -> Iterator[Wakeup]:
+    """Create a signal. Under gevent, other greenlets run while the caller waits for it."""
+    if not _is_gevent_active():
+        event = threading.Event()
+        yield Wakeup(event.set, lambda: event.wait(timeout_s))
+        return
+    # An async watcher is gevent's way to wake a hub from another thread.
+    event = import_module("gevent.event").Event()
+    watcher = import_module("gevent").get_hub().loop.async_()
+    watcher.start(event.set)
+    try:
+        yield Wakeup(watcher.send, lambda: event.wait(timeout_s))
+    finally:
+        watcher.stop()
+
+
+def _is_gevent_active() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))

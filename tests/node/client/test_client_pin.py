@@ -1,0 +1,117 @@
+"""A client stays with one cluster, even if its list of URLs includes a node of another."""
+
+import httpx
+import pytest
+
+from bitnexus import (
+    ClusterMismatchError,
+    Ledger,
+    LedgerClientError,
+    NewTransaction,
+    UsageError,
+)
+from tests.node.api_fixture import TRANSACTIONS, problem_of
+from tests.node.cli_stage import serving
+from tests.node.fake_ledger import FakeNode
+
+PAYMENT = {"user_id": "ada", "kind": "payment", "payload": 1}
+
+
+@pytest.fixture
+def own():
+    return FakeNode("own")
+
+
+@pytest.fixture
+def foreign():
+    return FakeNode("foreign")
+
+
+@pytest.fixture(params=["current nodes", "nodes that ignore the header"])
+def _any_version(request, monkeypatch):
+    if request.param != "current nodes":
+        monkeypatch.setattr("bitnexus.node.http.service._CLUSTER_ID", b"ignored")
+
+
+@pytest.mark.usefixtures("_any_version")
+@pytest.mark.parametrize("by_ports", [False, True])
+def test_failover_does_not_write_to_another_cluster(own, foreign, by_ports):
+    with serving(foreign, by_ports=by_ports) as (other,):
+        with serving(own, by_ports=by_ports) as (url,):
+            ledger = Ledger([url, other], attempt_timeout_s=60)
+            ledger.record_transaction(**PAYMENT)
+        with ledger, pytest.raises(LedgerClientError):
+            ledger.record_transaction(**PAYMENT, timeout_s=0.5)
+    assert (1, 0) == (own.recorded, foreign.recorded)
+
+
+@pytest.mark.usefixtures("_any_version")
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda ledger: ledger.record_transactions([NewTransaction(**PAYMENT)])[0].index == 1,
+        lambda ledger: ledger.cluster().cluster_id == FakeNode("own").cluster_id.hex(),
+        lambda ledger: next(ledger.events(0)).transactions[0].payload["name"] == "own",
+        lambda ledger: ledger.move_member("node1", http="127.0.0.1:9").members,
+    ],
+)
+def test_given_cluster_id_skips_a_foreign_node(own, foreign, call, caplog):
+    with serving(foreign, own) as urls, Ledger(urls, cluster_id=own.cluster_id) as ledger:
+        assert call(ledger)
+    assert 0 == foreign.applied_index
+    assert f"{urls[0]} is not a node of cluster {own.cluster_id.hex()}" in caplog.text
+
+
+@pytest.mark.usefixtures("_any_version")
+@pytest.mark.parametrize("by_ports", [False, True])
+def test_only_foreign_nodes_is_an_error(own, foreign, by_ports):
+    with (
+        serving(foreign, foreign, by_ports=by_ports) as urls,
+        Ledger(urls, cluster_id=own.cluster_id.hex()) as ledger,
+        pytest.raises(ClusterMismatchError, match=own.cluster_id.hex()),
+    ):
+        ledger.record_transaction(**PAYMENT)
+    assert 0 == foreign.recorded
+
+
+def test_node_rejects_a_request_that_names_another_cluster(own, foreign):
+    with serving(own) as (url,), httpx.Client(base_url=url, trust_env=False) as http:
+        wrong = {"BitNexus-Cluster-Id": foreign.cluster_id.hex()}
+        problem_of(http.post(TRANSACTIONS, json=PAYMENT, headers=wrong), 421, "cluster-mismatch")
+        problem_of(http.get(f"{TRANSACTIONS}/ada", headers=wrong), 421, "cluster-mismatch")
+        assert 0 == own.recorded
+        right = {"BitNexus-Cluster-Id": own.cluster_id.hex().upper()}
+        assert 201 == http.post(TRANSACTIONS, json=PAYMENT, headers=right).status_code
+
+
+def test_url_that_later_leads_to_another_cluster_is_rejected(own, foreign):
+    with serving(own) as (url,), Ledger(url) as ledger:
+        ledger.cluster()
+        own.cluster_id = foreign.cluster_id
+        with pytest.raises(ClusterMismatchError):
+            ledger.record_transaction(**PAYMENT)
+    assert 0 == own.recorded
+
+
+def test_forked_process_keeps_the_pin(own, foreign):
+    with serving(own) as (url,), Ledger(url) as ledger:
+        ledger.cluster()
+        parent, thread = ledger._client, ledger._thread
+        own.cluster_id = foreign.cluster_id
+        ledger._thread = object()  # what a child process finds
+        with pytest.raises(ClusterMismatchError):
+            ledger.record_transaction(**PAYMENT)
+        thread.call(parent.aclose())
+
+
+def test_cluster_id_from_the_environment_applies_to_its_nodes(own, foreign, monkeypatch):
+    with serving(own, foreign) as (url, other):
+        monkeypatch.setenv("BITNEXUS_NODES", url)
+        monkeypatch.setenv("BITNEXUS_CLUSTER_ID", "00" * 32)
+        with Ledger() as ledger, pytest.raises(ClusterMismatchError):
+            ledger.cluster()
+        with Ledger(other) as ledger:
+            assert foreign.cluster_id.hex() == ledger.cluster().cluster_id
+        monkeypatch.setenv("BITNEXUS_CLUSTER_ID", "books")
+        with pytest.raises(UsageError, match="BITNEXUS_CLUSTER_ID must be 64 hex digits"):
+            Ledger()
