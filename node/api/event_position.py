@@ -10,9 +10,8 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.api.problems import TYPE_PREFIX, ProblemError, ProblemKind, fault_error
+from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import Text, Whole
-from bitnexus.node.api.shapes import Problem
 
 if TYPE_CHECKING:
     from bitnexus.node.api.asked import Asked
@@ -94,5 +93,4 @@ def _lost(cause: str) -> ProblemError:
         f"{cause}. The ledger was restored from a backup, or the position belongs to another "
         "ledger. Resume from an earlier block"
     )
-    kind, title = TYPE_PREFIX + "position-lost", "The position is not in the chain"
-    return ProblemError(Problem(type=kind, title=title, status=410, detail=detail))
+    return ProblemError(make_problem(ProblemKind.POSITION_LOST, detail))

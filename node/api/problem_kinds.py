@@ -46,6 +46,7 @@ class ProblemKind(StrEnum):
     VERSION = "http-version", 505, "This version of HTTP is not spoken here"
     TOO_SLOW = "too-slow", 408, "The body did not arrive in time"
     CONFLICT = "conflict", 409, "The id is taken by other content"
+    POSITION_LOST = "position-lost", 410, "The position is not in the chain"
     TOO_LARGE = "too-large", 413, "Too large"
     UNSUPPORTED_MEDIA_TYPE = (
         "unsupported-media-type",

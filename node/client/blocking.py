@@ -281,6 +281,7 @@ class Ledger:
     blocks = _blocking(LedgerClient.blocks)
     events = _iterating(LedgerClient.events)
     block_headers = _iterating(LedgerClient.block_headers)
+    filtered_events = _iterating(LedgerClient.filtered_events)
     head = _blocking(LedgerClient.head)
     proof = _blocking(LedgerClient.proof)
     consistency = _blocking(LedgerClient.consistency)

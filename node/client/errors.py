@@ -108,5 +108,12 @@ class ProtocolError(LedgerClientError):
     """What answered is no ledger, or speaks another version: check the client's URLs."""
 
 
+class PositionError(ProtocolError):
+    """The chain lacks the block at which a subscription resumes, for example after a restore.
+
+    Blocks that the subscriber has processed are gone. Reconcile, then resume from an earlier block.
+    """
+
+
 class NotProvedError(ProtocolError):
     """What a node gave as a proof or a signed head does not hold, or is of another ledger."""

@@ -1,6 +1,7 @@
 """Follows the committed blocks, whichever nodes come and go: the client's end of `GET /events`.
 
-Every block comes once, and is linked to the one before it by its hash. `EventReader` reads events
+Every block comes once, and is linked to the one before it by its hash. A filtered stream skips
+blocks, so the node checks the link each time the client connects. `EventReader` reads events
 out of bytes as they arrive, without I/O: what the WHATWG standard says of `text/event-stream`, but
 for a byte order mark and lone carriage returns, which a ledger does not send.
 """
@@ -8,13 +9,14 @@ for a byte order mark and lone carriage returns, which a ledger does not send.
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.node.api.shapes import BlockDetail, BlockSummary
-from bitnexus.node.client.errors import ProtocolError, UsageError
+from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
+from bitnexus.node.api.shapes import BlockDetail, BlockSummary, FilteredBlock
+from bitnexus.node.client.errors import PositionError, UsageError
 from bitnexus.node.client.http import ReadError, RequestError
 from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.client.outcomes import refusal
@@ -28,17 +30,19 @@ from bitnexus.node.client.retrying import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator
+    from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 
     from bitnexus.node.client.retrying import Nodes
-from typing import NamedTuple
 
+EventShape = TypeVar("EventShape", bound=BlockSummary | FilteredBlock)
+
+_POSITION_LOST: Final = TYPE_PREFIX + ProblemKind.POSITION_LOST
 _EVENTS: Final = "/api/v1/ledger/events"
 _OK: Final = 200
 _STEADY_S: Final = 9.0
 """A stream that lasted for so long was alive, though there was no block."""
 _SILENCE_S: Final = 7.0
-"""A node says every 5 s that it is alive; one that was silent for so long is left."""
+"""A node sends a keep-alive at least every 5 s. After this long, the client fails over."""
 MAX_EVENT_BYTES: Final = 32 << 20
 """More than any block can be as JSON; a peer that sends more is no ledger."""
 
@@ -123,7 +127,7 @@ class _ElsewhereError(Exception):
         self.failure = failure
 
 
-class Follower:
+class Follower(Generic[EventShape]):
     """One stream over several nodes."""
 
     def __init__(
@@ -131,28 +135,39 @@ class Follower:
         nodes: Nodes,
         first: int | None,
         timeout_s: float,
-        shape: type[BlockSummary] = BlockDetail,
+        shape: type[EventShape],
+        *,
+        previous_hash: str | None = None,
+        filters: Mapping[str, str] | None = None,
     ) -> None:
+        """`filters` are the query parameters of a stream of `FilteredBlock`."""
         if not isinstance(first, int | None):
             raise UsageError(f"a block's index is a number, and {first!r} is none")
+        if previous_hash is not None and (first is None or first < 1):
+            raise UsageError("previous_hash requires a from_index of 1 or more")
         self._nodes = nodes
         self._next = first
         self._timeout_s = timeout_s
         self._shape = shape
-        self._is_full = "true" if shape is BlockDetail else "false"
-        self._last_hash: str | None = None
+        self._is_filtered = filters is not None
+        self._parameters = filters or {"transactions": "true" if shape is BlockDetail else "false"}
+        self._last_hash = previous_hash
         self._head_s = nodes.silence_s if nodes.count > 1 else nodes.attempt_timeout_s
         """How long a node may take to begin; longer each time that one did not."""
 
-    async def blocks(self) -> AsyncGenerator[BlockSummary, None]:
+    async def blocks(self) -> AsyncGenerator[EventShape, None]:
         """Yield block after block, from node after node."""
         clock = asyncio.get_running_loop()
         attempts = Attempts(self._nodes, self._timeout_s)
+        accepted_by: set[str] = set()  # since the last stream that worked
         while True:
             url = self._nodes.urls[attempts.begin()]
             began, before = clock.time(), self._last_hash
+            is_first_chance = False
             try:
                 async with self._connection(url, min(self._head_s, attempts.left_s())) as parts:
+                    is_first_chance = url not in accepted_by
+                    accepted_by.add(url)
                     reader = EventReader()
                     async for part in parts:
                         for event in reader.feed(part):
@@ -167,18 +182,24 @@ class Follower:
                 failure = Failure(f"{url}: {error}", may_be_recorded=False)
             except _ElsewhereError as error:
                 failure = error.failure
-            has_told = self._last_hash != before or clock.time() - began > _STEADY_S
-            if has_told and not self._nodes.waits.is_closed:
-                # The time of a call is for finding a node that tells; this one did.
+            has_worked = self._last_hash != before or clock.time() - began > _STEADY_S
+            if has_worked:
+                accepted_by.clear()
+            if (has_worked or is_first_chance) and not self._nodes.waits.is_closed:
+                # The timeout limits the search for a node. A node needs seconds to detect that it
+                # is cut off, which must not use up the time for the other nodes.
                 attempts = Attempts(self._nodes, self._timeout_s)
             await attempts.go_on(failure)
 
     @asynccontextmanager
     async def _connection(self, url: str, head_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
         """Open a stream where this one goes on; raises _ElsewhereError or a refusal."""
-        parameters = {"transactions": self._is_full}
+        parameters = dict(self._parameters)
         headers = {}
-        if self._next is not None and self._next > 0:
+        if self._is_filtered and self._last_hash is not None:
+            # Other streams check the hash themselves, because older nodes reject this parameter.
+            parameters |= {"from": str(self._next), "previous_hash": self._last_hash}
+        elif self._next is not None and self._next > 0:
             headers["last-event-id"] = str(self._next - 1)
         elif self._next is not None:
             parameters["from"] = "0"
@@ -189,15 +210,17 @@ class Follower:
             if response.status_code != _OK:
                 content = b"".join([part async for part in _heard(url, parts)])
                 problem = problem_of(replace(response, content=content))
+                if problem.type == _POSITION_LOST:
+                    raise PositionError(problem.detail)
                 if response.status_code not in RETRIED:
                     raise refusal(problem)
                 raise _ElsewhereError(failure_of(problem))
             yield _heard(url, parts)
 
-    def _read(self, event: StreamEvent) -> BlockSummary | None:
+    def _read(self, event: StreamEvent) -> EventShape | None:
         """Return the block of an event, the one that follows; raises _ElsewhereError."""
-        if event.kind != "message":
-            raise _elsewhere(_reason(event))
+        if event.kind not in {"message", "progress"}:
+            raise _end_error(event)
         if event.data is None:
             if self._next is None and event.id.isascii() and event.id.isdigit():
                 self._next = int(event.id) + 1
@@ -207,11 +230,16 @@ class Follower:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise _elsewhere(f"an event is no block: {error}") from error
         expected = block.index if self._next is None else self._next
+        if self._is_filtered:
+            expected = max(expected, block.index)
         if (event.id, block.index) != (str(expected), expected):
             raise _elsewhere(f"block {block.index} came where {expected} follows")
-        if self._last_hash not in {None, block.previous_hash}:
-            detail = f"block {block.index} is not of the chain of the block before it"
-            raise ProtocolError(detail)
+        if isinstance(block, BlockSummary) and self._last_hash not in {None, block.previous_hash}:
+            raise PositionError(
+                f"block {block.index} is not of the chain of the subscriber: it follows "
+                f"{block.previous_hash}, not {self._last_hash}. The ledger was restored from a "
+                "backup, or the node belongs to another ledger"
+            )
         self._next, self._last_hash = block.index + 1, block.hash
         return block
 
@@ -229,16 +257,20 @@ async def _heard(url: str, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         yield part
 
 
-def _reason(event: StreamEvent) -> str:
-    """Why a node ends its stream, in its own words where it has any."""
+def _end_error(event: StreamEvent) -> PositionError | _ElsewhereError:
+    """Return the error for the event with which a node ends its stream."""
     try:
-        return msgspec.json.decode(event.data or b"", type=_Reason).detail
+        reason = msgspec.json.decode(event.data or b"", type=_Reason)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return f"the stream ended with {event.kind[:40]!r}"
+        return _elsewhere(f"the stream ended with {event.kind[:40]!r}")
+    if reason.type == _POSITION_LOST:
+        return PositionError(reason.detail)
+    return _elsewhere(reason.detail)
 
 
 class _Reason(msgspec.Struct):
     detail: str
+    type: str = ""
 
 
 def _elsewhere(detail: str) -> _ElsewhereError:

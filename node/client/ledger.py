@@ -30,6 +30,7 @@ from bitnexus.node.api.shapes import (
     BlockPage,
     BlockSummary,
     Cluster,
+    FilteredBlock,
     Handover,
     HistoryItem,
     HistoryPage,
@@ -107,6 +108,7 @@ from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash, to_uuid
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 
+    from bitnexus.node.client.event_stream import EventShape
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import Failure
     from bitnexus.node.client.zmq import Ports
@@ -553,37 +555,65 @@ class LedgerClient:
             parameters["first"] = str(first)
         return await self._get(f"{_LEDGER}blocks", BlockPage, parameters)
 
-    async def events(self, from_index: int | None = None) -> AsyncGenerator[BlockDetail, None]:
+    async def events(
+        self, from_index: int | None = None, *, previous_hash: HashLike | None = None
+    ) -> AsyncGenerator[BlockDetail, None]:
         """Yield the committed blocks from `from_index` on, or what is committed from now on.
 
-        Never ends by itself. Every block comes once and in order, and names the one before it by
-        its hash, whichever nodes come and go meanwhile.
+        The iteration never ends. It yields every block once and in order, and fails over if a node
+        stops or loses its leader. To resume, pass the index after the last block, and that block's
+        hash as `previous_hash`. For some users or one kind, use `filtered_events`.
 
         Raises:
-            AccessError: the client may not read, or no longer.
-            UnavailableError: no node could tell for as long as a call may take; go on later with
-                the index after the last block.
-            ProtocolError: two nodes tell different chains.
+            AccessError: the token may not read, is revoked, or is scoped to some users.
+            UnavailableError: no node served the stream within the timeout. Resume later.
+            PositionError: the chain does not contain the position, for example after a restore.
         """
-        async with aclosing(self._follow(from_index, BlockDetail)) as blocks:
+        async with aclosing(self._follow(from_index, previous_hash, BlockDetail)) as blocks:
             async for block in blocks:
-                assert isinstance(block, BlockDetail)
                 yield block
 
     async def block_headers(
-        self, from_index: int | None = None
+        self, from_index: int | None = None, *, previous_hash: HashLike | None = None
     ) -> AsyncGenerator[BlockSummary, None]:
         """As `events`, without the transactions."""
-        async with aclosing(self._follow(from_index, BlockSummary)) as blocks:
+        async with aclosing(self._follow(from_index, previous_hash, BlockSummary)) as blocks:
+            async for block in blocks:
+                yield block
+
+    async def filtered_events(
+        self,
+        from_index: int | None = None,
+        *,
+        user_prefix: str = "",
+        kind: str | None = None,
+        previous_hash: HashLike | None = None,
+    ) -> AsyncGenerator[FilteredBlock, None]:
+        """Yield the transactions that match a user prefix and a kind, grouped by block.
+
+        A scoped token receives only its own users. While no block matches, a progress mark arrives
+        every few seconds: the latest skipped block, with no transactions. Resuming and errors are
+        as for `events`.
+        """
+        filters = {"user_prefix": user_prefix} | ({} if kind is None else {"kind": kind})
+        following = self._follow(from_index, previous_hash, FilteredBlock, filters)
+        async with aclosing(following) as blocks:
             async for block in blocks:
                 yield block
 
     def _follow(
-        self, from_index: int | None, shape: type[BlockSummary]
-    ) -> AsyncGenerator[BlockSummary, None]:
+        self,
+        from_index: int | None,
+        previous_hash: HashLike | None,
+        shape: type[EventShape],
+        filters: Mapping[str, str] | None = None,
+    ) -> AsyncGenerator[EventShape, None]:
         from bitnexus.node.client.event_stream import Follower
 
-        return Follower(self._nodes, from_index, self._timeout_s, shape=shape).blocks()
+        known = None if previous_hash is None else as_hash("previous_hash", previous_hash).hex()
+        return Follower(
+            self._nodes, from_index, self._timeout_s, shape, previous_hash=known, filters=filters
+        ).blocks()
 
     async def head(
         self, size: int | None = None, *, keys: Collection[HashLike] | None = None

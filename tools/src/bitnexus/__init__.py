@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         Cluster as Cluster,
     )
     from bitnexus.node.api.shapes import Fault as Fault
+    from bitnexus.node.api.shapes import FilteredBlock as FilteredBlock
     from bitnexus.node.api.shapes import (
         HistoryItem as HistoryItem,
     )
@@ -88,6 +89,9 @@ if TYPE_CHECKING:
     )
     from bitnexus.node.client.errors import (
         NotProvedError as NotProvedError,
+    )
+    from bitnexus.node.client.errors import (
+        PositionError as PositionError,
     )
     from bitnexus.node.client.errors import (
         ProtocolError as ProtocolError,
@@ -189,15 +193,15 @@ _NAMES: Final = {
     "consensus.payload": "InvalidTransactionError",
     "consensus.transaction": "Transaction",
     "node": "VERSION",
-    "node.api.shapes": "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault HistoryItem "
-    "HistoryPage MemberList MembersChanged MemberState NewTransaction Problem Receipt "
+    "node.api.shapes": "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault FilteredBlock "
+    "HistoryItem HistoryPage MemberList MembersChanged MemberState NewTransaction Problem Receipt "
     "ReceiptLookup RecordedTransaction Total TotalsPage Verdict",
     "node.client.ledger": "LedgerClient",
     "node.client.blocking": "Ledger",
     "node.client.errors": "AccessError BatchError ChangeRefusedError ClusterMismatchError "
     "ConflictError InvalidContentError LedgerClientError LedgerFullError NoHttpError NotFoundError "
-    "NotProvedError ProtocolError RejectedError UnavailableError UnknownChangeFateError "
-    "UnknownOutcomeError UsageError",
+    "NotProvedError PositionError ProtocolError RejectedError UnavailableError "
+    "UnknownChangeFateError UnknownOutcomeError UsageError",
     "node.config": "ConfigError NodeConfig load_config",
     "node.files.folder_lock": "DataFolderInUseError",
     "node.identity": "IdentityError",
