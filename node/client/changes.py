@@ -56,10 +56,10 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
         try:
             response = await _follow(nodes, url, request, attempts, answer_s=answer_s)
         except _AbsentError as error:
-            failure = Failure(str(error), may_be_recorded=False)
+            failure = Failure(str(error), may_be_recorded=False, is_unreachable=True)
             answer_s *= 2  # it may be far away
         except ConnectError as error:
-            failure = Failure(_words(error), may_be_recorded=False)
+            failure = Failure(_words(error), may_be_recorded=False, is_unreachable=True)
         except RequestError as error:
             detail = f"the change may be made: {_words(error)}"
             raise UnknownChangeFateError(detail) from error

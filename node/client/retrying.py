@@ -108,6 +108,8 @@ class Failure(msgspec.Struct, frozen=True):
     retry_after_s: float | None = None
     is_full: bool = False
     """Whether the node had no room on disk."""
+    is_unreachable: bool = False
+    """Whether the client could not connect. A response of another node is more informative."""
 
 
 class OutOfTimeError(UnavailableError):
@@ -319,6 +321,8 @@ class Attempts:
         self._noted: Failure | None = None
         self._why = ""
         """What went wrong last, but for an attempt that the deadline cut short."""
+        self._why_node: int | None = None
+        """The node that `_why` comes from, or None if `_why` is a failure to connect."""
 
     def begin(self) -> int:
         """Begin an attempt, and return the node it is to be made at.
@@ -350,9 +354,12 @@ class Attempts:
     ) -> Answer | Failure:
         """Ask one node, and another whenever those before it are silent for so long.
 
-        A failure is returned once no node is silent, or none is left to ask.
+        A failure is returned once no node is silent, or none is left to ask. If all other nodes
+        are unreachable, they are retried until a silent node responds, which may name the cause.
         """
         waiting = self._nodes.order(self._node)
+        unreachable: list[int] = []
+        has_response = False
         asked: dict[asyncio.Future[Answer | Failure], tuple[int, float]] = {}
         try:
             while True:
@@ -361,9 +368,12 @@ class Attempts:
                     asked[asyncio.ensure_future(ask(node))] = node, self._loop.time()
                 done, _ = await asyncio.wait(
                     asked,
-                    timeout=hedge_s if waiting else None,
+                    timeout=hedge_s if waiting or unreachable else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
+                if not done and not waiting:
+                    retries = self._loop.time() + _SHORTEST_RETRY_S < self._deadline
+                    waiting, unreachable = unreachable if retries else [], []
                 for call in done:
                     self._node, began = asked.pop(call)
                     silent = [other for other, _ in asked.values()]
@@ -374,9 +384,13 @@ class Attempts:
                         self._nodes.heard(self._node, silent, took_s=self._loop.time() - began)
                         return outcome
                     self._nodes.heard(self._node, silent)
-                    if not (silent and waiting):
+                    has_response |= not outcome.is_unreachable
+                    if silent and not has_response:
+                        unreachable.append(self._node)
+                    elif not (silent and waiting):
                         return outcome
                     self.may_be_recorded |= outcome.may_be_recorded
+                    self._update_reason(outcome)
         finally:
             for call in asked:
                 call.cancel()
@@ -397,10 +411,19 @@ class Attempts:
         """
         self.may_be_recorded = self.may_be_recorded or failure.may_be_recorded
         self._noted = failure
+        self._update_reason(failure)
+
+    def _update_reason(self, failure: Failure) -> None:
+        """Keep the most informative failure for the final error."""
         # The time to connect, and the node's own, end a little before the deadline does.
         is_cut_short = self._loop.time() - self._began >= _without_way(self._deadline - self._began)
-        if not self._why or not is_cut_short:
+        if failure.is_unreachable:
+            is_better = not is_cut_short and self._why_node in {None, self._node}
+        else:
+            is_better = not is_cut_short or self._why_node is None
+        if is_better or not self._why:
             self._why = failure.detail
+            self._why_node = None if failure.is_unreachable else self._node
 
     async def resume(self) -> None:
         """Prepare an attempt after one whose failure was noted, if any; raises as `go_on`."""
@@ -469,7 +492,8 @@ def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | N
 def failure_at(url: str, error: RequestError) -> Failure:
     """Return what a broken exchange means for the next attempt."""
     detail = f"{url}: {type(error).__name__} {error}".rstrip()
-    return Failure(detail, may_be_recorded=not isinstance(error, ConnectError))
+    is_unreachable = isinstance(error, ConnectError)
+    return Failure(detail, may_be_recorded=not is_unreachable, is_unreachable=is_unreachable)
 
 
 def failure_of(problem: Problem) -> Failure:

@@ -148,7 +148,8 @@ class Ports(NodePicker):
                     await self._check_cluster(node, attempts.attempt_s())
                 return await link.ask(make, attempts.attempt_s())
             except LinkError as error:
-                return Failure(str(error), may_be_recorded=error.may_be_recorded)
+                is_sent = error.may_be_recorded
+                return Failure(str(error), may_be_recorded=is_sent, is_unreachable=not is_sent)
 
         return await attempts.first_answer(ask, size_bytes=size_bytes)
 
