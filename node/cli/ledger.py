@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from dataclasses import asdict, dataclass
-from functools import partial
+from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final
 from uuid import UUID
 
 import msgspec
@@ -36,6 +35,7 @@ from bitnexus.node.cli.output import (
     tell,
     write_json,
 )
+from bitnexus.node.cli.submit_options import ImportRequest, file_option
 
 if TYPE_CHECKING:
     from bitnexus.node.api.shapes import HistoryItem, Receipt
@@ -57,76 +57,6 @@ KeyOption = Annotated[
         help="An idempotency key, such as order-17. The id is derived from the user and the key.",
     ),
 ]
-
-
-_of_file: Final = partial(typer.Option, rich_help_panel="A file")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ImportRequest:
-    """What is said of a file beside its user and kind, and what is to be done with it."""
-
-    amount: Annotated[
-        str | None,
-        _of_file(
-            metavar="COLUMN",
-            help="Of a table: the column with the amount. All others go into the payload as they "
-            "are.",
-        ),
-    ] = None
-    id_from: Annotated[
-        str | None,
-        _of_file(
-            metavar="FIELD",
-            help="Let ids follow from this field and the user, such as an invoice's number.",
-        ),
-    ] = None
-    mapping: Annotated[
-        Path | None,
-        _of_file(metavar="TOML", help="A file that keeps the options of this panel."),
-    ] = None
-    encoding: Annotated[
-        str | None,
-        _of_file(
-            metavar="NAME",
-            help="How text is encoded, such as cp1252. (default: UTF-8, or as its beginning shows)",
-        ),
-    ] = None
-    decimal: Annotated[
-        Literal["comma", "point"] | None,
-        _of_file(help="What begins the decimals of amounts like 1.250."),
-    ] = None
-    dates: Annotated[
-        Literal["day-first", "month-first", "as-written"] | None,
-        _of_file(help="How dates like 03/04/2026 are meant."),
-    ] = None
-    sheet: Annotated[str | None, _of_file(metavar="NAME", help="Which sheet of a workbook.")] = None
-    dry_run: Annotated[
-        bool,
-        _of_file(
-            "--dry-run",
-            help="Record nothing: show the first transactions as they would be recorded.",
-        ),
-    ] = False
-    rest: Annotated[
-        bool,
-        _of_file(
-            "--rest",
-            help="Record what is missing, also where the beginning was recorded as another file.",
-        ),
-    ] = False
-    again: Annotated[
-        bool, _of_file("--again", help="Record all of it, though the same is recorded already.")
-    ] = False
-    in_flight: Annotated[
-        int,
-        _of_file(
-            metavar="N",
-            min=1,
-            max=64,
-            help="Batches under way at a time; 1 keeps the order of the lines.",
-        ),
-    ] = 8
 
 
 @with_options(timeout=30.0)
@@ -154,7 +84,7 @@ def submit(
     key: KeyOption = None,
     file: Annotated[
         Path | None,
-        _of_file(
+        file_option(
             metavar="FILE",
             help="Record every transaction of a file, or of standard input if it is -: JSON with "
             "user_id, kind, payload and maybe id; CSV, TSV or a workbook.",

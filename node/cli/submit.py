@@ -1,11 +1,10 @@
-"""`bitnexus submit --file`: the transactions of a file, in batches, through all the nodes at once.
+"""`bitnexus submit --file`: records the transactions of a file in batches, through all nodes.
 
-The whole file is read first, and nothing is recorded where a line is at fault. Then the ledger is
-asked what it has of the file already. Several batches are under way at a time, each begun at
-another node; a batch goes on to the next node when one fails, and keeps its ids, which are the same
-in every run. The first transaction goes before all others and the last one after them, so that the
-ledger itself shows whether a file was begun and whether it is complete. Results come out in the
-order of the lines. Relies on `node.client.ledger`, `node.imports` and `node.cli.lines`.
+The whole file is validated and compared with the ledger before anything is recorded. `submit_table`
+does that for tables, and this module for JSON. A batch fails over to the next node and keeps its
+ids, which are the same in every run. Of the JSON transactions without an id, the first is sent
+before all others and the last after all others, so the ledger shows whether the file is complete.
+Results are printed in file order.
 """
 
 from __future__ import annotations
@@ -16,10 +15,11 @@ import re
 import shlex
 import signal
 import sys
+from collections import deque
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import TYPE_CHECKING, BinaryIO, Final, NoReturn
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -37,7 +37,16 @@ from bitnexus.node.cli.errors import (
 from bitnexus.node.cli.files import open_scratch_file
 from bitnexus.node.cli.lines import LineError, Pipe, open_input, piped_batches
 from bitnexus.node.cli.node_options import node_urls
-from bitnexus.node.cli.output import counted, one_line, progress_bar, say, write_json
+from bitnexus.node.cli.output import counted, progress_bar, say, write_json
+from bitnexus.node.cli.submit_report import (
+    PROBE_TIMEOUT_S,
+    SHOWN_FAULTS,
+    Report,
+    reading,
+    try_ledger,
+    unchecked,
+)
+from bitnexus.node.cli.submit_table import TableImport
 from bitnexus.node.client.errors import (
     AccessError,
     BatchError,
@@ -45,10 +54,12 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.files.text import TextFileError
 from bitnexus.node.imports.entries import Entry, Fault, batches, read_entries
-from bitnexus.node.imports.formats import open_texts
+from bitnexus.node.imports.formats import open_file
+from bitnexus.node.imports.lookups import read_rights
+from bitnexus.node.imports.matching import match_entries
 from bitnexus.node.imports.options import FileOptions, file_options
+from bitnexus.node.imports.preview import Preview
 from bitnexus.node.imports.recorded import (
     Recorded,
     State,
@@ -57,16 +68,17 @@ from bitnexus.node.imports.recorded import (
     find_renamed,
     recent_of,
 )
+from bitnexus.node.imports.repeats import RepeatedIds
 from bitnexus.node.imports.series import ChangedError, Numbering, Series
-from bitnexus.node.imports.tables import TableError
+from bitnexus.node.imports.tables import Table
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
     from pathlib import Path
     from types import FrameType
 
-    from bitnexus.node.cli.ledger import ImportRequest
     from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.submit_options import ImportRequest
     from bitnexus.node.imports.json_texts import Text
 
     Step = tuple[list[Entry], bool]
@@ -74,15 +86,11 @@ if TYPE_CHECKING:
 
 Refused = LedgerClientError | InvalidTransactionError
 
-_SHOWN_REFUSALS: Final = 20
+_JSON_IN_FLIGHT: Final = 8
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
 """Which transaction of a batch a fault is in."""
-_SHOWN_FIRST: Final = 5
-"""How many transactions `--dry-run` shows."""
 _SAMPLED: Final = 8
 """The histories of the users of so many transactions, at the beginning and at the end, are read."""
-_ASIDE_S: Final = 2.0
-"""How long is waited for what only the summary tells."""
 _WORST_FIRST: Final = (
     ExitCode.UNKNOWN_FATE,
     ExitCode.LEDGER_FULL,
@@ -104,6 +112,9 @@ class Summary:
     """How many of them were recorded before this run."""
     refused: int = 0
     unsent: int = 0
+    known: int = 0
+    """Rows of a table that were not sent because they are already recorded."""
+    skipped: int = 0
     first_index: int | None = None
     last_index: int | None = None
     codes: set[ExitCode] = field(default_factory=set)
@@ -132,6 +143,10 @@ class Summary:
             text += f", {self.refused:,} without a receipt"
         if self.unsent:
             text += f", {self.unsent:,} not sent"
+        if self.known:
+            text += f", {self.known:,} known"
+        if self.skipped:
+            text += f", {self.skipped:,} skipped"
         return text
 
 
@@ -146,53 +161,97 @@ class Contents:
     first: list[Entry] = field(default_factory=list)
     last: list[Entry] = field(default_factory=list)
 
-    def entries(self, turn: int) -> Iterator[tuple[list[Entry], bool]]:
-        """Read it again, with the ids of a turn: see `Numbering.identify`; raises ChangedError."""
-        numbering = Numbering(self.series, turn)
+    users: list[str] = field(default_factory=list)
+    """The users of the first transactions without an id, read on demand."""
+
+    def entries(self, known: Recorded) -> Iterator[tuple[list[Entry], bool]]:
+        """Read the file again and assign ids as `Numbering.identify` does. Raises ChangedError."""
+        numbering = Numbering(self.series, known.turn, is_keyed=known.is_keyed)
+        for part in self._parts():
+            yield from numbering.identify(part)
+
+    def user_at(self, place: int) -> str:
+        """Return the user of a transaction without an id, counted from 0."""
+        if place >= len(self.users):
+            entries = (entry for part in self._parts() for entry in part if not entry.has_id)
+            self.users = [sys.intern(entry.user_id) for entry in islice(entries, place + 2)]
+        return self.users[place]
+
+    def _parts(self) -> Iterator[list[Entry]]:
         for part in read_entries(self.texts(), self.id_from):
             if isinstance(part, Fault):
                 raise ChangedError("the file was changed while it was being read")
-            yield from numbering.identify(part)
+            yield part
 
 
 def submit_file(
     nodes: Nodes, file: Path, request: ImportRequest, *, user: str | None, kind: str | None
 ) -> None:
-    """Record every transaction of a file, and show what became of each or of all."""
-    urls, as_json = node_urls(nodes.node, may_be_ports=True), nodes.as_json
-    said = {name: getattr(request, name, None) for name in FileOptions.__struct_fields__}
-    options = file_options(said | {"user": user, "kind": kind}, request.mapping)
+    """Record the transactions of a file and print the results, or preview them."""
+    flags = {name: getattr(request, name, None) for name in FileOptions.__struct_fields__}
+    options = file_options(flags | {"user": user, "kind": kind}, request.mapping)
     is_whole = request.rest or request.again or request.dry_run
     with (
         _stopped_by_signals() as stopped,
         open_input(file, is_whole=is_whole) as stream,
-        open_scratch_file() as digests,
+        open_scratch_file() as scratch,
     ):
-        run = Run(urls, in_flight=request.in_flight, timeout_s=nodes.timeout, as_json=as_json)
         if isinstance(stream, Pipe):
+            run = Run(nodes, request.in_flight or _JSON_IN_FLIGHT, "line")
             _submit_pipe(run, stream, options.id_from)
             return
-        contents = _read(stream, file, options, Series(digests), as_json=as_json)
-        if request.dry_run:
-            _show_first(contents, as_json=as_json)
-            return
-        known = Recorded(State.NEW, 1)
-        if contents.series.count:
-            known = nodes.call(
-                lambda ledger: _decide(ledger, contents, request, file), may_be_ports=True
-            )
-        if not known.is_own:  # its first transaction was recorded as another file's
-            run.summary.recorded = run.summary.before = 1
+        with reading(file):
+            opened = open_file(stream, file.name, options)
+        is_table = isinstance(opened, Table)
+        unit = "row" if is_table else "line"
+        report = Report(file, unit, as_json=nodes.as_json)
+        run = Run(nodes, request.in_flight or (1 if is_table else _JSON_IN_FLIGHT), unit)
         advice = f"to go on: {_command(request)}"
         try:
-            run.submit(_in_order(contents, known), total=contents.count)
+            if isinstance(opened, Table):
+                advice += " --rest" * (not opened.is_dated and not request.rest)
+                _submit_table(TableImport(opened, scratch, request, report), nodes, request, run)
+            else:
+                contents = _read(Contents(opened, options.id_from, Series(scratch)), report)
+                _submit_json(contents, nodes, request, run, report)
         except ChangedError as error:
             raise CommandError(f"{file}: {error}; {run.summary}", ExitCode.INPUT) from error
         except KeyboardInterrupt as error:
-            of_all = f"of {counted(contents.count, 'transaction')} {run.summary}"
-            text = f"interrupted: {of_all}; {advice}"
+            if run.total is None:
+                raise
+            text = f"interrupted: of {counted(run.total, 'transaction')} {run.summary}; {advice}"
             raise CommandError(text, [ExitCode.INTERRUPTED, *stopped][-1]) from error
-        run.end(advice)
+        if not request.dry_run:
+            run.end(advice)
+
+
+def _submit_table(table: TableImport, nodes: Nodes, request: ImportRequest, run: Run) -> None:
+    if request.dry_run:
+        table.preview(nodes)
+        return
+    if table.staging.count:
+        nodes.call(table.compare, may_be_ports=True)
+    table.refuse_if_recorded()
+    run.summary.known, run.summary.skipped = len(table.matches.known), len(table.staging.skipped)
+    if nodes.as_json and table.matches.known:
+        run.known_results.extend(nodes.call(table.known_results, may_be_ports=True))
+    run.submit(table.steps(), total=table.new_count)
+
+
+def _submit_json(
+    contents: Contents, nodes: Nodes, request: ImportRequest, run: Run, report: Report
+) -> None:
+    if request.dry_run:
+        _preview_json(contents, nodes, request, report)
+        return
+    known = Recorded(State.NEW, 1)
+    if contents.series.count:
+        known = nodes.call(
+            lambda ledger: _decide(ledger, contents, request, report.file), may_be_ports=True
+        )
+    if not known.is_own:  # The first transaction was recorded as part of another file.
+        run.summary.recorded = run.summary.before = 1
+    run.submit(_in_order(contents, known), total=contents.count)
 
 
 @contextmanager
@@ -222,63 +281,66 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
         raise
 
 
-def _read(
-    stream: BinaryIO, file: Path, options: FileOptions, series: Series, *, as_json: bool
-) -> Contents:
-    """Read a whole file, and keep no more than its digests; raises CommandError for any fault."""
+def _read(contents: Contents, report: Report) -> Contents:
+    """Validate a whole JSON file and fill in `contents`. Raises CommandError for any fault."""
     faults: list[Fault] = []
-    try:
-        contents = Contents(open_texts(stream, file.name, options), options.id_from, series)
-        with progress_bar("read", total=None) as move:
-            for part in read_entries(contents.texts(), options.id_from):
-                if isinstance(part, Fault):
-                    faults.append(part)
-                    if len(faults) > _SHOWN_REFUSALS:
-                        break
-                    continue
-                contents.series.add(part)
-                contents.count += len(part)
-                contents.first = contents.first or part[:_SAMPLED]
-                contents.last = part[-_SAMPLED:] or contents.last
-                move(contents.count)
-    except (TableError, TextFileError) as error:
-        advice = "; --encoding NAME names it" if getattr(error, "is_encoding", False) else ""
-        raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
+    repeats = RepeatedIds(allow_equal=True)
+    with reading(report.file), progress_bar("read", total=None) as move:
+        for part in read_entries(contents.texts(), contents.id_from):
+            if isinstance(part, Fault):
+                faults.append(part)
+                if len(faults) > SHOWN_FAULTS:
+                    break
+                continue
+            contents.series.add(part)
+            contents.count += len(part)
+            if contents.series.count < contents.count:
+                repeats.add(entry for entry in part if entry.has_id)
+            contents.first = contents.first or part[:_SAMPLED]
+            contents.last = part[-_SAMPLED:] or contents.last
+            move(contents.count)
+    for line, first in islice(repeats.find(), SHOWN_FAULTS + 1):
+        faults.append(Fault(line, f"line {first} has the same id or reference, but other content"))
     if faults:
-        _refuse(file, faults, as_json=as_json)
+        report.refuse(faults, ExitCode.INPUT)
     return contents
 
 
-def _refuse(file: Path, faults: list[Fault], *, as_json: bool) -> NoReturn:
-    """Name the lines at fault, each on a line of its own where there are several."""
-    faults.sort()
-    shown = faults[:_SHOWN_REFUSALS]
-    for fault in shown:
-        if as_json:
-            code = int(ExitCode.INPUT)
-            write_json({"line": fault.line, "error": fault.detail, "exit_code": code})
-        elif len(faults) > 1:
-            say(f"line {fault.line}: {fault.detail}")
-    others = f"; {len(shown)} lines are at fault" if len(shown) > 1 else ""
-    others += ", and maybe others" if len(faults) > len(shown) else ""
-    detail = f"line {shown[0].line}: {shown[0].detail}{others}; nothing was recorded"
-    raise CommandError(f"{file}: {detail}", ExitCode.INPUT)
+def _preview_json(contents: Contents, nodes: Nodes, request: ImportRequest, report: Report) -> None:
+    """Show what a JSON import would record. Raises the error that the import would end with."""
+    known = Recorded(State.NEW, 1)
+    found: set[bytes] = set()
 
+    def entries() -> Iterator[Entry]:
+        return (entry for part, _ in _batches(contents, known) for entry in part)
 
-def _show_first(contents: Contents, *, as_json: bool) -> None:
-    """Show the first transactions as they would be recorded; for machines all of them."""
-    left = contents.count if as_json else _SHOWN_FIRST
-    for entries, _ in contents.entries(turn=1):
-        for entry in entries[:left]:
-            if as_json:
-                write_json(entry.as_new())
-            else:
-                say(one_line(entry.as_new()))
-        left -= len(entries)
-        if left <= 0:
-            break
-    if not as_json:
-        say(f"{counted(contents.count, 'transaction')} in all; nothing was recorded")
+    async def compare(ledger: LedgerClient) -> None:
+        nonlocal known, found
+        rights = await read_rights(ledger)
+        report.check_rights(rights, entries())
+        if contents.series.count:
+            known = await _decide(ledger, contents, request, report.file)
+        if contents.series.count < contents.count or known.state is not State.NEW:
+            found, conflicts = await match_entries(ledger, entries, may_read="read" in rights.may)
+            faults = [Fault(line, "the id is recorded with other content") for line in conflicts]
+            if faults:
+                report.refuse(faults, ExitCode.REFUSED)
+
+    is_reachable, error = try_ledger(nodes, compare)
+    if nodes.as_json:
+        for entry in entries() if error is None else ():
+            write_json(entry.as_new())
+    else:
+        preview = Preview("line")
+        for entry in entries():
+            if entry.id_bytes not in found:
+                preview.add(entry.line, entry.as_new())
+        counts = f"{preview.count:,} new, {contents.count - preview.count:,} known"
+        report.show_preview(preview, counts if is_reachable else unchecked(preview.count))
+    if error is not None:
+        raise error
+    if not nodes.as_json:
+        say("dry run: nothing was recorded")
 
 
 async def _decide(
@@ -286,10 +348,13 @@ async def _decide(
 ) -> Recorded:
     """Whether and how the file is to be recorded; raises CommandError where the user must say."""
     is_anew = request.again and not request.rest
-    known = await find_recorded(ledger, contents.series, is_again=is_anew)
+    needs_keys = bool((await read_rights(ledger)).users)
+    known = await find_recorded(
+        ledger, contents.series, contents.user_at, is_again=is_anew, needs_keys=needs_keys
+    )
     if known.since is not None:
         place = f"since {known.since.timestamp} (block {known.since.index})"
-        if known.state is State.COMPLETE and not request.rest:
+        if known.state is State.COMPLETE and not (request.rest or request.dry_run):
             detail = f"all of it is recorded already, {place}: nothing was recorded now"
             advice = "--again records it once more"
             raise CommandError(f"{file}: {detail}; {advice}", ExitCode.ALREADY_THERE)
@@ -311,7 +376,7 @@ async def _refuse_doubles(
     recorded = await recent_of(ledger, [*contents.first, *contents.last])
     if not recorded:
         return
-    entries = (entry for group, _ in contents.entries(known.turn) for entry in group)
+    entries = (entry for group, _ in contents.entries(known) for entry in group)
     found = find_double(recorded, islice(entries, int(not known.is_own), None))
     if found is None and known.state is State.NEW:
         found = find_renamed(recorded, contents.first)
@@ -324,12 +389,17 @@ async def _refuse_doubles(
 
 
 async def _in_order(contents: Contents, known: Recorded) -> AsyncIterator[Step]:
+    for step in _batches(contents, known):
+        yield step
+
+
+def _batches(contents: Contents, known: Recorded) -> Iterator[Step]:
     """The transactions of a file, the first and the last without an id of their own by themselves.
 
     Where the beginning was recorded as another file's the first one is left out.
     """
     is_first = True
-    for entries, is_edge in contents.entries(known.turn):
+    for entries, is_edge in contents.entries(known):
         if is_edge:
             if known.is_own or not is_first:
                 yield entries, True
@@ -374,14 +444,17 @@ def _typed(word: str) -> str:
 class Run:
     """Transactions on their way: batches wait in a short queue, workers take them."""
 
-    def __init__(
-        self, urls: Sequence[str], *, in_flight: int, timeout_s: float, as_json: bool
-    ) -> None:
+    def __init__(self, nodes: Nodes, in_flight: int, unit: str) -> None:
         self.summary = Summary()
-        self._urls = urls
+        self.total: int | None = None
+        """How many transactions are to be sent, once sending has started."""
+        self.known_results: deque[tuple[int, object]] = deque()
+        """The --json results of rows that are not sent, by row number."""
+        self._urls = node_urls(nodes.node, may_be_ports=True)
         self._in_flight = in_flight
-        self._timeout_s = timeout_s
-        self._as_json = as_json
+        self._timeout_s = nodes.timeout
+        self._as_json = nodes.as_json
+        self._unit = unit
         self._queue: asyncio.Queue[tuple[int, list[Entry]] | None] = asyncio.Queue(in_flight)
         self._done: dict[int, list[tuple[Entry, Receipt | Refused]]] = {}
         self._next_shown = 0
@@ -397,9 +470,12 @@ class Run:
 
         Raises what `steps` raises, once all that was sent has its outcome.
         """
+        self.total = total
         with progress_bar("submit", total=total) as move:
             self._move = move
             asyncio.run(self._submit_all(steps))
+        for _, result in self.known_results:
+            write_json(result)
 
     def end(self, advice: str) -> None:
         """Tell people the sum; raises CommandError where something has no receipt."""
@@ -431,7 +507,7 @@ class Run:
 
     async def _note_last_block(self) -> None:
         """Learn what was there before; a run of client ports alone, or without a node, does not."""
-        timeout_s = min(self._timeout_s, _ASIDE_S)
+        timeout_s = min(self._timeout_s, PROBE_TIMEOUT_S)
         try:
             async with open_client(self._urls, timeout_s=timeout_s) as client:
                 self._known_index = (await client.cluster()).applied_index
@@ -493,7 +569,7 @@ class Run:
         """Send all but one, for whose user the token is not, and which had the batch refused."""
         fault = AccessError(replace(error.problem, detail=error.problem.errors[0].detail))
         self._foreign += 1
-        if self._foreign >= _SHOWN_REFUSALS:
+        if self._foreign >= SHOWN_FAULTS:
             detail = f"not sent, after {self._foreign} lines of users whom the token is not for"
             self._hopeless = AccessError(replace(error.problem, detail=detail, errors=()))
         before = await self._send(client, entries[:place])
@@ -509,6 +585,8 @@ class Run:
             self._move(self.summary.recorded + self.summary.refused)
 
     def _show(self, entry: Entry, outcome: Receipt | Refused) -> None:
+        while self.known_results and self.known_results[0][0] < entry.line:
+            write_json(self.known_results.popleft()[1])
         if isinstance(outcome, Receipt):
             if self._as_json:
                 write_json({"line": entry.line, "receipt": outcome})
@@ -517,5 +595,5 @@ class Run:
             identifier = entry.identifier
             document = {"line": entry.line, "id": identifier, "error": error, "exit_code": code}
             write_json(document)
-        elif self.summary.refused <= _SHOWN_REFUSALS:
-            say(f"line {entry.line}: {outcome}")
+        elif self.summary.refused <= SHOWN_FAULTS:
+            say(f"{self._unit} {entry.line}: {outcome}")

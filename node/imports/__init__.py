@@ -1,6 +1,7 @@
-"""Reads transactions from the files that people have: JSON, CSV and TSV, and Excel workbooks.
+"""Reads transactions from JSON, CSV and workbook files, and finds out which are already recorded.
 
-Each format becomes JSON texts, one for each transaction, with the line it stands on (`formats`);
-`entries` makes the transactions as they are recorded, and `series` their ids. `recorded` asks the
-ledger what it has of them.
+`formats` opens a file. JSON becomes transactions in `entries`, with ids from `series`, and
+`recorded` looks those ids up. A table becomes typed records in `tables`. `staging` derives their
+ids, `matching` compares them with the ledger, and `legacy` recognizes the imports of version 0.2.
+`preview` summarizes both kinds of file.
 """

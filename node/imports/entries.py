@@ -22,7 +22,7 @@ from bitnexus.node.api.transaction_decoder import count_quotes, read_plain_singl
 from bitnexus.node.input.references import id_of_reference
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator
 
     from bitnexus.node.api.transaction_decoder import Submission
     from bitnexus.node.imports.json_texts import Text
@@ -44,11 +44,18 @@ class Entry(NamedTuple):
 
     line: int
     raw: bytes
+    key: str | None = None
+    """The text that the id is derived from. A token with strict ids must send it."""
 
     @property
     def has_id(self) -> bool:
         """Whether the file says its id, or what that follows from."""
         return self.raw[_ID] != _NO_ID
+
+    @property
+    def id_bytes(self) -> bytes:
+        """The 16 bytes of the id."""
+        return self.raw[_ID]
 
     @property
     def identifier(self) -> UUID:
@@ -64,14 +71,24 @@ class Entry(NamedTuple):
         """The same with this id."""
         return Entry(self.line, self.raw[: _ID.start] + identifier + self.content)
 
+    @property
+    def user_id(self) -> str:
+        """The user of the transaction."""
+        return decode_transaction(self.raw).user_id
+
+    def with_key(self, key: str) -> Entry:
+        """Return the entry with the id that is derived from its user and a key."""
+        return Entry(self.line, self.with_id(id_of_reference(self.user_id, key)).raw, key)
+
     def as_new(self) -> NewTransaction:
-        """The transaction as a client sends it."""
+        """Return the transaction as a client sends it."""
         transaction = decode_transaction(self.raw)
         return NewTransaction(
             id=UUID(bytes=transaction.id),
             user_id=transaction.user_id,
             kind=transaction.kind,
             payload=msgspec.msgpack.decode(transaction.payload),
+            key=self.key or msgspec.UNSET,
         )
 
 
@@ -120,13 +137,13 @@ def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[En
         yield from _read_each(part, id_from)
 
 
-def batches(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
+def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
     """Cut what was read together into what a node takes in one request."""
     batch: list[Entry] = []
     size_bytes = 0
     for entry in entries:
         batch.append(entry)
-        size_bytes += len(entry.raw)
+        size_bytes += len(entry.raw) + len(entry.key or "")
         if size_bytes >= BATCH_BYTES or len(batch) == BATCH_TRANSACTIONS:
             yield batch
             batch, size_bytes = [], 0
@@ -191,6 +208,11 @@ class _Kind(msgspec.Struct):
     position: int = 0
 
 
+class _Keyed(msgspec.Struct):
+    key: str
+
+
+_KEYED: Final = msgspec.json.Decoder(_Keyed)
 _TOLD: Final = msgspec.json.Decoder(_Recorded)
 _NAMED: Final = msgspec.json.Decoder(_Named)
 _HELD: Final = msgspec.json.Decoder(_Held)
@@ -226,9 +248,9 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
     if submission.is_batch:
         raise _FaultError("$: is a batch within another one")
     entry = Entry(line, submission.transactions[0])
-    if reference is None:
-        return entry
-    return entry.with_id(id_of_reference(decode_transaction(entry.raw).user_id, reference))
+    if submission.keyed_ids:
+        return entry._replace(key=_KEYED.decode(text).key)
+    return entry if reference is None else entry.with_key(reference)
 
 
 def _run(text: bytes) -> Submission:
@@ -258,10 +280,9 @@ def _with_reference(entry: Entry, id_from: str | None) -> Entry:
     """Give an entry the id that follows from a field of its payload, where one is named."""
     if id_from is None or entry.has_id:
         return entry
-    transaction = decode_transaction(entry.raw)
-    payload = msgspec.msgpack.decode(transaction.payload)
+    payload = msgspec.msgpack.decode(decode_transaction(entry.raw).payload)
     value = payload.get(id_from) if isinstance(payload, dict) else None
-    return entry.with_id(id_of_reference(transaction.user_id, _reference_text(value, id_from)))
+    return entry.with_key(_reference_text(value, id_from))
 
 
 def _reference_text(value: object, name: str) -> str:

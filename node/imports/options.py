@@ -1,59 +1,86 @@
-"""What people say about a file of transactions: on the command line, or in a small TOML file.
+"""The options that describe an import file, from the command line or from a TOML mapping file.
 
-    user = "Customer"       # a column; or "=alice", the same in every line
-    kind = "=deposit"
-    amount = "Betrag"
-    decimal = "comma"
-
-Relies on msgspec, and on `node.config` to read TOML.
+user = "Customer"       # a column, or "=alice" for the same user in every row
+kind = "=deposit"
+amount = "Betrag"
+decimal = "comma"
 """
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
 from bitnexus.node.config import ConfigError, read_toml
+from bitnexus.node.imports.names import USUAL_NAMES
 
 CONSTANT: Final = "="
-"""Begins what stands for itself and names no column."""
+"""The prefix of an option value that applies to every row and does not name a column."""
+NO_COLUMN: Final = "none"
+"""The option value that leaves a role unassigned."""
 
 DecimalMark = Literal["comma", "point"]
-Dates = Literal["day-first", "month-first", "as-written"]
+Dates = Literal["day-first", "month-first", "year-first", "as-written"]
 
 
 class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a file is to be read. None: as the file itself shows."""
+    """How to read a file. None means that the file determines the setting."""
 
     user: str | None = None
     kind: str | None = None
     amount: str | None = None
+    debit: str | None = None
+    credit: str | None = None
+    sign: str | None = None
+    currency: str | None = None
+    date: str | None = None
+    memo: str | None = None
+    reference: str | None = None
+    balance: str | None = None
+    status: str | None = None
     id_from: str | None = None
-    """The field that tells transactions apart, such as an invoice's number."""
+    """The field that identifies a transaction, such as an invoice number."""
+    source: str | None = None
     encoding: str | None = None
     decimal: DecimalMark | None = None
     dates: Dates | None = None
+    century_start: Annotated[int, msgspec.Meta(ge=1900, le=2100)] | None = None
+    unsigned: Literal["debit", "credit"] | None = None
+    debit_values: str | None = None
+    unsettled: Literal["skip", "record"] | None = None
     sheet: str | None = None
+    header_row: Annotated[int, msgspec.Meta(ge=0, le=1000)] | None = None
+    skip_rows: str | None = None
+    keep_rows: str | None = None
 
-    @property
-    def has_columns(self) -> bool:
-        """Whether something is said that only a table can follow."""
-        said = (self.user, self.kind, self.amount, self.decimal, self.dates, self.sheet)
-        return any(one is not None for one in said)
+    def table_options(self) -> list[str]:
+        """Return the flags that are set and that apply only to tables."""
+        names = (name for name in self.__struct_fields__ if name not in {"id_from", "encoding"})
+        return [f"--{name.replace('_', '-')}" for name in names if getattr(self, name) is not None]
+
+    def column_names(self) -> list[str]:
+        """Return the option values that select a column by its name."""
+        values = (getattr(self, role) for role in (*USUAL_NAMES, "id_from"))
+        return [
+            value
+            for value in values
+            if value and not (value.startswith(CONSTANT) or value.isdecimal() or value == NO_COLUMN)
+        ]
 
 
-def file_options(said: dict[str, str | None], mapping: Path | None) -> FileOptions:
-    """What is said by name, and what a TOML file has beside it; raises ConfigError."""
-    kept = FileOptions() if mapping is None else _convert(read_toml(mapping), mapping)
-    # Beside a file an empty option says nothing; alone it is a mistake, which is told of later.
+def file_options(flags: dict[str, object], mapping: Path | None) -> FileOptions:
+    """Merge command-line flags over the settings of a mapping file. Raises ConfigError."""
+    saved = FileOptions() if mapping is None else _convert(read_toml(mapping), mapping)
+    # An empty flag leaves the mapping file's setting in place. Without a mapping file, the empty
+    # value is kept so that the reader rejects it.
     given = {
-        name: value
-        for name, value in said.items()
-        if value or (value is not None and mapping is None)
+        name: ",".join(value) if isinstance(value, list) else value
+        for name, value in flags.items()
+        if value is not None and (value != "" or mapping is None)
     }
-    return _convert(msgspec.structs.asdict(kept) | given, mapping)
+    return _convert(msgspec.structs.asdict(saved) | given, mapping)
 
 
 def _convert(given: dict[str, object], mapping: Path | None) -> FileOptions:

@@ -18,9 +18,11 @@ from msgspec import UNSET
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.client.errors import AccessError, NoHttpError
 from bitnexus.node.imports.entries import Entry
+from bitnexus.node.imports.series import series_key
+from bitnexus.node.input.references import id_of_reference
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from bitnexus.node.api.shapes import HistoryItem, Receipt
     from bitnexus.node.client.ledger import LedgerClient
@@ -55,16 +57,31 @@ class Recorded(NamedTuple):
     """Where its first transactions stand."""
     is_own: bool = True
     """Whether its first transaction was recorded as this very file's, or will be."""
+    is_keyed: bool = False
+    """Whether the ids are derived from `series_key`."""
 
 
-async def find_recorded(ledger: LedgerClient, series: Series, *, is_again: bool) -> Recorded:
+async def find_recorded(
+    ledger: LedgerClient,
+    series: Series,
+    user_at: Callable[[int], str],
+    *,
+    is_again: bool,
+    needs_keys: bool,
+) -> Recorded:
     """What the ledger has of the transactions without ids of their own.
 
     Where they are to be recorded again, that of the first turn that is not over.
+    Both forms of id are looked up, because another token may have imported the file. `user_at`
+    returns the user of a transaction, and `needs_keys` selects the form for a new import.
     """
-    turn, latest = 1, Recorded(State.NEW, 1)
+    turn, latest = 1, Recorded(State.NEW, 1, is_keyed=needs_keys)
     while True:
-        found = await _standing_in(ledger, series, turn)
+        found = await _standing_in(ledger, series, turn, None)
+        if found.state is not State.COMPLETE:
+            keyed = await _standing_in(ledger, series, turn, user_at)
+            if keyed.recorded > found.recorded or (found.state is State.NEW and needs_keys):
+                found = keyed._replace(is_keyed=True)
         if found.state is State.INTERRUPTED:
             return found
         if found.state is State.NEW:
@@ -73,10 +90,14 @@ async def find_recorded(ledger: LedgerClient, series: Series, *, is_again: bool)
         turn += 1
 
 
-async def _standing_in(ledger: LedgerClient, series: Series, turn: int) -> Recorded:
+async def _standing_in(
+    ledger: LedgerClient, series: Series, turn: int, user_at: Callable[[int], str] | None
+) -> Recorded:
     async def receipt(place: int, *, is_alone: bool = False) -> Receipt | None:
-        identifier = UUID(bytes=series.identifier(place, turn, is_alone=is_alone))
-        lookup = await ledger.receipt(identifier)
+        identifier = series.identifier(place, turn, is_alone=is_alone)
+        if user_at is not None:
+            identifier = id_of_reference(user_at(place), series_key(identifier))
+        lookup = await ledger.receipt(UUID(bytes=identifier))
         return None if lookup.receipt is UNSET else lookup.receipt
 
     last = series.count - 1

@@ -66,7 +66,8 @@ class Series:
 class Numbering:
     """Gives the transactions of a file their ids in one turn, in their order."""
 
-    def __init__(self, series: Series, turn: int) -> None:
+    def __init__(self, series: Series, turn: int, *, is_keyed: bool) -> None:
+        self._is_keyed = is_keyed
         self._series = series
         self._turn = turn
         self._digest = b""
@@ -91,6 +92,8 @@ class Numbering:
                 continue
             whole = b"" if self._place else self._series.whole()
             identified = entry.with_id(_identifier(next(following), self._turn, whole))
+            if self._is_keyed:
+                identified = identified.with_key(series_key(identified.id_bytes))
             if self._place in {0, self._series.count - 1}:
                 yield between, False
                 yield [identified], True
@@ -99,6 +102,11 @@ class Numbering:
                 between.append(identified)
             self._place += 1
         yield between, False
+
+
+def series_key(identifier: bytes) -> str:
+    """Return the key that replaces an id for a scoped token, which must send ids with keys."""
+    return f"import:{identifier.hex()}"
 
 
 def _digests(digest: bytes, entries: Sequence[Entry]) -> tuple[list[bytes], bytes]:

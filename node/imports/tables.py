@@ -1,268 +1,386 @@
-"""Gives the rows of a table as JSON texts, a transaction each; reads CSV and TSV for that.
+"""Reads a table as typed records, and reports the rows that are invalid or are not transactions.
 
-The row with the columns' names is found below titles and empty rows. The columns that are named
-become the user, the kind and the amount, all others the payload, under their own names. The whole
-table is looked at first: what one cell leaves open others of its column may show.
-Digits stay as they were written: an amount is text and never a float.
+The table is read twice. The first pass determines the conventions of each column, because one cell
+can be ambiguous when its column is not. This module does not use the ledger.
 """
 
 from __future__ import annotations
 
-import csv
-from collections import Counter
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Final
-from unicodedata import normalize
+import re
+from decimal import Decimal
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
 
-import msgspec
-
-from bitnexus.node.imports.cells import (
-    CellError,
-    dates_shown,
-    decimal_shown,
-    is_date,
-    read_amount,
-    read_date,
+from bitnexus.node.amounts import EXACT, Amount
+from bitnexus.node.imports.balances import BalanceCheck
+from bitnexus.node.imports.columns import Columns
+from bitnexus.node.imports.dates import DateColumn, split_date
+from bitnexus.node.imports.entries import Fault
+from bitnexus.node.imports.errors import CellError, TableError
+from bitnexus.node.imports.header import (
+    find_header,
+    resembles_transaction,
+    unused_name,
+    used_width,
 )
-from bitnexus.node.imports.options import CONSTANT
+from bitnexus.node.imports.money import MoneyColumns
+from bitnexus.node.imports.names import BALANCE_LABEL, TOTAL_LABEL, UNSETTLED_WORDS, fold
+from bitnexus.node.imports.rows import ErrorCell
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
-    from bitnexus.node.imports.json_texts import Text
-    from bitnexus.node.imports.options import Dates, DecimalMark, FileOptions
+    from bitnexus.node.imports.options import DecimalMark, FileOptions
+    from bitnexus.node.imports.rows import Row, RowSource
 
-Row = tuple[int, list[str]]
-"""The line a row begins on, or its number in a sheet, and its cells."""
+SOURCE_KEY: Final = "import_source"
+"""The payload key for `--source`."""
+ROLE_KEYS: Final = ("amount", "currency", "date", "memo", "reference")
+"""The roles that the payload contains under their own names."""
+_SAMPLE_ROWS: Final = 1_100
+_SAMPLE_CHARACTERS: Final = 4 << 20
+_LABEL_CHARACTERS: Final = 50
+_SHOWN_CHARACTERS: Final = 60
+_ROW_RANGE: Final = re.compile(r" *([0-9]{1,12})(?:-([0-9]{1,12}))? *")
+_JOINED_CELLS: Final = re.compile(r"[;,\t|].*[;,\t|] *\"?-?[0-9][0-9.,]*\"? *(?:[;,\t|]|$)")
+"""Matches a cell that is a whole row with another delimiter."""
 
-SEPARATORS: Final = ";\t,|"
-_HEAD_ROWS: Final = 100
-"""How far down the names of the columns are looked for."""
-_USUAL: Final = {"user": ("user_id", "user"), "kind": ("kind",), "amount": ("amount",)}
-_MAX_COLUMNS_SHOWN: Final = 20
+
+class Record(NamedTuple):
+    """A transaction row."""
+
+    row: int
+    user: str
+    kind: str
+    amount: Amount | None
+    day: str | None
+    """The date as YYYY-MM-DD."""
+    payload: dict[str, str]
+    """The values of `ROLE_KEYS`, and the other cells under their column names."""
+    cells: list[str]
+    """The cells that describe the row, in column order: all but the user and the money."""
+    reference: str | None
+    """The cell of `--id-from`."""
+    identifier: UUID | None
+    """The cell of an `id` column."""
 
 
-class TableError(Exception):
-    """A table that cannot be read without another word from the user."""
+class Skipped(NamedTuple):
+    """A row that is not a transaction."""
+
+    row: int
+    reason: str
 
 
 class Table:
-    """A table whose rows can be read as often as they are asked for."""
+    """A table with a known header and known column roles."""
 
-    def __init__(self, rows: Callable[[], Iterator[Row]], options: FileOptions) -> None:
-        """Find the columns, and what they show; raises TableError."""
+    def __init__(self, rows: RowSource, options: FileOptions) -> None:
+        """Find the header, assign the roles and survey the columns. Raises TableError."""
+        self.options = options
+        self.warnings: list[str] = []
+        """Set by `read`."""
         self._rows = rows
-        self._options = options
-        head = list(islice(rows(), _HEAD_ROWS))
-        self._header_line, self._columns = find_header(head, options)
-        names = [name for name in self._columns if name]
-        if len(names) != len(set(names)):
-            twice = next(repr(name) for name in names if names.count(name) > 1)
-            detail = f"two columns are named {twice}: rename one of them"
-            raise TableError(f"line {self._header_line}: {detail}")
-        self._user = self._column("user", options.user)
-        self._kind = self._column("kind", options.kind)
-        amount = options.amount or next(iter(self._usual("amount")), None)
-        self._amount = None if amount is None else self._column("amount", amount)
-        self._decimal: DecimalMark | None = options.decimal
-        self._dates: dict[str, Dates] = {}
-        self._look()
+        self._skip = _row_ranges("--skip-rows", options.skip_rows)
+        self._keep = _row_ranges("--keep-rows", options.keep_rows)
+        head = [row for row in _sample(rows()) if not _contains(self._skip, row[0])]
+        self.header = find_header(head, options)
+        self._width = used_width(self.header.cells) or len(self.header.cells)
+        sample = [cells for row, cells in head if row > self.header.row and used_width(cells)]
+        sample = [cells for cells in sample if not self._is_header(cells)]
+        self.columns = columns = Columns(self.header, sample, options)
+        self._id_at = self._find_id_column(sample)
+        self._keys = self._payload_keys()
+        self._dates = DateColumn(options.dates, options.century_start)
+        self._money = MoneyColumns(columns, options)
+        self._short_rows = 0
+        for row, cells in self.body():
+            if self._skip_reason(row, padded := self._padded(cells)) is None:
+                self._short_rows += len(cells) < self._width
+                self._dates.survey(columns.value("date", padded))
+                self._money.survey(padded)
+        self._money.check_conventions()
 
-    def texts(self) -> Iterator[Text]:
-        """Yield each transaction as JSON, or what is wrong with its row."""
-        for line, cells in self._body():
+    @property
+    def is_dated(self) -> bool:
+        """Whether the table has a date column."""
+        return "date" in self.columns.roles
+
+    @property
+    def mark(self) -> DecimalMark | None:
+        """The decimal mark of the amounts, if it is known."""
+        return self._money.mark
+
+    def body(self) -> Iterator[Row]:
+        """Yield the rows below the header that are not blank."""
+        for row, cells in self._rows():
+            if row > self.header.row and any(map(str.strip, cells)):
+                yield row, cells
+
+    def describe(self) -> list[tuple[str, str]]:
+        """Return each assigned role with its column or constant, for the preview."""
+        columns = self.columns
+        found = {role: f"{value!r} in every row" for role, value in columns.constants.items()}
+        for role, at in columns.roles.items():
+            found[role] = f"column {at + 1}, {columns.names[at]!r}".removesuffix(
+                f", 'column {at + 1}'"
+            )
+        if self.is_dated and len(orders := self._dates.orders()) == 1:
+            found["date"] += f", {orders[0]}"
+        for role in found.keys() & {"amount", "debit", "credit"} if self._money.mark else ():
+            found[role] += f", decimal {self._money.mark}"
+        fields = self.options.__struct_fields__
+        return [(role.replace("_", "-"), found[role]) for role in fields if role in found]
+
+    def read(self) -> Iterator[Record | Skipped | Fault]:
+        """Yield the outcome of each row that is not blank, and then any balance mismatch.
+
+        Raises:
+            TableError: a value is ambiguous without another option.
+        """
+        yield from self._preamble()
+        # A user column can name the account, or the counterparty of a single account.
+        by_currency, by_user = BalanceCheck(), BalanceCheck()
+        total, count, is_valid = Decimal(0), 0, True
+        for row, cells in self.body():
+            padded = self._padded(cells)
+            if reason := self._skip_reason(row, padded):
+                yield Skipped(row, _with_text(reason, cells))
+                continue
             try:
-                yield line, msgspec.json.encode(self._transaction(cells))
+                self._check_cells(cells)
+                record = self._record(row, padded)
+                amount, currency = record.amount or (Decimal(0), None)
+                if not _contains(self._keep, row):
+                    self._check_not_summary(row, padded, is_sum=count > 1 and amount == total != 0)
+                total, count = EXACT.add(total, amount), count + 1
+                if "balance" in self.columns.roles and self.columns.has_amount:
+                    balance = self._money.balance(padded)
+                    by_currency.add(row, currency, amount, balance)
+                    by_user.add(row, (record.user, currency), amount, balance)
             except CellError as error:
-                yield line, str(error)
+                is_valid = False
+                yield Fault(row, str(error))
+            except TableError as error:
+                raise TableError(f"row {row}: {error}") from error
+            else:
+                yield record
+        if is_valid:
+            yield from self._final_checks(by_currency, by_user)
 
-    def _transaction(self, cells: list[str]) -> dict[str, object]:
-        named = self._named(cells)
-        new: dict[str, object] = {
-            "user_id": self._taken(named, self._user, "user"),
-            "kind": self._taken(named, self._kind, "kind"),
+    def _final_checks(self, by_currency: BalanceCheck, by_user: BalanceCheck) -> Iterator[Fault]:
+        columns = self.columns
+        self.warnings = []
+        if self._money.shared_symbols and "currency" not in columns.roles | columns.constants:
+            self.warnings.append(
+                f"several currencies use the symbol {min(self._money.shared_symbols)}, so those "
+                "amounts have no currency. To set it, pass `--currency =USD` or another code."
+            )
+        mismatch = by_currency.mismatch()
+        is_per_user = 2 * by_user.steps >= by_currency.steps and by_user.steps
+        if mismatch is None or (is_per_user and by_user.mismatch() is None):
+            return
+        if by_currency.is_unrelated and self.options.balance is None:
+            self.warnings.append(
+                f"column {columns.name('balance')!r} never changes by the amount of a row, so it "
+                "is not a running balance and the amounts could not be checked."
+            )
+            return
+        advice = "Check the amounts, their signs and missing rows, or pass `--balance none`"
+        yield Fault(mismatch[0], f"{mismatch[1]}. {advice}")
+
+    def _preamble(self) -> Iterator[Skipped | Fault]:
+        for row, cells in self._rows():
+            if row > self.header.row or (row == self.header.row and any(self.header.cells)):
+                return
+            is_chosen = self.options.header_row or _contains(self._skip, row)
+            if resembles_transaction(cells) and used_width(cells) >= self._width and not is_chosen:
+                detail = f"this may be a transaction, but the header is in row {self.header.row}"
+                yield Fault(row, f"{detail}. Pass `--skip-rows {row}` or `--header-row N`")
+            elif used_width(cells):
+                yield Skipped(row, _with_text("above the table", cells))
+
+    def _skip_reason(self, row: int, cells: list[str]) -> str | None:
+        """Return the reason to skip a row, or None if the row must be a valid transaction."""
+        if _contains(self._skip, row):
+            return "listed in --skip-rows"
+        if _contains(self._keep, row) or ErrorCell in map(type, cells):
+            return None
+        if self.options.unsettled == "skip" and self._unsettled(cells):
+            return "not settled"
+        if self._is_header(cells):
+            return "a repeated header"
+        return self._summary_reason(cells) if self.columns.has_amount else None
+
+    def _summary_reason(self, cells: list[str]) -> str | None:
+        day = self.columns.value("date", cells)
+        lacks_date = self.is_dated and split_date(day) is None
+        amounts = "".join(cell for _, cell in self._money.amount_cells(cells))
+        lacks_amount = not any(map(str.isdigit, amounts))
+        lacks_user = not self.columns.value("user", cells).strip()
+        if self.is_dated and self._label(cells, BALANCE_LABEL):
+            return "a balance"
+        if (lacks_date or lacks_amount or lacks_user) and self._label(cells, TOTAL_LABEL):
+            # A mistyped date does not turn a payment to a company named Total into a sum.
+            return None if lacks_date and any(map(str.isdigit, day)) else "a total"
+        is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])
+        return "no date and no amount" if lacks_date and lacks_amount and not is_damaged else None
+
+    def _check_cells(self, cells: list[str]) -> None:
+        for name, cell in zip(self.columns.names, cells, strict=False):
+            if isinstance(cell, ErrorCell):
+                raise CellError(f"{name}: {cell}")
+        # Some exporters omit trailing empty cells. A single short row is more likely damaged.
+        is_short = len(cells) < self._width and self._short_rows == 1
+        if is_short or (len(cells) > len(self.header.cells) and used_width(cells) > self._width):
+            raise CellError(
+                f"the row has {len(cells)} cells, but the table has {self._width} columns"
+            )
+
+    def _check_not_summary(self, row: int, cells: list[str], *, is_sum: bool) -> None:
+        """Raise CellError for a valid row that may not be a transaction."""
+        if (status := self._unsettled(cells)) and self.options.unsettled is None:
+            raise CellError(
+                f"the status is {status!r}. Pass `--unsettled skip` or `--unsettled record`"
+            )
+        if not self.columns.has_amount:
+            return
+        label = self._label(cells, BALANCE_LABEL) or self._label(cells, TOTAL_LABEL)
+        if label or (is_sum and not self.is_dated and "" in cells[: self._width]):
+            cause = f"{label!r} may mark a summary" if label else "the amount is the sum so far"
+            raise CellError(
+                f"{cause}. Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a "
+                "transaction"
+            )
+
+    def _record(self, row: int, cells: list[str]) -> Record:
+        columns, options = self.columns, self.options
+        for role in ("user", "kind", "id_from"):
+            if role in columns.roles and not columns.value(role, cells).strip():
+                raise CellError(
+                    f"{columns.name(role)} is empty, but --{role.replace('_', '-')} needs it"
+                )
+        payload = {
+            key: str(cells[at])
+            for at, key in self._keys.items()
+            if cells[at] or self.header.cells[at]
         }
-        payload: dict[str, str] = {}
-        if self._amount is not None:
-            amount = self._taken(named, self._amount, "amount")
+        described = list(cells)
+        day = None
+        amount = self._money.read(cells) if columns.has_amount else None
+        if amount is not None:
+            payload["amount"] = f"{amount.value:f}"
+            if amount.currency is not None:
+                payload["currency"] = amount.currency
+            elif "currency" in columns.roles:
+                payload.pop("currency", None)
+        if self.is_dated:
+            at = columns.roles["date"]
             try:
-                payload["amount"] = read_amount(amount, self._decimal)
+                day, time = self._dates.read(cells[at])
             except CellError as error:
-                raise CellError(f"{self._amount}: {error}") from error
-        if self._options.id_from is None and (identifier := named.pop("id", "")):
-            new["id"] = identifier
-        for name, cell in named.items():
-            if name in payload:
-                raise CellError(f"a column {name!r} stands beside the amount: rename one of them")
-            try:
-                payload[name] = read_date(cell, self._options.dates or self._dates.get(name))
-            except CellError as error:
-                raise CellError(f"{name}: {error}") from error
-        return new | {"payload": payload}
+                advice = f"Correct it, or pass `--skip-rows {row}` or `--date none`"
+                raise CellError(f"{columns.name('date')}: {error}. {advice}") from error
+            payload["date"] = day
+            described[at] = payload[self._keys.get(at, "date")] = day + time
+        for role in ("memo", "reference"):
+            if text := columns.value(role, cells).strip():
+                payload.setdefault(role, text)
+        if options.source:
+            payload[SOURCE_KEY] = options.source
+        for role in columns.roles.keys() & {"user", "amount", "debit", "credit", "currency"}:
+            described[columns.roles[role]] = ""
+        user, kind = (columns.value(role, cells).strip() for role in ("user", "kind"))
+        reference = str(columns.value("id_from", cells)) or None
+        return Record(
+            row, user, kind, amount, day, payload, described, reference, self._identifier(cells)
+        )
 
-    def _taken(self, named: dict[str, str], column: str, what: str) -> str:
-        if column.startswith(CONSTANT):
-            return column.removeprefix(CONSTANT)
-        value = named[column].strip() if column == self._options.id_from else named.pop(column)
-        if not value.strip():
-            raise CellError(f"{column} is empty, and is the {what}")
-        return value.strip()
+    def _identifier(self, cells: list[str]) -> UUID | None:
+        if self._id_at is None or not (cell := cells[self._id_at].strip()):
+            return None
+        if (identifier := _uuid(cell)) is None:
+            raise CellError(
+                f"id: {cell!r} is not a UUID. For other references, pass `--id-from id`"
+            )
+        return identifier
 
-    def _named(self, cells: list[str]) -> dict[str, str]:
-        """The cells by their columns' names; raises CellError."""
-        columns = self._columns
-        if len(cells) != len(columns) and any(cells[len(columns) :]) | (len(cells) < len(columns)):
-            raise CellError(f"has {len(cells)} cells, and there are {len(columns)} columns")
-        named = dict(zip(columns, cells, strict=False))
-        if named.pop("", ""):
-            raise CellError("has a cell in a column without a name")
-        return named
+    def _find_id_column(self, sample: list[list[str]]) -> int | None:
+        """Return the index of a column `id` that contains transaction ids."""
+        if self.options.id_from is not None or "id" not in self.columns.names:
+            return None
+        at = self.columns.names.index("id")
+        filled = [cell.strip() for cells in sample for cell in cells[at : at + 1] if cell.strip()]
+        return at if not filled or any(map(_uuid, filled)) else None
 
-    def _body(self) -> Iterator[Row]:
-        """The rows below the names of the columns that are not empty."""
-        for line, cells in self._rows():
-            if line > self._header_line and any(cell.strip() for cell in cells):
-                yield line, cells
+    def _payload_keys(self) -> dict[int, str]:
+        """Return the payload key for each column that the payload contains as it is written."""
+        columns = self.columns
+        moved = ["user", "kind", *["amount"] * (self.options.amount is not None)]
+        dropped = {columns.roles.get(role) for role in moved} - {columns.roles.get("id_from")}
+        reserved = {role for role in ROLE_KEYS if role in columns.roles | columns.constants}
+        reserved |= {"amount"} if columns.has_amount else set()
+        keys = {}
+        for at, name in enumerate(columns.names):
+            if at not in dropped and at != self._id_at:
+                is_taken = name == SOURCE_KEY or (
+                    name in reserved and columns.roles.get(name) != at
+                )
+                keys[at] = unused_name(name, columns.names) if is_taken else name
+        return keys
 
-    def _look(self) -> None:
-        """Learn from the whole table what its amounts and dates leave open one by one."""
-        decimals: set[DecimalMark] = set()
-        dates: dict[str, set[Dates]] = {}
-        amount_at = self._columns.index(self._amount) if self._amount in self._columns else None
-        for _, cells in self._body():
-            for at, cell in enumerate(cells[: len(self._columns)]):
-                if at == amount_at:
-                    shown = decimal_shown(cell)
-                    decimals |= set() if shown is None else {shown}
-                elif cell[:1].isdigit() and is_date(cell) and (order := dates_shown(cell)):
-                    dates.setdefault(self._columns[at], set()).add(order)
-        if self._decimal is None and len(decimals) == 1:
-            (self._decimal,) = decimals
-        self._dates = {name: next(iter(found)) for name, found in dates.items() if len(found) == 1}
+    def _label(self, cells: list[str], pattern: re.Pattern[str]) -> str | None:
+        for cell in cells:
+            is_word = cell.lstrip()[:1].isalpha() and len(cell) <= _LABEL_CHARACTERS
+            if is_word and pattern.fullmatch(fold(cell)):
+                return cell.strip()
+        return None
 
-    def _column(self, what: str, said: str | None) -> str:
-        """The column that is meant, or a constant; raises TableError."""
-        if said is not None and said.startswith(CONSTANT):
-            return said
-        found = [name for name in self._columns if said and _same(name) == _same(said)]
-        if found:
-            return said if said in found else found[0]
-        usual = self._usual(what)
-        if said is None and usual:
-            return usual[0]
-        shown = ", ".join(repr(one) for one in self._columns[:_MAX_COLUMNS_SHOWN] if one)
-        if said is None:
-            advice = f"say --{what} COLUMN, or --{what} =TEXT for the same in every line"
-        else:
-            advice = f"--{what} {said}: there is no such column (={said} is the text itself)"
-        raise TableError(f"{advice}; the columns are {shown}")
+    def _unsettled(self, cells: list[str]) -> str | None:
+        """Return the status of a row that is pending or failed. Some banks put it in the date."""
+        found = (self.columns.value(role, cells).strip() for role in ("status", "date"))
+        words = (cell for cell in found if cell[:1].isalpha() and fold(cell) in UNSETTLED_WORDS)
+        return next(words, None) if self.columns.has_amount else None
 
-    def _usual(self, what: str) -> list[str]:
-        return [name for name in _USUAL[what] if name in self._columns]
+    def _is_header(self, cells: list[str]) -> bool:
+        names = self.header.cells[: self._width]
+        return any(names) and [cell.strip("\ufeff ") for cell in cells[: self._width]] == names
+
+    def _padded(self, cells: list[str]) -> list[str]:
+        return cells + [""] * (len(self.header.cells) - len(cells))
 
 
-def find_header(head: list[Row], options: FileOptions) -> tuple[int, list[str]]:
-    """The row that names the columns, below titles and empty rows.
-
-    It is the first that has all names that were said, or else the first that is as wide as most
-    and holds names alone. Raises TableError.
-    """
-    rows = [(line, _trimmed(cells)) for line, cells in head]
-    widths = Counter(len(cells) for _, cells in rows if len(cells) > 1)
-    width = widths.most_common(1)[0][0] if widths else 1
-    wanted = _said_columns(options)
-    named = [row for row in rows if wanted and wanted <= set(map(_same, row[1]))]
-    shaped = [row for row in rows if len(row[1]) >= width and all(map(_is_name, row[1]))]
-    if named or shaped:
-        return (named or shaped)[0]
-    if not any(cells for _, cells in rows):
-        raise TableError("has no rows")
-    _, widest = max(rows, key=lambda row: len(row[1]))
-    shown = ", ".join(repr(one) for one in widest[:_MAX_COLUMNS_SHOWN] if one)
-    raise TableError(f"has no row that names the columns; the widest row is {shown}")
+def _sample(rows: Iterator[Row]) -> Iterator[Row]:
+    size = 0
+    for row in islice((row for row in rows if any(row[1])), _SAMPLE_ROWS):
+        yield row
+        size += sum(map(len, row[1])) + 16 * len(row[1])
+        if size > _SAMPLE_CHARACTERS:
+            return
 
 
-def _said_columns(options: FileOptions) -> set[str]:
-    said = (options.user, options.kind, options.amount, options.id_from)
-    return {_same(name) for name in said if name and not name.startswith(CONSTANT)}
+def _row_ranges(flag: str, text: str | None) -> list[range]:
+    ranges = []
+    for part in [] if text is None else text.split(","):
+        found = _ROW_RANGE.fullmatch(part)
+        if found is None or int(found[2] or found[1]) < int(found[1]):
+            raise TableError(f"{flag} {text}: expected row numbers, such as 2,15-17")
+        ranges.append(range(int(found[1]), int(found[2] or found[1]) + 1))
+    return ranges
 
 
-def _same(name: str) -> str:
-    """What a column's name has in common with the ways in which people type it."""
-    return " ".join(normalize("NFC", name).casefold().split())
+def _contains(ranges: list[range], row: int) -> bool:
+    return bool(ranges) and any(row in one for one in ranges)
 
 
-def _trimmed(cells: list[str]) -> list[str]:
-    names = [cell.strip() for cell in cells]
-    while names and not names[-1]:
-        names.pop()
-    return names
-
-
-def _is_name(cell: str) -> bool:
-    return bool(cell) and not is_date(cell) and any(one.isalpha() for one in cell)
-
-
-def csv_rows(
-    chunks: Callable[[], Iterator[bytes]], options: FileOptions
-) -> Callable[[], Iterator[Row]]:
-    """What gives the rows of a CSV file, whatever separates its cells; raises TableError."""
-    lines = list(islice(_lines(chunks()), _HEAD_ROWS))
-    separator = _separator(lines, options)
-    skipped = int(_said_separator(lines) is not None)
-    return lambda: _read_csv(chunks(), separator, skipped)
-
-
-def _said_separator(lines: list[str]) -> str | None:
-    """The separator that a first line names as spreadsheets do: `sep=;`."""
-    first = lines[0].strip("\r\n") if lines else ""
-    is_said = first.lower().startswith("sep=") and len(first) == len("sep=") + 1
-    return first[-1] if is_said else None
-
-
-def _separator(lines: list[str], options: FileOptions) -> str:
-    if said := _said_separator(lines):
-        return said
-    best = (False, 0, ",")
-    for separator in SEPARATORS:
-        try:
-            rows = list(_read_csv(iter(["".join(lines).encode()]), separator, 0, is_cut=True))
-            _, columns = find_header(rows, options)
-        except TableError:
-            continue
-        has_all = _said_columns(options) <= set(map(_same, columns))
-        best = max(best, (has_all, len(columns), separator), key=lambda one: one[:2])
-    return best[2]
-
-
-def _read_csv(
-    chunks: Iterator[bytes], separator: str, skipped: int, *, is_cut: bool = False
-) -> Iterator[Row]:
-    reader = csv.reader(
-        islice(_lines(chunks), skipped, None),
-        delimiter=separator,
-        strict=True,
-        skipinitialspace=True,
-    )
-    line = 1 + skipped
+def _uuid(text: str) -> UUID | None:
     try:
-        for cells in reader:
-            yield line, cells
-            line = reader.line_num + 1 + skipped
-    except csv.Error as error:
-        if not is_cut:  # in the middle of a cell, where only the beginning is looked at
-            raise TableError(f"line {line}: {error}") from error
+        return UUID(text)
+    except ValueError:
+        return None
 
 
-def _lines(chunks: Iterator[bytes]) -> Iterator[str]:
-    """The lines of a text with their ends, which may be those of any system."""
-    rest = ""
-    end = ""
-    for chunk in chain(chunks, [b""]):
-        text = rest + chunk.decode()
-        end = end or ("\n" if "\n" in text or "\r" not in text else "\r")
-        *whole, rest = text.split(end)
-        for line in whole:
-            yield line + "\n"
-    if rest:
-        yield rest
+def _with_text(reason: str, cells: list[str]) -> str:
+    text = " | ".join(" ".join(cell.split()) for cell in cells if cell.strip())
+    return f"{reason}: {text[:_SHOWN_CHARACTERS]}{'...' * (len(text) > _SHOWN_CHARACTERS)}"

@@ -10,9 +10,6 @@ from bitnexus import Ledger
 from bitnexus.node.api.shapes import HistoryItem
 from bitnexus.node.cli.output import Table, cut, width_of
 from bitnexus.node.cli.statement import as_text, cells_of
-from bitnexus.node.imports.options import FileOptions
-from bitnexus.node.imports.tables import Table as FileTable
-from bitnexus.node.imports.tables import csv_rows
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 
@@ -80,15 +77,11 @@ def test_a_statement_is_read_as_a_table(url, tmp_path):
     """By whoever records it in another ledger: with its ids, numbers and text."""
     file = tmp_path / "ada.csv"
     run("statement", "ada", "--node", url, "--output", file, "--kind", "payment")
-    options = FileOptions(user="=ada")
-    texts = [
-        text
-        for _, text in FileTable(
-            csv_rows(lambda: iter([file.read_bytes()[3:]]), options), options
-        ).texts()
-    ]
-    assert 2 == len(texts)
-    assert b'"amount":"-19.99"' in texts[0]
+    with serving(FakeNode()) as (other,):
+        assert 0 == run("submit", "--file", file, "--user", "=ada", "--node", other).code
+        copied = run("statement", "ada", "--node", other, "--json").documents
+    assert [row["id"] for row in table_in(file.read_bytes())] == [row["id"] for row in copied]
+    assert ["-19.99", "5"] == [row["payload"]["amount"] for row in copied]
 
 
 def test_lines_of_json_can_be_recorded_elsewhere(url, tmp_path):

@@ -9,8 +9,10 @@ import pytest
 from bitnexus.node.cli.errors import ExitCode
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
+from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook
 
+OFFLINE = ("--node", f"http://{NOWHERE}", "--timeout", "0.05")
 ONE = {"user_id": "alice", "kind": "deposit", "payload": {"amount": 1}}
 TWO = {"user_id": "bob", "kind": "deposit", "payload": {"amount": 2, "memo": "a\nb"}}
 BANK = """Buchungstag;Wertstellung;Empfänger;Zweck;Betrag
@@ -25,7 +27,8 @@ BOOKED = [
         "payload": {
             "amount": "1250.50",
             "Buchungstag": "2026-03-04",
-            "Wertstellung": "2026-03-05",
+            "date": "2026-03-04",
+            "Wertstellung": "05.03.2026",
             "Zweck": "Gehalt März",
         },
     },
@@ -35,7 +38,8 @@ BOOKED = [
         "payload": {
             "amount": "-89.00",
             "Buchungstag": "2026-03-05",
-            "Wertstellung": "2026-03-05",
+            "date": "2026-03-05",
+            "Wertstellung": "05.03.2026",
             "Zweck": "Strom",
         },
     },
@@ -46,17 +50,17 @@ def read(folder, data, *options, name="file"):
     """The transactions of a file with this content, without their ids."""
     file = folder / name
     file.write_bytes(data if isinstance(data, bytes) else data.encode())
-    result = run("submit", "--dry-run", "--json", "--file", file, *options)
-    assert (0, "") == (result.code, result.stderr)
+    result = run("submit", "--dry-run", *OFFLINE, "--json", "--file", file, *options)
+    assert 0 == result.code, result.stderr
     documents = result.documents if result.stdout else []
-    return [{name: value for name, value in one.items() if name != "id"} for one in documents]
+    return [{name: one[name] for name in ONE} for one in documents]
 
 
 def refusal(folder, data, *options):
     """The error that a file with this content ends with."""
     file = folder / "file"
     file.write_bytes(data if isinstance(data, bytes) else data.encode())
-    result = run("submit", "--dry-run", "--file", file, *options)
+    result = run("submit", "--dry-run", *OFFLINE, "--file", file, *options)
     assert ExitCode.INPUT == result.code
     return result.error.removeprefix(f"{file}: ")
 
@@ -144,7 +148,7 @@ def test_columns_with_the_ledgers_names_need_no_options(tmp_path):
     text = f"id,user_id,kind,amount\n{UUID(int=7)},alice,sale,12.50\n,bob,sale,3\n"
     file = tmp_path / "file.csv"
     file.write_text(text)
-    first, second = run("submit", "--dry-run", "--json", "--file", file).documents
+    first, second = run("submit", "--dry-run", *OFFLINE, "--json", "--file", file).documents
     assert str(UUID(int=7)) == first["id"]
     assert ({"amount": "12.50"}, {"amount": "3"}) == (first["payload"], second["payload"])
 
@@ -152,18 +156,16 @@ def test_columns_with_the_ledgers_names_need_no_options(tmp_path):
 @pytest.mark.parametrize(
     ("text", "options", "words"),
     [
-        ("user,kind,amount\na,k,1.250\n", (), "line 2: amount: '1.250' may be a thousand times"),
-        ("user,kind,day\na,k,03/04/2026\n", (), "line 2: day: '03/04/2026' may be either of two"),
-        ("user,kind,amount\na,k,1 apple\n", (), "line 2: amount: '1 apple' is no amount"),
-        ("user,kind\na,k\n,k\n", (), "line 3: user is empty"),
-        ("user,kind,x\na,k,1\nb,k\n", (), "line 3: has 2 cells, and there are 3 columns"),
-        ('user,kind,x\na,k,"1\n', (), "line 2: unexpected end of data"),
-        ("user,kind,x,x\na,k,1,2\n", (), "line 1: two columns are named 'x'"),
-        ("a,b\n1,2\n", (), "say --user COLUMN, or --user =TEXT"),
-        ("a,b\n1,2\n", ("--user", "c", "--kind", "a"), "--user c: there is no such column"),
-        ("1,2\n3,4\n", ("--user", "=a", "--kind", "=k"), "has no row that names the columns"),
+        ("user,kind,amount\na,k,1.250\n", (), "row 2: '1.250' is ambiguous"),
+        ("user,kind,day\na,k,03/04/2026\n", (), "row 2: '03/04/2026' is ambiguous"),
+        ("user,kind,amount\na,k,1 apple\n", (), "row 2: amount: '1 apple' is not an amount"),
+        ("user,kind\na,k\n,k\n", (), "row 3: user is empty"),
+        ("user,kind,x\na,k,1\nb,k\n", (), "row 3: the row has 2 cells, but the table has 3"),
+        ('user,kind,x\na,k,"1\n', (), "row 2 is not valid CSV"),
+        ("a,b\n1,2\n", (), "no column contains the user. Pass `--user COLUMN`"),
+        ("a,b\n1,2\n", ("--user", "c", "--kind", "a"), "--user c: no such column"),
         (BANK.encode("cp1252"), COLUMNS, "line 1: byte 0xe4 is not UTF-8"),
-        (json.dumps(ONE), ("--user", "=a"), "is JSON, in which each transaction says it all"),
+        (json.dumps(ONE), ("--user", "=a"), "the file is JSON, and only tables accept --user"),
     ],
 )
 def test_ambiguous_file_is_refused_with_a_question(text, options, words, tmp_path):
@@ -175,8 +177,9 @@ def test_a_word_or_the_rest_of_the_column_settles_it(tmp_path):
     german = read(tmp_path, text, "--decimal", "comma", "--dates", "day-first")
     american = read(tmp_path, text, "--decimal", "point", "--dates", "month-first")
     shown = read(tmp_path, text + 'a,k,"0,50",25/12/2026\n')
-    assert {"amount": "1250", "day": "2026-04-03"} == german[0]["payload"] == shown[0]["payload"]
-    assert {"amount": "1.250", "day": "2026-03-04"} == american[0]["payload"]
+    assert {"amount": "1250", "day": "2026-04-03"}.items() <= german[0]["payload"].items()
+    assert german[0] == shown[0]
+    assert {"amount": "1.250", "day": "2026-03-04"}.items() <= american[0]["payload"].items()
     (kept,) = read(tmp_path, text, "--decimal", "point", "--dates", "as-written")
     assert "03/04/2026" == kept["payload"]["day"]
 
@@ -185,8 +188,8 @@ def test_workbooks_are_read(tmp_path):
     rows = [["Sales of March"], [], ["who", "kind", "price", "day"]]
     rows += [["alice", "sale", 0.1 + 0.2, date(2026, 3, 4)], ["bob", "sale", 1250.0, "soon"]]
     file = write_workbook(tmp_path / "sales.xlsx", {"March": rows, "empty": []})
-    options = ("--user", "who", "--amount", "price")
-    result = run("submit", "--dry-run", "--json", "--file", file, *options)
+    options = ("--user", "who", "--amount", "price", "--date", "none")
+    result = run("submit", "--dry-run", *OFFLINE, "--json", "--file", file, *options)
     assert [
         {"amount": "0.30000000000000004", "day": "2026-03-04"},
         {"amount": "1250", "day": "soon"},
@@ -196,10 +199,13 @@ def test_workbooks_are_read(tmp_path):
 def test_the_sheet_is_asked_for_where_several_have_rows(tmp_path):
     rows = [["user", "kind"], ["alice", "sale"]]
     file = write_workbook(tmp_path / "two.xlsx", {"March": rows, "April": rows * 2})
-    asked = run("submit", "--dry-run", "--file", file)
-    assert (ExitCode.INPUT, True) == (asked.code, "with rows are 'March', 'April'" in asked.error)
+    asked = run("submit", "--dry-run", *OFFLINE, "--file", file)
+    assert (ExitCode.INPUT, True) == (
+        asked.code,
+        "`--sheet March` or `--sheet April`" in asked.error,
+    )
     assert 1 == len(
-        run("submit", "--dry-run", "--json", "--file", file, "--sheet", "March").documents
+        run("submit", "--dry-run", *OFFLINE, "--json", "--file", file, "--sheet", "March").documents
     )
     (tmp_path / "torn.xlsx").write_bytes(file.read_bytes()[:300])
     assert "cannot be read as a workbook" in run("submit", "--file", tmp_path / "torn.xlsx").error
@@ -215,7 +221,7 @@ def test_the_ledgers_own_output_is_taken(tmp_path):
         outputs = [
             run("transactions", "alice", "--json", "--node", url).stdout,
             run("block", "1", "--json", "--node", url).stdout,
-            run("submit", "--file", tmp_path / "in", "--dry-run", "--json").stdout,
+            run("submit", "--file", tmp_path / "in", "--dry-run", *OFFLINE, "--json").stdout,
         ]
         for what in ("transactions", "blocks"):
             file = tmp_path / what
@@ -223,7 +229,7 @@ def test_the_ledgers_own_output_is_taken(tmp_path):
             outputs.append(file.read_text())
     for output in outputs:
         (tmp_path / "out").write_text(output)
-        taken = run("submit", "--dry-run", "--json", "--file", tmp_path / "out").documents
+        taken = run("submit", "--dry-run", *OFFLINE, "--json", "--file", tmp_path / "out").documents
         assert rows == [{name: one[name] for name in rows[0]} for one in taken]
 
 
@@ -232,5 +238,5 @@ def test_an_empty_option_is_a_mistake(option, tmp_path):
     """A script's variable was not set: ids would follow from something else than was meant."""
     file = tmp_path / "file.json"
     file.write_text('{"user_id": "alice", "kind": "sale", "payload": 1}')
-    result = run("submit", "--dry-run", "--file", file, option, "")
+    result = run("submit", "--dry-run", *OFFLINE, "--file", file, option, "")
     assert ExitCode.INPUT == result.code

@@ -125,7 +125,7 @@ def test_a_table_read_with_other_columns_is_not_recorded_twice(node, submit, tmp
     assert 0 == submit(file, "--user", "who", "--kind", "=sale").code
     file.write_text(TABLE.replace("what", "goods"))
     result = submit(file, "--user", "who", "--kind", "=sold")
-    assert "line 2 is like a transaction" in result.error
+    assert "row 2: has no date and equals a recorded transaction" in result.error
     assert 3 == len(recorded(node))
 
 
@@ -148,7 +148,7 @@ def test_up_to_twenty_faults_are_named(node, submit, tmp_path):
     file.write_text(json.dumps(sale(1)) + "\n" + "{\n" * 30)
     result = submit(file)
     assert [f"line {at}: $: ends too early" for at in range(2, 22)] == result.stdout.splitlines()
-    assert result.error.endswith("; 20 lines are at fault, and maybe others; nothing was recorded")
+    assert result.error.endswith("; more than 20 lines are affected; nothing was recorded")
     assert [2, 22] == [submit(file, "--json").documents[0]["line"], ExitCode.INPUT]
     assert [] == recorded(node)
 

@@ -1,0 +1,116 @@
+"""The command-line options of `bitnexus submit --file`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import typer
+
+file_option: Final = partial(typer.Option, rich_help_panel="A file")
+
+
+_of_table: Final = partial(typer.Option, rich_help_panel="A table (CSV, TSV or a workbook)")
+_column: Final = partial(
+    typer.Option, metavar="COLUMN", rich_help_panel="Columns of a table (a name, a number or none)"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImportRequest:
+    """The options of `submit --file`, except --user and --kind."""
+
+    amount: Annotated[str | None, _column(help="The amount. Money out is negative.")] = None
+    debit: Annotated[str | None, _column(help="Money out, instead of --amount.")] = None
+    credit: Annotated[str | None, _column(help="Money in, instead of --amount.")] = None
+    sign: Annotated[str | None, _column(help="Whether the amount is a debit or a credit.")] = None
+    currency: Annotated[str | None, _column(help="The currency, or =CODE for all rows.")] = None
+    date: Annotated[str | None, _column(help="The booking date.")] = None
+    memo: Annotated[str | None, _column(help="The description.")] = None
+    reference: Annotated[str | None, _column(help="The reference. See also --id-from.")] = None
+    balance: Annotated[str | None, _column(help="The balance after each row, to check.")] = None
+    status: Annotated[str | None, _column(help="Whether a payment is pending or failed.")] = None
+    id_from: Annotated[
+        str | None,
+        file_option(
+            metavar="FIELD",
+            help="Let ids follow from this field and the user, such as an invoice's number.",
+        ),
+    ] = None
+    mapping: Annotated[
+        Path | None,
+        file_option(metavar="TOML", help="Read the file, table and column options from TOML."),
+    ] = None
+    encoding: Annotated[
+        str | None,
+        file_option(
+            metavar="NAME",
+            help="How text is encoded, such as cp1252. (default: UTF-8, or as its beginning shows)",
+        ),
+    ] = None
+    decimal: Annotated[
+        Literal["comma", "point"] | None, _of_table(help="The decimal mark in amounts like 1.250.")
+    ] = None
+    dates: Annotated[
+        Literal["day-first", "month-first", "year-first", "as-written"] | None,
+        _of_table(help="The order in dates like 03/04/2026."),
+    ] = None
+    century_start: Annotated[
+        int | None,
+        _of_table(
+            metavar="YEAR", min=1900, max=2100, help="The earliest year that two digits can mean."
+        ),
+    ] = None
+    unsigned: Annotated[
+        Literal["debit", "credit"] | None,
+        _of_table(help="What an amount without a sign is. Use debit for credit card charges."),
+    ] = None
+    debit_values: Annotated[
+        str | None, _of_table(metavar="A,B", help="The values of --sign that mean money out.")
+    ] = None
+    unsettled: Annotated[
+        Literal["skip", "record"] | None, _of_table(help="What to do with pending or failed rows.")
+    ] = None
+    sheet: Annotated[str | None, _of_table(metavar="NAME", help="The sheet of a workbook.")] = None
+    header_row: Annotated[
+        int | None,
+        _of_table(metavar="N", min=0, max=1000, help="The row with the column names, or 0."),
+    ] = None
+    skip_rows: Annotated[
+        list[str] | None,
+        _of_table(metavar="ROWS", help="Do not record these rows, such as 2,15-17."),
+    ] = None
+    keep_rows: Annotated[
+        list[str] | None,
+        _of_table(metavar="ROWS", help="Record these rows, which look like totals."),
+    ] = None
+    source: Annotated[
+        str | None,
+        _of_table(metavar="NAME", help="The bank account, if a user has several with equal rows."),
+    ] = None
+    similar: Annotated[
+        Literal["skip", "record"] | None,
+        _of_table(help="What to do with rows that nearly match a recorded transaction."),
+    ] = None
+    dry_run: Annotated[
+        bool,
+        file_option("--dry-run", help="Record nothing. Run all checks and show a preview."),
+    ] = False
+    rest: Annotated[
+        bool,
+        file_option("--rest", help="Record only the missing part of a file without dates or ids."),
+    ] = False
+    again: Annotated[
+        bool, file_option("--again", help="Record the whole file, even if it is already recorded.")
+    ] = False
+    in_flight: Annotated[
+        int | None,
+        file_option(
+            metavar="N",
+            min=1,
+            max=64,
+            help="Concurrent batches; 1 keeps the file order. (default: 1 for tables, 8 for JSON)",
+        ),
+    ] = None

@@ -1,0 +1,126 @@
+"""Prints the faults and the preview of an import, for both JSON files and tables."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from bitnexus.node.cli.calls import call
+from bitnexus.node.cli.errors import CommandError, ExitCode, printable
+from bitnexus.node.cli.node_options import node_urls
+from bitnexus.node.cli.output import counted, say, write_json
+from bitnexus.node.files.text import TextFileError
+from bitnexus.node.imports.entries import Fault
+from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.lookups import read_rights
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from pathlib import Path
+
+    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.lookups import Rights
+    from bitnexus.node.imports.preview import Preview
+
+SHOWN_FAULTS: Final = 20
+PROBE_TIMEOUT_S: Final = 2.0
+"""The timeout of a request that the command can do without."""
+
+
+@contextmanager
+def reading(file: Path) -> Iterator[None]:
+    """Convert the errors of the file readers to CommandError."""
+    try:
+        yield
+    except (TableError, TextFileError) as error:
+        advice = ". Pass `--encoding NAME`." if getattr(error, "is_encoding", False) else ""
+        raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
+
+
+class Report:
+    """The output of one import. With --json, text for people goes to stderr."""
+
+    def __init__(self, file: Path, unit: str, *, as_json: bool) -> None:
+        """`unit` is `row` for a table and `line` for JSON."""
+        self.file = file
+        self._unit = unit
+        self._as_json = as_json
+
+    def note(self, text: str) -> None:
+        """Print a line that a person should see in either output format."""
+        if self._as_json:
+            sys.stderr.write(f"{printable(text)}\n")
+        else:
+            say(text)
+
+    def note_rows(self, notes: list[tuple[int, str]], verb: str) -> None:
+        """Print what happens to some rows, up to a limit."""
+        for number, text in notes[:SHOWN_FAULTS]:
+            self.note(f"{verb} {self._unit} {number}: {text}")
+        if len(notes) > SHOWN_FAULTS:
+            self.note(f"{verb} {len(notes) - SHOWN_FAULTS:,} more")
+
+    def refuse(self, faults: list[Fault], code: ExitCode, advice: str = "") -> NoReturn:
+        """List the first faults and raise CommandError."""
+        shown = sorted(faults)[:SHOWN_FAULTS]
+        for fault in shown:
+            if self._as_json:
+                write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})
+            elif len(faults) > 1:
+                say(f"{self._unit} {fault.line}: {fault.detail}")
+        parts = [f"{self.file}: {self._unit} {shown[0].line}: {shown[0].detail}"]
+        if len(faults) > 1:
+            count = f"more than {len(shown)}" if len(faults) > len(shown) else len(faults)
+            parts.append(f"{count} {self._unit}s are affected")
+        raise CommandError("; ".join([*parts, "nothing was recorded"]) + advice, code)
+
+    def check_rights(self, rights: Rights, entries: Iterable[Entry]) -> None:
+        """Raise CommandError if the token may not record all entries."""
+        if "record" not in rights.may:
+            detail = "the token needs the right to record; nothing was recorded"
+            raise CommandError(f"{self.file}: {detail}", ExitCode.NOT_ALLOWED)
+        faults = [
+            Fault(entry.line, f"the token is not scoped to the user {entry.user_id!r}")
+            for entry in (entries if rights.users else ())
+            if not rights.allows(entry.user_id)
+        ]
+        if faults:
+            self.refuse(faults, ExitCode.NOT_ALLOWED)
+
+    def show_preview(self, preview: Preview, counts: str) -> None:
+        """Print the sample, the counts, the period and the sums."""
+        for line in preview.sample():
+            say(line)
+        say(f"{self._unit}s: {counts}")
+        for name, value in (("period", preview.period()), ("sum", preview.sums())):
+            if value is not None:
+                say(f"{name}: {value}")
+
+
+def warn(text: str) -> None:
+    """Print a warning on stderr."""
+    sys.stderr.write(f"warning: {printable(text)}\n")
+
+
+def try_ledger(
+    nodes: Nodes, work: Callable[[LedgerClient], Awaitable[None]]
+) -> tuple[bool, CommandError | None]:
+    """Run the ledger checks of a dry run.
+
+    Returns whether a node was reachable, and the error that the real run would end with.
+    """
+    try:
+        urls = node_urls(nodes.node, may_be_ports=True)
+        call(urls, read_rights, timeout_s=min(nodes.timeout, PROBE_TIMEOUT_S))
+        nodes.call(work, may_be_ports=True)
+    except CommandError as error:
+        return (False, None) if error.exit_code is ExitCode.UNREACHABLE else (True, error)
+    return True, None
+
+
+def unchecked(count: int) -> str:
+    """Return the counts of a preview that could not be compared with the ledger."""
+    return f"{counted(count, 'transaction')}, not compared with the ledger (no node is reachable)"

@@ -1,0 +1,186 @@
+"""The table path of `bitnexus submit --file`: decides which rows to record, or stops and asks."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, BinaryIO
+
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.output import counted, print_fields, progress_bar, say, write_json
+from bitnexus.node.cli.submit_report import SHOWN_FAULTS, reading, try_ledger, unchecked, warn
+from bitnexus.node.imports.entries import Fault, batches
+from bitnexus.node.imports.lookups import committed, read_rights
+from bitnexus.node.imports.matching import Match, Matches, last_copy, match_rows
+from bitnexus.node.imports.preview import Preview
+from bitnexus.node.imports.staging import Staging
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.submit_options import ImportRequest
+    from bitnexus.node.cli.submit_report import Report
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.tables import Record, Skipped, Table
+
+
+class TableImport:
+    """A table that was read completely and has no invalid row."""
+
+    def __init__(
+        self, table: Table, scratch: BinaryIO, request: ImportRequest, report: Report
+    ) -> None:
+        """Read and stage all rows. Raises CommandError if a row is invalid or ambiguous."""
+        self.staging = Staging(scratch, table.options.source)
+        self.matches = Matches()
+        self._table = table
+        self._request = request
+        self._report = report
+        self._copy = 0
+        with reading(report.file), progress_bar("read", total=None) as move:
+            faults = list(islice(self.staging.load(_counting(table, move)), SHOWN_FAULTS + 1))
+        if faults:
+            report.refuse(faults, ExitCode.INPUT)
+        report.note_rows(list(self.staging.skipped), "skipped")
+        for warning in table.warnings:
+            warn(warning)
+
+    @property
+    def new_count(self) -> int:
+        """How many rows are not recorded yet."""
+        return self.staging.count - len(self.matches.known)
+
+    async def compare(self, ledger: LedgerClient) -> None:
+        """Find the known rows. Raises CommandError if the user must decide about a row."""
+        rights = await read_rights(ledger)
+        self._report.check_rights(rights, (row.entry for row in self.staging))
+        may_read = "read" in rights.may
+        matches = await match_rows(ledger, self._table, self.staging, may_read=may_read)
+        await self._choose_copy(ledger, matches)
+        self.matches = matches
+        self._resolve()
+        if not may_read and self.new_count and self.staging.derived_count:
+            warn(
+                "without the right to read histories, rows are recognized only by their ids. "
+                "A row that was edited after an earlier import counts as new."
+            )
+
+    def preview(self, nodes: Nodes) -> None:
+        """Show what the import would record. Raises the error that the import would end with."""
+        is_reachable, error = try_ledger(nodes, self.compare)
+        if nodes.as_json:
+            for entry in self._new_entries() if error is None else ():
+                write_json(entry.as_new())
+        else:
+            preview = Preview("row")
+            for entry in self._new_entries():
+                preview.add(entry.line, entry.as_new())
+            print_fields((f"{role}:", column) for role, column in self._table.describe())
+            counts = f"{self.new_count:,} new, {len(self.matches.known):,} known"
+            counts = counts if is_reachable else unchecked(self.new_count)
+            self._report.show_preview(preview, f"{counts}, {len(self.staging.skipped):,} skipped")
+        if error is not None:
+            raise error
+        if not nodes.as_json:
+            say("dry run: nothing was recorded")
+
+    def refuse_if_recorded(self) -> None:
+        """Raise CommandError if no row is new, unless the options expect that."""
+        is_expected = self._request.rest or self._request.similar == "skip"
+        if self.staging.derived_count and not self.new_count and not is_expected:
+            raise CommandError(
+                f"{self._report.file}: the file is already recorded "
+                f"({counted(self.staging.count, 'known row')}); nothing was recorded. "
+                "Pass `--source NAME` if it is from another account, or `--again` to record "
+                "it a second time.",
+                ExitCode.ALREADY_THERE,
+            )
+
+    async def known_results(self, ledger: LedgerClient) -> list[tuple[int, object]]:
+        """Return the --json result of each known row, in file order."""
+        known = self.matches.known
+        receipts = await committed(ledger, filter(None, (one.identifier for one in known.values())))
+        return [
+            (
+                row,
+                {"line": row, "receipt": receipts.get(known[row].identifier or b""), "known": True},
+            )
+            for row in sorted(known)
+        ]
+
+    async def steps(self) -> AsyncIterator[tuple[list[Entry], bool]]:
+        """Yield the batches of new rows, and whether each must wait for all earlier batches.
+
+        The first and the last row of a copy are sent alone, so that `last_copy` can rely on them.
+        """
+        entries = self._new_entries()
+        if not self._copy:
+            for batch in batches(entries):
+                yield batch, False
+            return
+        for batch in batches(islice(entries, min(1, self.new_count - 1) if self.new_count else 0)):
+            yield batch, True
+        for batch in batches(islice(entries, max(0, self.new_count - 2))):
+            yield batch, False
+        for batch in batches(entries):
+            yield batch, True
+
+    def _new_entries(self) -> Iterator[Entry]:
+        known = self.matches.known
+        return (row.entry for row in self.staging.rows(self._copy) if row.row not in known)
+
+    async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
+        """Switch to the ids of a copy if `--again` asks for a copy or has already started it."""
+        self._copy, is_complete = await last_copy(ledger, self.staging)
+        is_again = self._request.again and not self._request.rest
+        if is_again and is_complete and (self._copy or matches.known or matches.similar):
+            self._copy += 1
+        if self._copy:
+            rows = (row for row in self.staging.rows(self._copy) if not row.has_own_id)
+            ids = {row.entry.id_bytes: row.row for row in rows}
+            for row in ids.values():
+                matches.known.pop(row, None)
+                matches.similar.pop(row, None)
+            matches.known |= {ids[one]: Match(one) for one in await committed(ledger, ids)}
+
+    def _resolve(self) -> None:
+        """Apply `--similar` and `--rest` to the doubtful rows, or raise CommandError."""
+        request, matches = self._request, self.matches
+        is_undated = not self._table.is_dated and self._table.options.id_from is None
+        if request.similar == "skip" or (is_undated and request.rest and not matches.conflicts):
+            doubtful = matches.similar | matches.conflicts
+            notes = [(row, _recorded_as(doubtful[row])) for row in sorted(doubtful)]
+            self._report.note_rows([] if is_undated else notes, "treating as known:")
+            matches.known |= doubtful
+        elif matches.conflicts:
+            faults = [
+                Fault(row, f"its id or reference is taken by {_recorded_as(match)}")
+                for row, match in matches.conflicts.items()
+            ]
+            advice = ". Correct the file, or pass `--similar skip` to keep the recorded version."
+            self._report.refuse(faults, ExitCode.REFUSED, advice)
+        elif matches.similar and (is_undated or not (request.similar or request.again)):
+            verb = "has no date and equals" if is_undated else "nearly matches"
+            faults = [
+                Fault(row, f"{verb} {_recorded_as(match)}")
+                for row, match in matches.similar.items()
+            ]
+            skip, record = (
+                ("--rest", "--again") if is_undated else ("--similar skip", "--similar record")
+            )
+            advice = (
+                f". Pass `{skip}` if they are the same transactions, or `{record}` if they are new."
+            )
+            self._report.refuse(faults, ExitCode.ALREADY_THERE, advice)
+
+
+def _recorded_as(match: Match) -> str:
+    return f"a recorded transaction: {match.description}".removesuffix(": ")
+
+
+def _counting(table: Table, move: Callable[[int], None]) -> Iterator[Record | Skipped | Fault]:
+    for count, outcome in enumerate(table.read()):
+        if count % 1_000 == 0:
+            move(count)
+        yield outcome

@@ -1,0 +1,91 @@
+"""Checks the balance column of a table against its amounts, separately for each account."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.node.amounts import EXACT
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable
+
+_DECIMALS: Final = 8
+"""Balances are compared at this precision, because a workbook computes them in floating point."""
+_UNRELATED_STEPS: Final = 5
+"""A column that matches in none of at least this many steps is not a running balance."""
+
+
+@dataclass(slots=True)
+class _Account:
+    balance: Decimal | None = None
+    amount: Decimal = Decimal(0)
+    """The amount of the row that has `balance`."""
+    between: Decimal = Decimal(0)
+    """The sum of the rows without a balance since that row."""
+    ends: Counter[Decimal] = field(default_factory=Counter)
+    """+1 for each balance after a row and -1 for each balance before it. In any order of the rows,
+    only the opening and the closing balance remain."""
+
+
+class BalanceCheck:
+    """Follows the balances of rows that are sorted oldest first, newest first, or not at all."""
+
+    def __init__(self) -> None:
+        self.steps = 0
+        """How many pairs of consecutive balances were compared."""
+        self._accounts: defaultdict[Hashable, _Account] = defaultdict(_Account)
+        self._has_gaps = False
+        self._related = 0
+        self._misses = [0, 0]
+        """For oldest first and for newest first."""
+        self._first_miss: list[tuple[int, str] | None] = [None, None]
+
+    def add(
+        self, row: int, account_key: Hashable, amount: Decimal, balance: Decimal | None
+    ) -> None:
+        """Add the next row. `balance` is the balance after the row, if the row states it."""
+        account = self._accounts[account_key]
+        if balance is None:
+            account.between = EXACT.add(account.between, amount)
+            self._has_gaps = True
+            return
+        for end, count in ((balance, 1), (EXACT.subtract(balance, amount), -1)):
+            account.ends[_rounded(end)] += count
+            if not account.ends[_rounded(end)]:
+                del account.ends[_rounded(end)]
+        if account.balance is not None:
+            self.steps += 1
+            change = EXACT.subtract(balance, account.balance)
+            forward = EXACT.add(account.between, amount)
+            backward = EXACT.minus(EXACT.add(account.between, account.amount))
+            for direction, expected in enumerate((forward, backward)):
+                self._related += _rounded(change.copy_abs()) == _rounded(expected.copy_abs())
+                if _rounded(change) != _rounded(expected):
+                    self._misses[direction] += 1
+                    computed = EXACT.add(account.balance, expected)
+                    detail = f"the balance is {balance:f}, but the amounts give {computed:f}"
+                    self._first_miss[direction] = self._first_miss[direction] or (row, detail)
+        account.balance, account.amount, account.between = balance, amount, Decimal(0)
+
+    @property
+    def is_unrelated(self) -> bool:
+        """Whether no change of the balance equals an amount, with either sign."""
+        return self.steps >= _UNRELATED_STEPS and not self._related
+
+    def mismatch(self) -> tuple[int, str] | None:
+        """Return the first row whose balance contradicts the amounts, and a description."""
+        is_chain = not self._has_gaps and all(
+            sum(map(abs, account.ends.values())) <= len(("opening", "closing"))
+            for account in self._accounts.values()
+        )
+        # Two rows that are out of order cannot be told from two rows with the wrong signs.
+        if is_chain and self.steps > 1:
+            return None
+        return self._first_miss[self._misses.index(min(self._misses))]
+
+
+def _rounded(value: Decimal) -> Decimal:
+    return Decimal(f"{value:.{_DECIMALS}f}")

@@ -1,0 +1,230 @@
+"""Assigns roles to the columns of a table, from the options and from the usual column names.
+
+Cell contents never assign a role on their own. If an unassigned column appears to contain the
+amount, the sign, the currency or the date, the importer stops and names the option to pass.
+"""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.node.imports.amounts import currency_code, split_amount
+from bitnexus.node.imports.dates import split_date
+from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.header import is_money, split_unit, typed_name, usual_role
+from bitnexus.node.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold, sign_word
+from bitnexus.node.imports.options import CONSTANT, NO_COLUMN
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from bitnexus.node.imports.header import Header
+    from bitnexus.node.imports.options import FileOptions
+
+AMOUNT_ROLES: Final = ("amount", "debit", "credit")
+_CONSTANT_ROLES: Final = frozenset({"user", "kind", "amount", "currency", "memo", "reference"})
+_REQUIRED_ROLES: Final = ("user", "kind")
+_SHOWN_COLUMNS: Final = 20
+_SIGN_WORDS: Final = DEBIT_WORDS | CREDIT_WORDS
+
+
+class Columns:
+    """The names and roles of a table's columns."""
+
+    def __init__(self, header: Header, sample: Sequence[list[str]], options: FileOptions) -> None:
+        """Assign the roles. `sample` has the first rows below the header. Raises TableError."""
+        self.names = header.column_names()
+        self.roles: dict[str, int] = {}
+        """The column index for each role that a column has."""
+        self.constants: dict[str, str] = {}
+        """The value for each role that is the same in every row."""
+        self._usual = [usual_role(cell) for cell in header.cells]
+        self._sample = [cells + [""] * (len(self.names) - len(cells)) for cells in sample]
+        self._options = options
+        self._questions: list[str] = []
+        for role in (*USUAL_NAMES, "id_from"):
+            if (value := getattr(options, role)) is not None:
+                self._select(role, value)
+        for role in (*_REQUIRED_ROLES, "memo", "reference", "status"):
+            self._assign(role, self._named(role))
+        for role in _REQUIRED_ROLES:
+            if role not in self.roles and role not in self.constants:
+                raise TableError(
+                    f"no column contains the {role}. Pass `--{role} COLUMN`, or `--{role} =TEXT` "
+                    f"for the same {role} in every row. {self._listing()}"
+                )
+        self._assign(
+            "balance", [at for at in self._named("balance") if self._has(at, split_amount)]
+        )
+        self._find_amount()
+        self._find_date()
+        self._find_sign()
+        self._find_currency()
+        if self._questions:
+            raise TableError(" ".join(self._questions))
+
+    @property
+    def has_amount(self) -> bool:
+        """Whether the rows have an amount."""
+        return any(role in self.roles or role in self.constants for role in AMOUNT_ROLES)
+
+    def value(self, role: str, cells: list[str]) -> str:
+        """Return the cell or the constant of a role, or an empty string if it is unassigned."""
+        at = self.roles.get(role)
+        return self.constants.get(role, "") if at is None else cells[at]
+
+    def name(self, role: str) -> str:
+        """Return the name of the column that has a role, or else the name of the role."""
+        return self.names[self.roles[role]] if role in self.roles else role
+
+    def _select(self, role: str, value: str) -> None:
+        """Apply an option that selects a column by its name or number, or sets a constant."""
+        if value.startswith(CONSTANT) and role in _CONSTANT_ROLES:
+            self.constants[role] = value.removeprefix(CONSTANT)
+            return
+        found = [at for at, name in enumerate(self.names) if name == value]
+        found += [at for at, name in enumerate(self.names) if typed_name(name) == typed_name(value)]
+        found += [at for at in range(len(self.names)) if str(at + 1) == value]
+        if found:
+            self.roles[role] = found[0]
+        elif value != NO_COLUMN or role == "id_from":
+            flag = f"--{role.replace('_', '-')}"
+            constant = f" For that text in every row, pass `{flag} ={value}`."
+            advice = constant if role in _CONSTANT_ROLES else ""
+            raise TableError(f"{flag} {value}: no such column.{advice} {self._listing()}")
+
+    def _find_amount(self) -> None:
+        options = self._options
+        if options.debit is not None or options.credit is not None:
+            if "amount" in self.roles and self.roles.keys() & {"debit", "credit"}:
+                raise TableError("pass either --amount, or --debit and --credit, but not both")
+            if self.roles.keys() & {"debit", "credit"}:
+                self._assign("debit", self._named("debit"))
+                self._assign("credit", self._named("credit"))
+                return
+        if options.amount is not None:
+            return
+        amounts, debits, credits_ = (self._named(role) for role in AMOUNT_ROLES)
+        is_pair = len(debits) == len(credits_) == 1 and any(
+            self._has(at, split_amount) for at in (*debits, *credits_)
+        )
+        if is_pair and not amounts:
+            self.roles.update(debit=debits[0], credit=credits_[0])
+        elif len(amounts) == 1 and (not is_pair or any(map(_is_negative, self._cells(amounts[0])))):
+            self.roles["amount"] = amounts[0]
+        else:
+            test = split_amount if self._named("date") else is_money
+            numeric = [at for at in self._unassigned() if self._has(at, split_amount)]
+            candidates = [at for at in numeric if any(map(test, self._cells(at)))]
+            others = " For two columns, pass `--debit COLUMN --credit COLUMN`."
+            self._ask("amount", [*amounts, *debits, *credits_, *candidates], others)
+
+    def _find_date(self) -> None:
+        if self._options.dates == "as-written":
+            self.roles.pop("date", None)
+            return
+        dated = [at for at in self._named("date") if any(map(split_date, self._cells(at)))]
+        # Names such as "Data" and "Day" also occur on columns that contain no dates.
+        self._assign(
+            "date", dated or [at for at in self._named("date") if fold(self.names[at]) == "date"]
+        )
+        if self.has_amount or self._questions:
+            self._ask("date", [at for at in self._unassigned() if self._has(at, _is_date)])
+
+    def _find_sign(self) -> None:
+        if "amount" not in self.roles:
+            if "sign" in self.roles:
+                raise TableError("--sign requires --amount COLUMN")
+            return
+        self._assign("sign", self._named("sign"))
+        candidates = []
+        for at in self._unassigned():
+            words = {sign_word(cell) for cell in self._cells(at)}
+            debits = {word for word in words & DEBIT_WORDS if word.isalpha() and word[1:]}
+            if words <= _SIGN_WORDS and words != {"-"}:
+                debits = words & DEBIT_WORDS
+            if any(
+                sign_word(cells[at]) in debits and _is_positive(cells[self.roles["amount"]])
+                for cells in self._sample
+            ):
+                candidates.append(at)
+        self._ask("sign", candidates)
+
+    def _find_currency(self) -> None:
+        if self._options.currency is not None or not self.has_amount:
+            return
+        units = {split_unit(self.name(role))[1] for role in AMOUNT_ROLES if role in self.roles}
+        if len(units) == 1 and (unit := units.pop()) is not None:
+            self.constants["currency"] = unit
+            return
+        named = [at for at in self._named("currency") if self._cells(at)]
+        coded = [at for at in self._unassigned() if self._has(at, currency_code)]
+        # The usual currency column belongs to the usual amount column, not to a foreign amount.
+        is_usual = "amount" not in self.roles or self._usual[self.roles["amount"]] == "amount"
+        rivals = named if named and is_usual else [*named, *coded]
+        if named and len({tuple(self._cells(at)) for at in rivals}) == 1:
+            self.roles["currency"] = named[0]
+        else:
+            complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]
+            self._ask("currency", [*named, *(coded if named else complete)])
+
+    def _assign(self, role: str, candidates: list[int]) -> None:
+        if candidates and getattr(self._options, role) is None:
+            self.roles[role] = candidates[0]
+
+    def _ask(self, role: str, candidates: list[int], advice: str = "") -> None:
+        """Add a question if a role is open and some columns could have it."""
+        if not candidates or role in self.roles or getattr(self._options, role) is not None:
+            return
+        choices = [
+            f"`--{role} {shlex.quote(self.names[at].removeprefix('column '))}`"
+            + "".join(f" (such as {cell.strip()!r})" for cell in self._cells(at)[:1])
+            for at in list(dict.fromkeys(candidates))[:_SHOWN_COLUMNS]
+        ]
+        self._questions.append(
+            f"The {role} column is unclear. Pass {', '.join(choices)} "
+            f"or `--{role} {NO_COLUMN}`.{advice}"
+        )
+
+    def _named(self, role: str) -> list[int]:
+        """Return the unassigned columns that have a usual name of a role, the best name first."""
+        names = USUAL_NAMES[role]
+        found = [at for at in self._unassigned() if self._usual[at] == role]
+
+        def rank(at: int) -> tuple[bool, int]:
+            name = fold(split_unit(self.names[at])[0])
+            is_exact = self.names[at] in {role, f"{role}_id"}
+            return not is_exact, names.index(name) if name in names else len(names)
+
+        return sorted(found, key=rank)
+
+    def _unassigned(self) -> list[int]:
+        assigned = {at for role, at in self.roles.items() if role != "id_from"}
+        return [at for at in range(len(self.names)) if at not in assigned]
+
+    def _cells(self, at: int) -> list[str]:
+        return [cells[at] for cells in self._sample if cells[at].strip()]
+
+    def _has(self, at: int, test: Callable[[str], object]) -> bool:
+        """Return whether most of the filled cells of a column pass a test."""
+        cells = self._cells(at)
+        return 2 * sum(1 for cell in cells if test(cell)) > len(cells)
+
+    def _listing(self) -> str:
+        return f"The columns are {', '.join(map(repr, self.names[:_SHOWN_COLUMNS]))}."
+
+
+def _is_date(cell: str) -> bool:
+    """Return whether a cell is a date. Six digits alone are more likely a serial number."""
+    return split_date(cell) is not None and not (cell.isdigit() and len(cell) == len("260304"))
+
+
+def _is_negative(cell: str) -> bool:
+    written = split_amount(cell)
+    return written is not None and written.sign in {"-", "DR"}
+
+
+def _is_positive(cell: str) -> bool:
+    written = split_amount(cell)
+    return written is not None and not written.is_zero and not _is_negative(cell)

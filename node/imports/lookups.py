@@ -1,0 +1,80 @@
+"""Queries the ledger for receipts of many ids, for histories, and for the token's rights."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.node.client.errors import NoHttpError, NotFoundError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from bitnexus.node.api.shapes import HistoryItem, Receipt
+    from bitnexus.node.client.ledger import LedgerClient
+
+_Item = TypeVar("_Item")
+_CONCURRENT_REQUESTS: Final = 16
+_PAGE_SIZE: Final = 1_000
+
+
+class Rights(msgspec.Struct, frozen=True):
+    """What the current token may do, as `GET /api/v1/access` reports it."""
+
+    may: list[str]
+    users: list[str] = []
+    """The user patterns of a scoped token. Empty means all users."""
+
+    def allows(self, user: str) -> bool:
+        """Return whether the token is valid for a user."""
+        return not self.users or any(
+            user.startswith(pattern[:-1]) if pattern.endswith("*") else user == pattern
+            for pattern in self.users
+        )
+
+
+async def read_rights(ledger: LedgerClient) -> Rights:
+    """Return the rights of the client's token. A client port can record but has no histories."""
+    try:
+        return await ledger._get("/api/v1/access", Rights, {})  # noqa: SLF001 - no public method
+    except NoHttpError:
+        return Rights(["record"])
+    except NotFoundError:  # A node of version 0.1 has no tokens.
+        return Rights(["record", "read"])
+
+
+async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, Receipt]:
+    """Return the receipts of those ids that are committed."""
+    found = {}
+
+    async def look_up(identifier: bytes) -> None:
+        lookup = await ledger.receipt(UUID(bytes=identifier))
+        if lookup.receipt is not msgspec.UNSET:
+            found[identifier] = lookup.receipt
+
+    await _for_each(ids, look_up)
+    return found
+
+
+async def scan_histories(
+    ledger: LedgerClient, users: Iterable[str], visit: Callable[[HistoryItem], None]
+) -> None:
+    """Call `visit` with every transaction of some users."""
+
+    async def scan(user: str) -> None:
+        async for item in ledger.transactions(user, page_size=_PAGE_SIZE):
+            visit(item)
+
+    await _for_each(users, scan)
+
+
+async def _for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[None]]) -> None:
+    remaining = iter(items)
+    while group := list(islice(remaining, _CONCURRENT_REQUESTS)):
+        for outcome in await asyncio.gather(*map(work, group), return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome

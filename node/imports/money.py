@@ -1,0 +1,139 @@
+"""Reads the signed amount, the currency and the balance of each row of a table.
+
+Money in is positive and money out is negative. The decimal mark and the sign convention are
+determined from all rows before any row is read.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import TYPE_CHECKING
+
+from bitnexus.node.amounts import EXACT, Amount
+from bitnexus.node.imports.amounts import SHARED_SYMBOLS, magnitude, read_currency, split_amount
+from bitnexus.node.imports.columns import AMOUNT_ROLES
+from bitnexus.node.imports.errors import CellError, TableError
+from bitnexus.node.imports.names import CREDIT_WORDS, DEBIT_WORDS, sign_word
+from bitnexus.node.imports.rows import NumberCell
+
+if TYPE_CHECKING:
+    from bitnexus.node.imports.columns import Columns
+    from bitnexus.node.imports.options import DecimalMark, FileOptions
+
+
+class MoneyColumns:
+    """The amount, debit, credit, sign, currency and balance columns of a table."""
+
+    def __init__(self, columns: Columns, options: FileOptions) -> None:
+        self.shared_symbols: set[str] = set()
+        """The symbols in the amounts that do not determine a currency, such as `$`."""
+        self._columns = columns
+        self._options = options
+        self._roles = [role for role in AMOUNT_ROLES if role in columns.roles | columns.constants]
+        self._marks: set[DecimalMark] = set()
+        self._signs: dict[str, set[str]] = {role: set() for role in AMOUNT_ROLES}
+        self._debit_values = {sign_word(word) for word in (options.debit_values or "").split(",")}
+
+    @property
+    def mark(self) -> DecimalMark | None:
+        """The decimal mark from the options, or the only mark that the cells use."""
+        return self._options.decimal or (next(iter(self._marks)) if len(self._marks) == 1 else None)
+
+    def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
+        """Return the role and the cell for each amount column that is filled in a row."""
+        found = ((role, self._columns.value(role, cells)) for role in self._roles)
+        return [(role, cell) for role, cell in found if cell.strip(" \t\u00a0-\u2013\u2014")]
+
+    def survey(self, cells: list[str]) -> None:
+        """Collect the decimal marks, signs and symbols of a transaction row."""
+        balance = ("balance", self._columns.value("balance", cells))
+        for role, cell in (*self.amount_cells(cells), balance):
+            written = split_amount(cell)
+            if written is None:
+                continue
+            if written.mark is not None and not isinstance(cell, NumberCell):
+                self._marks.add(written.mark)
+            if written.symbol in SHARED_SYMBOLS:
+                self.shared_symbols.add(written.symbol)
+            if role != "balance" and not written.is_zero:
+                self._signs[self._side(role, cells) or role].add(written.sign)
+
+    def check_conventions(self) -> None:
+        """Raise TableError if the surveyed rows leave the signs or the currency ambiguous."""
+        plain, debits = self._signs["amount"], self._signs["debit"]
+        if len(self.shared_symbols) > 1 and "currency" not in self._columns.roles:
+            symbols = " and ".join(sorted(self.shared_symbols))
+            raise TableError(f"the amounts mix the symbols {symbols}. Add a currency column.")
+        if self._options.unsigned is not None:
+            return
+        if "" in plain and plain & {"+", "CR"} and not plain & {"-", "DR"}:
+            raise TableError(
+                "some amounts are marked as credits and the others have no sign. Pass "
+                "`--unsigned debit` if the others are money out, or else `--unsigned credit`."
+            )
+        if "-" in debits and debits & {"", "+"}:
+            raise TableError(
+                "some debits are negative and others are positive. Pass `--unsigned debit` if the "
+                "positive debits are money out, or `--unsigned credit` if they are refunds."
+            )
+
+    def read(self, cells: list[str]) -> Amount:
+        """Return the signed amount and the currency of a row. Raises CellError or TableError."""
+        filled = self.amount_cells(cells)
+        if not filled:
+            raise CellError(f"{' / '.join(map(self._columns.name, self._roles))} is empty")
+        total = Decimal(0)
+        codes = set()
+        for role, cell in filled:
+            side = self._side(role, cells)
+            value, sign, symbol = self._parse(role, cell)
+            if side is None and value:
+                raise CellError(
+                    f"{self._columns.name('sign')}: {self._columns.value('sign', cells)!r} is "
+                    "neither debit nor credit. List the values that mean money out in "
+                    "`--debit-values A,B`, or pass `--sign none`"
+                )
+            total = (EXACT.subtract if self._is_out(side, sign) else EXACT.add)(total, value)
+            codes.add(symbol)
+        if (currency := self._columns.value("currency", cells)).strip():
+            codes.add(read_currency(currency))
+        codes -= {"", *SHARED_SYMBOLS}
+        if len(codes) > 1:
+            raise CellError(f"the row has several currencies: {' and '.join(sorted(codes))}")
+        return Amount(total, codes.pop() if codes else None)
+
+    def balance(self, cells: list[str]) -> Decimal | None:
+        """Return the balance of a row, or None if the row does not state a balance."""
+        cell = self._columns.value("balance", cells)
+        if split_amount(cell) is None:
+            return None
+        value, sign, _ = self._parse("balance", cell)
+        return value.copy_negate() if sign in {"-", "DR"} else value
+
+    def _parse(self, role: str, cell: str) -> tuple[Decimal, str, str]:
+        written = split_amount(cell)
+        if written is None:
+            raise CellError(f"{self._columns.name(role)}: {cell!r} is not an amount")
+        mark = self.mark if written.mark is None else self._options.decimal
+        return magnitude(cell, written, mark), written.sign, written.symbol
+
+    def _side(self, role: str, cells: list[str]) -> str | None:
+        """Return the role, or the side that the sign column gives. None is an unknown sign."""
+        if "sign" not in self._columns.roles:
+            return role
+        word = sign_word(self._columns.value("sign", cells))
+        if self._options.debit_values:
+            return "debit" if word in self._debit_values else "credit"
+        return "debit" if word in DEBIT_WORDS else "credit" if word in CREDIT_WORDS else None
+
+    def _is_out(self, side: str | None, sign: str) -> bool:
+        if sign in {"DR", "CR"}:
+            return sign == "DR"
+        unsigned = self._options.unsigned
+        if side == "debit":
+            is_signed = "-" in self._signs["debit"]
+            is_inverted = not is_signed or (unsigned == "debit" and self._signs["debit"] != {"-"})
+            return (sign == "-") != is_inverted
+        if side == "amount" and unsigned == "debit":
+            return not sign
+        return sign == "-"

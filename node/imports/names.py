@@ -1,0 +1,108 @@
+"""The usual names of columns, and the words that banks use for signs, statuses and summary rows."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+from unicodedata import normalize
+
+
+@lru_cache(maxsize=4096)
+def fold(text: str) -> str:
+    """Return the letters and digits of a text, in lower case and without accents."""
+    return "".join(filter(str.isalnum, normalize("NFKD", text).casefold()))
+
+
+def _words(text: str) -> tuple[str, ...]:
+    return tuple(fold(word) or word.strip() for word in text.split(","))
+
+
+USUAL_NAMES: Final = {
+    "user": _words("user_id, user"),
+    "kind": _words("kind"),
+    "amount": _words(
+        "amount, transaction amount, billing amount, amount (total), amt, Betrag, Umsatz,"
+        "Buchungsbetrag, bedrag, transactiebedrag, montant, importe, importo, valor, belopp, beløb,"
+        "beløp, määrä, kwota, částka, zaúčtovaná částka, összeg, tranzakció összege, tutar, сумма,"
+        "сумма в валюте счета, 金额, 交易金额, 结算金额, 金額"
+    ),
+    "debit": _words(
+        "debit, debits, debit amount, amount debit, withdrawal, withdrawals, withdrawal amount,"
+        "withdrawal amt, paid out, money out, outflow, Soll, Belastung, Ausgang, debet, af, uscite,"
+        "addebiti, cargo, débito, расход, 支出, 支出金额, 取出金额, 出金"
+    ),
+    "credit": _words(
+        "credit, credits, credit amount, amount credit, deposit, deposits, deposit amount,"
+        "deposit amt, paid in, money in, inflow, Haben, Gutschrift, Eingang, kredit, bij, entrate,"
+        "accrediti, abono, crédito, приход, 收入, 收入金额, 存入金额, 入金"
+    ),
+    "sign": _words(
+        "sign, debit/credit, credit/debit, credit/debet, debet/credit, dr/cr, cr/dr, d/c, c/d, d/k,"
+        "debit or credit, credit debit indicator, CdtDbtInd, Af Bij, Soll/Haben, S/H,"
+        "Soll/Haben-Kennzeichen, 收/支"
+    ),
+    "currency": _words(
+        "currency, currency code, ccy, billing currency, account currency, Währung, Waehrung, munt,"
+        "muntsoort, valutacode, devise, monnaie, monn., moneda, moeda, divisa, waluta, měna,"
+        "měna účtu, tranzakció devizaneme, валюта, валюта счета, 货币, 币种, 结算币种, 通貨"
+    ),
+    # If several columns have one of these names, the first name in the list is used.
+    "date": _words(
+        "date, booking date, transaction date, trans date, txn date, date posted, posted date,"
+        "posting date, post date, date processed, started date, completed date, datetime,"
+        "date/time, created, created (UTC), created date (UTC), created at, date (UTC), timestamp,"
+        "time_utc, Buchungstag, Buchungsdatum, Buchung, Datum, transactiedatum, boekdatum,"
+        "date opération, date d'opération, date de comptabilisation, fecha, fecha operación, data,"
+        "data operazione, data operacji, dato, bokföringsdag, datum provedení, tranzakció dátuma,"
+        "tarih, дата, дата операции, дата совершения операции, 日期, 交易日期, 记账日期,"
+        "交易时间, 日付, value date, date de valeur, Wertstellung, day"
+    ),
+    "memo": _words(
+        "memo, description, transaction description, details, narrative, narration, particulars,"
+        "Verwendungszweck, Buchungstext, text, omschrijving, mededelingen, libellé, concepto,"
+        "descripción, descrizione, описание, описание операции, 摘要, 交易摘要, 交易描述,"
+        "note, notes"
+    ),
+    "reference": _words(
+        "reference, ref, reference number, reference no, payment reference, transaction id,"
+        "Referenz, referentie, referencia"
+    ),
+    "balance": _words(
+        "balance, running balance, running bal, account balance, Saldo, Kontostand,"
+        "Saldo nach Buchung, saldo na trn, saldo na mutatie, solde, egyenleg, остаток, 余额,"
+        "联机余额, 残高"
+    ),
+    "status": _words("status, state, transaction status, statut, estado, stato, статус"),
+}
+"""For each role, the folded column names that assign it."""
+
+DEBIT_WORDS: Final = frozenset(
+    _words("-, d, dr, db, dbit, debit, debet, s, Soll, af, out, outflow, expense, withdrawal, 支出")
+)
+CREDIT_WORDS: Final = frozenset(
+    _words("+, c, cr, crdt, credit, k, kredit, h, Haben, bij, in, inflow, income, deposit, 收入")
+)
+UNSETTLED_WORDS: Final = frozenset(
+    _words(
+        "pending, failed, declined, denied, rejected, reverted, cancelled, canceled, void, voided,"
+        "vorgemerkt, Umsatz vorgemerkt, ausstehend, abgelehnt, en attente, в обработке"
+    )
+)
+BALANCE_LABEL: Final = re.compile(
+    r"((opening|closing|beginning|starting|ending|previous|final)balance"
+    r"|balance(brought|carried)?forward|balance[bc]f|(anfangs|end|schluss|begin|eind)saldo"
+    r"|(alter|neuer)(kontostand|saldo)|(ancien|nouveau)solde|solde(initial|final)"
+    r"|saldo(inicial|iniziale|final|finale|anterior))((asof|on|at|am|vom|au)?[0-9]+|asof.*)?"
+)
+"""Matches the folded label of a row that states a balance."""
+TOTAL_LABEL: Final = re.compile(
+    r"(grand|sub)?totals?(amount|debits|credits|for.*)?|sum|turnover|balance|saldo|kontostand|solde"
+    r"|(gesamt|zwischen|end)?summe|gesamt(betrag)?|totaal|totale|totalt|итого|всего|合计|总计|合計"
+)
+"""Matches the folded label of a row that states a sum. A payee can have the same name."""
+
+
+def sign_word(cell: str) -> str:
+    """Return a cell of a sign column in the form that `DEBIT_WORDS` and `CREDIT_WORDS` use."""
+    return fold(cell) or cell.strip()

@@ -1,0 +1,26 @@
+"""The rows that the CSV reader and the workbook reader produce.
+
+Every cell is text. Two subclasses of `str` keep the type of a workbook cell.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+Row = tuple[int, list[str]]
+"""The row number that a spreadsheet shows, and the cells of the row."""
+RowSource = Callable[[], Iterator[Row]]
+"""Returns a new iterator over all rows of a table."""
+
+MAX_COLUMNS: Final = 1_000
+
+
+class NumberCell(str):
+    """A numeric workbook cell. It always has a decimal point, whatever the locale is."""
+
+    __slots__ = ()
+
+
+class ErrorCell(str):
+    """A workbook cell without a usable value. The text describes the problem."""
+
+    __slots__ = ()

@@ -1,0 +1,183 @@
+"""Validates the records of a table as transactions, derives their ids, and keeps them on disk.
+
+The id of a row is derived from its user, its normalized values, its occurrence among the equal rows
+of the file, and `--source`. It does not depend on the other rows, on the column names or on the
+file format, so the row has the same id in an overlapping download and in a re-saved file.
+
+Changing `normalized` or `_digest` changes ids, and rows that are already recorded would look new.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections import Counter
+from decimal import Context, Decimal
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+from unicodedata import normalize
+
+import msgspec
+
+from bitnexus.node.imports.amounts import magnitude, split_amount
+from bitnexus.node.imports.dates import split_date
+from bitnexus.node.imports.entries import BATCH_TRANSACTIONS, Entry, Fault, read_entries
+from bitnexus.node.imports.errors import CellError
+from bitnexus.node.imports.repeats import RepeatedIds
+from bitnexus.node.imports.tables import Record, Skipped
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from typing import BinaryIO
+
+KEY_PREFIX: Final = "import:"
+_SPREADSHEET_DIGITS: Final = Context(prec=15)
+_CLOCK: Final = re.compile(r"[T, ]*([0-9]{1,2}):([0-9]{2})(?::[0-9.]+)? ?([ap]m)?", re.IGNORECASE)
+_CENTURY: Final = 100
+_NOON: Final = 12
+
+
+class StagedRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A valid row with its id."""
+
+    row: int
+    raw: bytes
+    key: str | None
+    has_own_id: bool
+    """Whether an `id` column or `--id-from` identifies the row, rather than its values."""
+
+    @property
+    def entry(self) -> Entry:
+        """The transaction to record."""
+        return Entry(self.row, self.raw, self.key)
+
+
+class Staging:
+    """The rows of a table, ready to be compared with the ledger and recorded."""
+
+    def __init__(self, scratch: BinaryIO, source: str | None) -> None:
+        self.skipped: list[Skipped] = []
+        self.count = 0
+        self.derived_count = 0
+        """How many rows are identified by their values."""
+        self._scratch = scratch
+        self._source = source
+        self._parts: list[tuple[int, int]] = []
+        self._occurrences: Counter[bytes] = Counter()
+        self._whole = hashlib.sha256()
+
+    def load(self, outcomes: Iterable[Record | Skipped | Fault]) -> Iterator[Fault]:
+        """Stage the records, and yield a fault for each row that the ledger would reject."""
+        repeats = RepeatedIds(allow_equal=False)
+        records: list[Record] = []
+        for outcome in outcomes:
+            if isinstance(outcome, Skipped):
+                self.skipped.append(outcome)
+            elif isinstance(outcome, Fault):
+                yield outcome
+            else:
+                records.append(outcome)
+            if len(records) == BATCH_TRANSACTIONS:
+                yield from self._stage(records, repeats)
+                records = []
+        yield from self._stage(records, repeats)
+        for row, first in repeats.find():
+            yield Fault(row, f"row {first} has the same id or --id-from reference")
+        self._occurrences.clear()
+
+    def __iter__(self) -> Iterator[StagedRow]:
+        for start, size in self._parts:
+            self._scratch.seek(start)
+            yield from msgspec.msgpack.decode(self._scratch.read(size), type=list[StagedRow])
+
+    def rows(self, copy: int) -> Iterator[StagedRow]:
+        """Yield the rows. If `copy` is not 0, they have the ids of that copy made by `--again`."""
+        prefix = f"{KEY_PREFIX}{self._whole.hexdigest()[:32]}:{copy}:"
+        position = 0
+        for row in self:
+            if copy and not row.has_own_id:
+                yield StagedRow(*row.entry.with_key(f"{prefix}{position}"), has_own_id=False)
+                position += 1
+            else:
+                yield row
+
+    def _stage(self, records: list[Record], repeats: RepeatedIds) -> Iterator[Fault]:
+        by_row = {record.row: record for record in records}
+        texts = (
+            (
+                row,
+                msgspec.json.encode(
+                    {"user_id": one.user, "kind": one.kind, "payload": one.payload}
+                ),
+            )
+            for row, one in by_row.items()
+        )
+        staged: list[StagedRow] = []
+        for part in read_entries(texts, None):
+            if isinstance(part, Fault):
+                yield part
+            else:
+                staged += [self._identified(entry, by_row[entry.line]) for entry in part]
+        repeats.add(row.entry for row in staged if row.has_own_id)
+        self.count += len(staged)
+        start = self._scratch.seek(0, 2)
+        self._parts.append((start, self._scratch.write(msgspec.msgpack.encode(staged))))
+
+    def _identified(self, entry: Entry, record: Record) -> StagedRow:
+        if record.identifier is not None:
+            return StagedRow(*entry.with_id(record.identifier.bytes), has_own_id=True)
+        if record.reference is not None:
+            return StagedRow(*entry.with_key(record.reference), has_own_id=True)
+        digest = _digest(record, self._source)
+        self._occurrences[digest] += 1
+        self._whole.update(digest)
+        self.derived_count += 1
+        key = f"{KEY_PREFIX}{digest.hex()}:{self._occurrences[digest]}"
+        return StagedRow(*entry.with_key(key), has_own_id=False)
+
+
+@lru_cache(maxsize=1 << 14)
+def normalized(cell: str) -> str:
+    """Return a cell without the differences that saving it in a spreadsheet can introduce.
+
+    `-10,50` equals `-10.5`, and `4.3.2026 9:05` equals `2026-03-04 09:05:30`. The day and the month
+    are interchangeable here, because only the date column has a known order.
+    """
+    text = " ".join(normalize("NFC", cell).casefold().split())
+    if (amount := split_amount(text)) is not None and not amount.symbol:
+        try:
+            value = magnitude(text, amount, amount.mark or "point")
+        except CellError:
+            return text
+        return number_text(value.copy_negate() if amount.sign in {"-", "DR"} else value)
+    if (written := split_date(text)) is not None:
+        year, month, day = next(iter(written.readings.values()))
+        text = f"{year % _CENTURY}/{min(month, day)}/{max(month, day)}"
+        return text + _clock(written.time).removesuffix(" 0:00")
+    return _clock(text).strip() or text
+
+
+def number_text(value: Decimal) -> str:
+    """Return a number without trailing zeros, and without the noise of floating point."""
+    if value != value.to_integral_value():
+        value = _SPREADSHEET_DIGITS.plus(value)
+    text = f"{value:f}" if value else "0"
+    return text.rstrip("0").removesuffix(".") if "." in text else text
+
+
+def _clock(text: str) -> str:
+    """Return a time of day as ` H:MM`. Spreadsheets drop the seconds when they save CSV."""
+    found = _CLOCK.fullmatch(text)
+    if found is None:
+        return text
+    hour = int(found[1])
+    if found[3]:
+        hour = hour % _NOON + _NOON * (found[3].lower() == "pm")
+    return f" {hour}:{found[2]}"
+
+
+def _digest(record: Record, source: str | None) -> bytes:
+    amount = record.amount and (number_text(record.amount.value), record.amount.currency)
+    cells = [value for cell in record.cells if (value := normalized(str(cell)))]
+    identity = (record.user, source, record.day, amount, cells)
+    return hashlib.sha256(msgspec.msgpack.encode(identity)).digest()[:16]
