@@ -21,6 +21,7 @@ ODD = 'Zoë "/%2F?#\\ \u202e\U0001f980'
 USERS = ("shop-*", ODD)
 FOR_USERS = {
     "recordTransactions",
+    "recordBatch",
     "listTransactions",
     "addUpAmounts",
     "listUsers",

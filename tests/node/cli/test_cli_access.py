@@ -85,7 +85,7 @@ def test_status_passes_over_a_node_that_does_not_let_us_in(tmp_path):
         alone = run_as("old", "status", "--node", url, "--node", f"http://{NOWHERE_6}")
     assert ExitCode.OK == both.code
     assert ExitCode.NOT_ALLOWED == alone.code
-    assert "is not known here" in alone.error
+    assert "unknown, revoked or expired" in alone.error
 
 
 def test_tls_failure_names_its_cause(tmp_path):
