@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from bitnexus.node.member.pending_submissions import recorded_outcome, unreadable
+from bitnexus.node.member.build_outcome import recorded_outcome, unreadable
 from bitnexus.storage.errors import IndexMistakenError
 from bitnexus.storage.index.recent import id_of
 
@@ -53,7 +53,7 @@ class Recorded(NamedTuple):
             submission.settle(slot, unreadable(transaction_id, place))
             raise IndexMistakenError(f"an id is at {place}, and another transaction")
         else:
-            submission.settle(slot, recorded_outcome(transaction_id, raw, block, place))
+            submission.settle(slot, recorded_outcome(transaction_id, raw, block, place.position))
 
 
 class Load(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from bitnexus.consensus.block import (
     transaction_ids,
 )
 from bitnexus.consensus.fast_codec import are_plain
-from bitnexus.node.member.pending_submissions import no_space, queue_full
+from bitnexus.node.member.build_outcome import no_space, queue_full
 from bitnexus.storage.index.recent import ids_of
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None
     """Tell this node's clients which of their transactions the leader refused."""
     refusal_of = queue_full
     if refusal.is_disk_full:
-        refusal_of = partial(no_space, shortage="NOSPACE: the leader takes none: disks are full")
+        refusal_of = partial(no_space, detail="NOSPACE: the leader takes none: disks are full")
     for transaction_id in refusal.transaction_ids:
         pending.refuse(transaction_id, refusal.number, refusal_of)
 

@@ -8,24 +8,17 @@ again. Relies on canonical bytes: equal content is equal bytes.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import repeat
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.block import transaction_ids
-from bitnexus.node.outcomes import Accepted, Outcome, Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.member.build_outcome import receipts, recorded_outcome, timed_out
+from bitnexus.node.outcomes import Accepted, Outcome, Receipt, Refusal, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.storage.index.recent import Place
 
-UNKNOWN_DETAIL: Final = "no answer in time: it may be recorded; retry with the same id"
-CONFLICT_DETAIL: Final = "the id is recorded with other content"
-FULL_DETAIL: Final = "the queue is full, or too slow; it was not taken by this call"
-RETRY_AFTER_S: Final = 1
-NO_SPACE_RETRY_S: Final = 5
-"""Longer than the other delay, since somebody must free disk space first."""
 WAITERS_PER_ID: Final = 16
 """How many calls may wait for one id; real retries need fewer. The queue's limits count ids and
 bytes, which repeats of one transaction do not increase."""
@@ -314,20 +307,15 @@ class PendingSubmissions:
             for one in own_ids:
                 self._forwards.pop(one, None)
         self.size_bytes -= sum(map(len, raws))
-        places = repeat(block.index), range(position, end)
-        of_block = repeat(block.hash), repeat(block.timestamp_us)
-        receipts = list(map(Receipt, own_ids, *places, *of_block))
-        submission.settle_run(slot, receipts)
-        return len(receipts)
+        first = block.index, position
+        submission.settle_run(slot, receipts(own_ids, first, block.hash, block.timestamp_us))
+        return len(own_ids)
 
     def _settle_one(self, block: Block, transaction_id: bytes, position: int) -> None:
-        if transaction_id not in self._entries:
-            return
-        receipt = Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
-        for raw, submission, slot in self._pop(transaction_id).waiters:
-            same = raw == block.transactions[position]
-            submission.settle(slot, receipt if same else conflict(transaction_id))
-            submission.release()
+        if transaction_id in self._entries:
+            for raw, submission, slot in self._pop(transaction_id).waiters:
+                submission.settle(slot, recorded_outcome(transaction_id, raw, block, position))
+                submission.release()
 
     def refuse(
         self, transaction_id: bytes, number: int, refusal_of: Callable[[bytes], Refusal]
@@ -349,7 +337,6 @@ class PendingSubmissions:
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
         """Settles a call, or one slot, as "unknown" at its deadline. `cause` explains the delay."""
-        detail = f"{cause}; {UNKNOWN_DETAIL}" if cause else UNKNOWN_DETAIL
         slots = range(len(submission.ids)) if slot is None else range(slot, slot + 1)
         ids = submission.ids[slots.start : slots.stop]
         if submission.is_held:
@@ -363,9 +350,7 @@ class PendingSubmissions:
                         ),
                     )
         for open_slot in filter(submission.is_open, slots):
-            transaction_id = submission.ids[open_slot]
-            refusal = Refusal(transaction_id, RefusalReason.UNKNOWN, detail, RETRY_AFTER_S)
-            submission.settle(open_slot, refusal)
+            submission.settle(open_slot, timed_out(submission.ids[open_slot], cause))
 
     def _keep(self, transaction_id: bytes, stays: Callable[[Waiter], bool]) -> None:
         """Drops the waiters of an id for which `stays` is false."""
@@ -405,44 +390,3 @@ def _held_bytes(waiters: list[Waiter]) -> int:
     if len(waiters) == 1:
         return len(waiters[0].raw)
     return sum(len(raw) for raw in {waiter.raw for waiter in waiters})
-
-
-def conflict(transaction_id: bytes) -> Refusal:
-    """The refusal of an id that is committed with other content."""
-    return Refusal(transaction_id, RefusalReason.CONFLICT, CONFLICT_DETAIL)
-
-
-def queue_full(transaction_id: bytes) -> Refusal:
-    """The refusal of a transaction for which the queue had no room."""
-    return Refusal(transaction_id, RefusalReason.QUEUE_FULL, FULL_DETAIL)
-
-
-def no_space(transaction_id: bytes, shortage: str) -> Refusal:
-    """The refusal of a transaction while disks are full."""
-    return Refusal(transaction_id, RefusalReason.NO_SPACE, shortage, NO_SPACE_RETRY_S)
-
-
-def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, place: Place) -> Outcome:
-    """The answer for an id that is recorded at `place` in `block`: a receipt, or a conflict."""
-    if block.transactions[place.position] != raw:
-        return conflict(transaction_id)
-    return Receipt(transaction_id, place.index, place.position, block.hash, block.timestamp_us)
-
-
-def unreadable(transaction_id: bytes, place: Place) -> Refusal:
-    """The answer for an id whose block is damaged here: only other nodes know its content."""
-    detail = f"it is in block {place.index}, which cannot be read here: ask another node"
-    return Refusal(transaction_id, RefusalReason.UNKNOWN, detail, RETRY_AFTER_S)
-
-
-def removed_by(removed_at: int) -> str:
-    """Why a removed member accepts no transactions."""
-    return (
-        f"REMOVED: block {removed_at} removed this node from the cluster; "
-        "to come back, add it as a new member with a new data folder"
-    )
-
-
-def unavailable(transaction_id: bytes, obstacle: str) -> Refusal:
-    """The refusal of any transaction while this member accepts none."""
-    return Refusal(transaction_id, RefusalReason.UNAVAILABLE, obstacle)

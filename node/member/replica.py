@@ -27,6 +27,7 @@ from bitnexus.consensus.messages import (
     RepairRequest,
 )
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.build_outcome import no_space, queue_full, unavailable
 from bitnexus.node.member.channel import Channel, channel_of
 from bitnexus.node.member.effects import Effects, Envelope, Load, Recorded
 from bitnexus.node.member.fetching import Fetching
@@ -39,14 +40,7 @@ from bitnexus.node.member.forward_checks import (
 from bitnexus.node.member.forward_queue import ForwardQueue
 from bitnexus.node.member.mempool import Mempool, QueueLimits
 from bitnexus.node.member.open_changes import OpenChanges
-from bitnexus.node.member.pending_submissions import (
-    PendingSubmissions,
-    Waiter,
-    no_space,
-    queue_full,
-    removed_by,
-    unavailable,
-)
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.member.reads import Barriers
 from bitnexus.node.member.resend_schedule import ResendSchedule
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS, Pace
@@ -176,7 +170,10 @@ class Replica:
         """Why this member accepts no transactions until an operator acts; None if it does."""
         removed_at = self.raft.removed_at
         if self.raft.alarm is None and removed_at is not None:
-            return removed_by(removed_at)
+            return (
+                f"REMOVED: block {removed_at} removed this node from the cluster; "
+                "to come back, add it as a new member with a new data folder"
+            )
         return self.raft.alarm
 
     @property

@@ -28,8 +28,8 @@ from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.log import current_queue
 from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.mempool import QueueLimits
-from bitnexus.node.member.pending_submissions import queue_full
 from bitnexus.node.member.replica import PIPELINE_BLOCKS, Replica
 from bitnexus.node.outcomes import (
     ClusterStatus,

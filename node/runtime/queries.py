@@ -13,10 +13,10 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from bitnexus.node.member.build_outcome import receipts
 from bitnexus.node.outcomes import (
     HistoryPart,
     HistoryRow,
-    Receipt,
     ReceiptStatus,
     Selection,
     TransactionState,
@@ -277,7 +277,7 @@ def _recorded(transaction_id: bytes, place: Place, row: StoredRow | None) -> Rec
     """The receipt for what stands at a place; None where that is not what was looked for."""
     if row is None or id_of(row.transaction) != transaction_id:
         return None
-    receipt = Receipt(transaction_id, *place, row.block_hash, row.timestamp_us)
+    (receipt,) = receipts((transaction_id,), place, row.block_hash, row.timestamp_us)
     return ReceiptStatus(TransactionState.COMMITTED, receipt)
 
 

@@ -412,9 +412,9 @@ def drops_rows_early(self, index):
     return False
 
 
-def recorded_whatever(transaction_id, _raw, block, place):
+def recorded_whatever(transaction_id, _raw, block, position):
     """An id that is known gets its receipt, whatever the content."""
-    return Receipt(transaction_id, place.index, place.position, block.hash, block.timestamp_us)
+    return Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
 
 
 def settles_whatever(right):

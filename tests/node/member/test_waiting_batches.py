@@ -4,12 +4,8 @@ import uuid
 from random import Random
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.member.pending_submissions import (
-    PendingSubmissions,
-    Submission,
-    Waiter,
-    queue_full,
-)
+from bitnexus.node.member.build_outcome import queue_full
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission, Waiter
 from bitnexus.node.outcomes import Receipt, Refusal, RefusalReason, Wait
 from bitnexus.storage.index.recent import ids_of
 from tests.storage.builders import Author

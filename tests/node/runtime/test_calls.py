@@ -6,7 +6,8 @@ import uuid
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter, queue_full
+from bitnexus.node.member.build_outcome import queue_full
+from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.outcomes import Accepted, Receipt, Refusal, RefusalReason, Wait
 from bitnexus.node.runtime.calls import Calls
 
