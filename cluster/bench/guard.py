@@ -21,7 +21,7 @@ import sys
 import time
 import uuid
 from collections import deque
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
@@ -36,11 +36,13 @@ from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
-from bitnexus.consensus.messages import Append, decode_message, encode_message
+from bitnexus.consensus.messages import decode_message, encode_message
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.http.authentication import Authentication
 from bitnexus.node.http.connection import Connection
 from bitnexus.node.http.service import Service
+from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.driver import Driver
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.runtime.calls import Calls
@@ -52,11 +54,11 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from bitnexus.consensus.block import Block
-    from bitnexus.consensus.messages import MemberId
-    from bitnexus.consensus.ready import Outgoing, Save
-    from bitnexus.node.member.effects import Envelope
+    from bitnexus.consensus.messages import AnyMessage, MemberId
+    from bitnexus.consensus.ready import Save
+    from bitnexus.node.member.channel import Channel
+    from bitnexus.node.member.effects import Effects
     from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.outcomes import Outcome, Wait
     from bitnexus.node.runtime.node import Node
     from bitnexus.storage.index.recent import Place
 
@@ -82,47 +84,26 @@ _NO_BASELINE: Final = 2
 SIZE: Final = 3
 _START_US: Final = 1_700_000_000_000_000
 _TICK_US: Final = 10_000
+_QUEUE_WAIT_US: Final = 1_000_000
 _ELECTION_TICKS: Final = 1_000
 
 
 class Front:
-    """What the HTTP API submits to: the leader of members that are driven by hand."""
+    """Stands in for the `Node` behind the HTTP API, and submits to the leader of `Members`."""
 
     def __init__(self) -> None:
-        """Elect the leader."""
-        self._members = Members()
-        self._calls = Calls(offer=self._offer, expire=self._members.leader.expire)
-        self._offered: list[Submission] = []
+        self.members = Members()
+        self.begin_submit = Calls(
+            offer=self._offer, expire=self.members.leader.replica.expire
+        ).begin
         self.is_full = False
         self.arriving = self.decoding = 0
-        self.applied_blocks = None  # nobody follows them
-
-    def begin_submit(
-        self,
-        transactions: Sequence[bytes],
-        *,
-        wait: Wait,
-        timeout_s: float,
-        on_settled: Callable[[int, Sequence[Outcome]], None],
-    ) -> Submission:
-        """As `Node.begin_submit`; all under way is carried on once for each turn of the loop."""
-        return self._calls.begin(
-            transactions, wait=wait, timeout_s=timeout_s, on_settled=on_settled
-        )
-
-    def forget_applied(self) -> None:
-        """See `Members.forget_applied`."""
-        self._members.forget_applied()
+        self.applied_blocks = None
 
     def _offer(self, submission: Submission) -> None:
-        if not self._offered:
-            asyncio.get_running_loop().call_soon(self._settle)
-        self._offered.append(submission)
-
-    def _settle(self) -> None:
-        offered, self._offered = self._offered, []
-        self._members.leader.submit(*offered)
-        self._members.settle()
+        if not self.members.events:
+            asyncio.get_running_loop().call_soon(self.members.settle)
+        self.members.leader.driver.submit(submission)
 
 
 class Sink:
@@ -204,24 +185,70 @@ class NothingIndexed:
         return []
 
 
-@dataclass(slots=True)
-class Host:
-    """One member, its chain, and the save that it has under way."""
+class MemoryHost:
+    """The `Host` of one member, with a chain in memory and the event queue of `Members`."""
 
-    replica: Replica
-    chain: MemoryChain
-    save: Save | None = None
+    has_apply_waiters = False
+
+    def __init__(self, members: Members, key: SigningKey, genesis: Block, random: Random) -> None:
+        self._members = members
+        self._chain = MemoryChain(genesis)
+        self.member = bytes(key.verify_key)
+        raft = Raft(
+            config=RaftConfig(),
+            member=self.member,
+            cluster_id=genesis.hash,
+            sealer=Sealer(key, genesis.hash, random),
+            chain=self._chain,
+            hard_state=self._chain.hard_state,
+            applied_index=0,
+            random=random,
+        )
+        recent = RecentIndex()
+        lookup = Lookup(NothingIndexed(), recent)
+        self.replica = Replica(raft=raft, recent=recent, lookup=lookup, limits=QueueLimits())
+        self.driver = Driver(self.replica, self, Admission(wait_us=_QUEUE_WAIT_US))
+
+    def now_us(self) -> int:
+        return self._members.now_us
+
+    def wall_us(self) -> int:
+        return _START_US + self._members.now_us
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        self._members.events.append(callback)
+
+    def call_later(self, delay_us: int, callback: Callable[[], None]) -> MemoryHost:
+        """Return a timer that never fires, because time advances only during the election."""
+        del delay_us, callback
+        return self
+
+    def cancel(self) -> None:
+        """Cancel a timer of `call_later`."""
+
+    def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
+        del channel
+        receive = self._members.hosts[target].driver.receive
+        self.call_soon(partial(receive, self.member, decode_message(encode_message(message))))
+
+    def save(self, save: Save) -> None:
+        self._chain.save(
+            hard_state=save.hard_state, truncate_from=save.truncate_from, blocks=save.blocks
+        )
+        self.call_soon(partial(self.driver.saved, save))
+
+    def on_pumped(self, effects: Effects, *, has_applied: bool) -> None:
+        """Do nothing: healthy members with fresh ids request no reads or repairs."""
 
 
 class Members:
-    """Three members in this process: the shipped replicas, without sockets and disks.
+    """Three members in this process: the shipped drivers and replicas, without sockets or disks.
 
-    Messages are encoded, travel in the order sent and are decoded; saves go to memory. Time stands
-    still but for elections: what a transaction costs here is CPU time alone, the same each time.
+    Time stands still after the election, so a transaction costs the same CPU time in every run.
     """
 
     def __init__(self, *, seed: int = 1) -> None:
-        """Start all members and elect one of them."""
+        """Start all members and elect a leader."""
         random = Random(seed)
         keys = [SigningKey(random.randbytes(32)) for _ in range(SIZE)]
         members = tuple(
@@ -234,98 +261,30 @@ class Members:
             for number, key in enumerate(keys, start=1)
         )
         genesis = genesis_block(Genesis(name="bench", created_us=_START_US, members=members))
-        self._hosts = {bytes(key.verify_key): _host(key, genesis, random) for key in keys}
-        self._wire: deque[tuple[MemberId, MemberId, bytes]] = deque()
-        self._saving: deque[MemberId] = deque()
-        self._now_us = 0
+        self.now_us = 0
+        self.events: deque[Callable[[], None]] = deque()
+        self.hosts = {bytes(key.verify_key): MemoryHost(self, key, genesis, random) for key in keys}
         self.leader = self._elect()
 
     def settle(self) -> None:
-        """Carry what the leader was given to its end, without time passing.
-
-        Members are pumped when a node's loop would do so.
-        """
-        self._pump(self.leader.raft.member)
-        while self._wire or self._saving:
-            is_of_blocks = True
-            if self._wire:
-                source, member, raw = self._wire.popleft()
-                message = decode_message(raw)
-                is_of_blocks = isinstance(message, Append)
-                self._hosts[member].replica.receive(source, message)
-            else:
-                member = self._saving.popleft()
-                _finish_save(self._hosts[member])
-            replica = self._hosts[member].replica
-            if is_of_blocks and replica.only_follows:
-                self._carry_out(member, *replica.raft.take_urgent())
-            elif not replica.awaits_others:
-                self._pump(member)
+        """Run events until none is left."""
+        while self.events:
+            self.events.popleft()()
 
     def forget_applied(self) -> None:
-        """Let the index answer for all that is applied, as a node does when it is flushed."""
-        for host in self._hosts.values():
+        """Drop the applied transactions from memory, as a node does after it has indexed them."""
+        for host in self.hosts.values():
             host.replica.flushed(host.replica.applied_index)
 
-    def _elect(self) -> Replica:
+    def _elect(self) -> MemoryHost:
         for _ in range(_ELECTION_TICKS):
-            self._now_us += _TICK_US
-            for host in self._hosts.values():
-                self.leader = host.replica
-                self.leader.tick(self._now_us, _START_US + self._now_us)
+            self.now_us += _TICK_US
+            for host in self.hosts.values():
+                host.driver.start()
                 self.settle()
-                if self.leader.raft.leadership is not None and self.leader.applied_index > 0:
-                    return self.leader
+                if host.replica.raft.leadership is not None and host.replica.applied_index > 0:
+                    return host
         raise AssertionError("healthy members elect a leader")
-
-    def _pump(self, member: MemberId) -> None:
-        """Let a member go on."""
-        has_more = True
-        while has_more:
-            effects = self._hosts[member].replica.pump()
-            has_more = effects.more
-            self._carry_out(member, effects.envelopes, effects.save)
-
-    def _carry_out(
-        self, member: MemberId, messages: Sequence[Envelope | Outgoing], save: Save | None
-    ) -> None:
-        for one in messages:
-            self._wire.append((member, one.target, encode_message(one.message)))
-        if save is not None:
-            assert self._hosts[member].save is None, "one save is in flight"
-            self._hosts[member].save = save
-            self._saving.append(member)
-
-
-Seat = Host  # its former name
-
-
-def _host(key: SigningKey, genesis: Block, random: Random) -> Host:
-    chain = MemoryChain(genesis)
-    recent = RecentIndex()
-    raft = Raft(
-        config=RaftConfig(),
-        member=bytes(key.verify_key),
-        cluster_id=genesis.hash,
-        sealer=Sealer(key, genesis.hash, random),
-        chain=chain,
-        hard_state=chain.hard_state,
-        applied_index=0,
-        random=random,
-    )
-    lookup = Lookup(NothingIndexed(), recent)
-    replica = Replica(raft=raft, recent=recent, lookup=lookup, limits=QueueLimits())
-    replica.tick(0, _START_US)
-    return Host(replica, chain)
-
-
-def _finish_save(host: Host) -> None:
-    save, host.save = host.save, None
-    assert save is not None, "it was begun"
-    host.chain.save(
-        hard_state=save.hard_state, truncate_from=save.truncate_from, blocks=save.blocks
-    )
-    host.replica.saved(save)
 
 
 def measure_ratio(rounds: int = ROUNDS) -> float:
@@ -339,7 +298,7 @@ def measure_ratio(rounds: int = ROUNDS) -> float:
             for _ in range(rounds):
                 references.append(_cpu_ns_of(reference_round))
                 submits.append(_cpu_ns_of(lambda: runner.run(submit_round(connections))))
-                front.forget_applied()
+                front.members.forget_applied()
     return min(submits) / min(references)
 
 

@@ -54,7 +54,7 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
     """The run of one seed; raises CommandError."""
-    begin = Scenario(seed) if options.scenario is None else _staged(options.scenario, seed)
+    begin = Scenario(seed) if options.scenario is None else _from_file(options.scenario, seed)
     given: dict[str, Any] = {
         "nodes": options.nodes,
         # To the decimals that a shrunk run has, so that its minutes give the same run again.
@@ -87,11 +87,11 @@ def parse_seeds(text: str) -> list[int]:
     return seeds
 
 
-def _staged(word: str, seed: int) -> Scenario:
+def _from_file(word: str, seed: int) -> Scenario:
     from bitnexus.cluster.chaos.scenario import find_scenario
-    from bitnexus.cluster.simulation.script import staged
+    from bitnexus.cluster.simulation.plans import from_file
 
-    return staged(find_scenario(word), seed=seed, source=word)
+    return from_file(find_scenario(word), seed=seed, source=word)
 
 
 def _write_trace(folder: Path, result: Result) -> Path:

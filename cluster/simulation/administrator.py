@@ -91,6 +91,10 @@ class Administrator:
 
     # What is wanted
 
+    @property
+    def spare_sites(self) -> list[Site]:
+        return [site for site in self.sites if not site.is_wanted and not site.machine.in_service]
+
     def wipe(self, site: Site) -> None:
         """A disk is gone; some time later its machine gets a new one."""
         self._give_up(site, "its disk is wiped")
@@ -147,7 +151,6 @@ class Administrator:
         if not due:
             return
         change = self._random.choice(due)
-        machine.advance()
         if change.kind is ChangeKind.MOVE and change.member.public_key == machine.member:
             self._transfer_leadership(machine)
             return

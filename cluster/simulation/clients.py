@@ -221,7 +221,7 @@ class Clients:
     def _forget(self, machine: Machine, life: int, number: int) -> None:
         """The node's own timeout for a read is over."""
         if machine.life == life:
-            machine.running.forget_read(number)
+            machine.call(lambda _: machine.running.forget_read(number))
 
     def _answer_read(self, read: Read, machine: Machine, read_index: int) -> None:
         """The barrier is passed: look up, as the node does, and send the answer on its way."""
@@ -422,7 +422,7 @@ class _Attempt:
             on_done=self._on_done,
         )
         self._clients.note_call(machine, self._submission)
-        machine.running.submit(self._submission)
+        machine.driver.submit(self._submission)
 
     def _on_done(self, outcomes: list[Outcome]) -> None:
         fates = [

@@ -1,9 +1,6 @@
-"""What a simulated machine reads beside its loop, and how it repairs what turns out to be damaged.
+"""Simulates a node's reader threads and scrubber: block reads and the repair of damaged blocks.
 
-As the threads of `node.runtime.loop` and the scrubber of the index process do: blocks for peers and
-for old retries, one after the other in search of damage, and repairs, which are durable a moment
-later or lost in a crash. Relies on the shipped scrubber, and on the machine for its replica and its
-life.
+A repair becomes durable after a short delay, and a crash during that delay loses it.
 """
 
 from __future__ import annotations
@@ -28,9 +25,11 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.watch import Watch
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import AnyMessage, MemberId
-    from bitnexus.node.member.effects import Recorded, Serving
+    from bitnexus.node.member.driver import Driver
+    from bitnexus.node.member.effects import Effects, Recorded, Serving
 
-REPAIR_US: Final = 2_000
+IO_US: Final = 2_000
+"""The longest duration of a read or a repair."""
 SCRUB_US: Final = 50_000
 """The time between two slices of the scrubber."""
 SCRUB_BYTES: Final = 4_096
@@ -41,10 +40,13 @@ CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
 class Reader(Watched, Protocol):
     """The machine whose disk is read."""
 
+    driver: Driver
+
     @property
     def is_paused(self) -> bool: ...
+    def call(self, action: Callable[[object], object]) -> None: ...
     def when_awake(self, action: Callable[[], object]) -> None: ...
-    def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None: ...
+    def transmit(self, target: MemberId, channel: Channel, message: AnyMessage) -> None: ...
 
 
 class DiskReads:
@@ -56,14 +58,12 @@ class DiskReads:
         random: Random,
         *,
         later: Callable[[int, Callable[[], object]], None],
-        wake: Callable[[], None],
     ) -> None:
-        """`later` does something in this life of the machine, `wake` lets it take a turn."""
+        """`later` schedules an action that a crash of the machine cancels."""
         self._machine = machine
         self._watch, self._trace = watch, trace
         self._random = random
         self._later = later
-        self._wake = wake
 
     def start(self) -> None:
         """Walk over the chain from its start, as long as the machine lives."""
@@ -76,16 +76,34 @@ class DiskReads:
         )
         self._later(SCRUB_US, partial(self._scrub, scrubber))
 
-    def serve(self, serving: Serving) -> None:
-        """The reader's thread has the blocks that a peer fetches."""
+    def begin(self, effects: Effects) -> None:
+        """Start the reads and repairs that a pump requested."""
+        for recorded in effects.recorded:
+            self._start(partial(self._read_recorded, recorded))
+        for serving in effects.servings:
+            self._start(partial(self._serve, serving))
+        for repair in effects.repairs:
+            if isinstance(repair, LookAgain):
+                self._start(partial(self._look_again, repair.index))
+            else:
+                self._start(partial(self._repair, repair))
+
+    def damaged(self, error: DamagedBlockError) -> None:
+        """Report a damaged block to the driver, which quarantines and repairs it."""
+        machine = self._machine
+        machine.call(lambda _: machine.driver.quarantine(machine.chain, error))
+
+    def _start(self, work: Callable[[], None]) -> None:
+        self._later(self._random.randrange(1, IO_US), work)
+
+    def _serve(self, serving: Serving) -> None:
         machine = self._machine
         machine.running.fetching.served(serving.target)
         reply = serve(machine.chain, serving, on_damage=self.damaged)
         self._watch.serves(machine, reply)
-        machine.send(serving.target, Channel.BULK, reply)
+        machine.transmit(serving.target, Channel.BULK, reply)
 
-    def read_recorded(self, recorded: Recorded) -> None:
-        """The reader's thread has the block of an old retry, or has found it damaged."""
+    def _read_recorded(self, recorded: Recorded) -> None:
         block: Block | None = None
         try:
             block = self._machine.chain.block(recorded.place.index)
@@ -94,37 +112,20 @@ class DiskReads:
             self.damaged(error)
         self._machine.when_awake(partial(recorded.settle, block))
 
-    def damaged(self, error: DamagedBlockError) -> None:
-        """A read has found a damaged block: it is given to nobody, and asked of the others."""
-        replica = self._machine.replica  # one that came upon another meanwhile may be down
-        if replica is not None and replica.block_repair.note(error.index, error.what):
-            self._machine.chain.quarantine(error.index)
-            self._wake()
-
-    def repair(self, repair: Block | LookAgain) -> None:
-        """Write the good copy, or look for it here: in a moment, unless a crash comes before."""
-        delay_us = self._random.randrange(1, REPAIR_US)
-        if isinstance(repair, LookAgain):
-            self._later(delay_us, partial(self._look_again, repair.index))
-        else:
-            self._later(delay_us, partial(self._repaired, repair))
-
     def _look_again(self, index: int) -> None:
+        machine = self._machine
         with suppress(DamagedBlockError, BlockNotFoundError):
-            block = self._machine.chain.stored_block(index)
+            block = machine.chain.stored_block(index)
             self._trace.coverage["damaged blocks that read well again"] += 1
-            self._machine.when_awake(partial(self._offer, block))
+            machine.call(lambda _: machine.running.block_repair.offer(block))
 
-    def _offer(self, block: Block) -> None:
-        self._machine.running.block_repair.offer(block)
-
-    def _repaired(self, block: Block) -> None:
+    def _repair(self, block: Block) -> None:
         is_repaired = self._machine.chain.repair(block)
         self._trace.coverage["blocks repaired"] += is_repaired
         if is_repaired:
             self._watch.repaired(self._machine, block)
         repair = self._machine.running.block_repair
-        self._machine.when_awake(partial(repair.written, block.index, is_repaired=is_repaired))
+        self._machine.call(lambda _: repair.written(block.index, is_repaired=is_repaired))
 
     def _scrub(self, scrubber: Scrubber) -> None:
         if not self._machine.is_paused:

@@ -1,16 +1,14 @@
-"""One simulated machine: what survives a crash, the shipped replica that does not, and its clock.
+"""One simulated machine: a disk and a clock that survive crashes, and the shipped driver.
 
-It does what `node.runtime.loop` and `node.runtime.node` do: catches the index up and boots, decodes
-and hands over messages, pumps, encodes and sends, saves, tells the replica when a save is durable
-or refused for want of room, and answers clients after the pump that settled them. Several inputs
-may share one pump, as on a busy loop, and a follower without clients saves and answers before its
-pump. A crash may fall on any `Boundary`. A damaged block that reaches the loop stops the node. A
-paused machine does nothing while its disk and its peers go on, and then gets everything at once.
-Relies on `disk`, which forgets what was not durable.
+The machine is the `Host` of the `Driver` that real nodes run. Each input or callback is one
+event-loop iteration. The machine collects the driver's output during the iteration and emits it
+afterwards, so that a crash can occur at any `Boundary` in between. A paused machine runs nothing
+while its disk and its peers continue, and processes the queued events when it resumes.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
@@ -22,17 +20,11 @@ from bitnexus.cluster.simulation.faults import KIND_OF, Boundary
 from bitnexus.cluster.simulation.record import describe, describe_save
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
-from bitnexus.consensus.messages import (
-    Append,
-    AppendReply,
-    Heartbeat,
-    HeartbeatReply,
-    decode_message,
-    encode_message,
-)
+from bitnexus.consensus.messages import AppendReply, HeartbeatReply, decode_message, encode_message
 from bitnexus.consensus.raft import Raft
-from bitnexus.node.member.channel import channel_of
-from bitnexus.node.member.effects import Effects, Envelope
+from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.driver import Driver
+from bitnexus.node.member.effects import Envelope
 from bitnexus.node.member.replica import Replica
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Lookup, RecentIndex
@@ -52,28 +44,43 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.channel import Channel
+    from bitnexus.node.member.effects import Effects
     from bitnexus.node.member.mempool import QueueLimits
     from bitnexus.storage.errors import NoSpaceError, StorageError
 
 BUSY: Final = 0.15
-"""How often an input waits for the next turn of the loop."""
+"""The probability that the next event-loop iteration is delayed, by up to `TURN_US`."""
 TURN_US: Final = 2_000
-LATER_US: Final = 10_000
-"""So long at most a follower without clients puts off its pump."""
-IDLE_US: Final = 200_000
-"""A replica is pumped at least this often, for what it offers again by itself."""
-TOLD_US: Final = 200
-"""A save is durable for about this long before the loop hears of it."""
-LOOK_US: Final = 1_000_000
-"""How often somebody looks whether a disk has room."""
+SAVE_REPORT_US: Final = 200
+"""The longest delay between the end of a save and its report to the event loop."""
+DISK_CHECK_US: Final = 1_000_000
 INBOX: Final = 1_000
-"""What the sockets of a paused machine hold; what comes beyond that is lost."""
+"""Messages that the sockets of a paused machine buffer. Further messages are lost."""
 DROPPED_AT_ONCE: Final = 3
-"""Transactions that memory forgets in one turn, so that a flush takes many."""
+"""Transactions dropped from memory per iteration; small, so that a flush takes many."""
+QUEUE_WAIT_US: Final = 1_000_000
+
+
+@dataclass(slots=True)
+class _Output:
+    """Everything that one event-loop iteration produced."""
+
+    envelopes: list[Envelope] = field(default_factory=list)
+    save: Save | None = None
+    effects: Effects | None = None
+    responses: list[Callable[[], None]] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class _Timer:
+    is_cancelled: bool = False
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
 
 
 class Cluster(Protocol):
-    """The machines and what lies between them: the world without those who act on it."""
+    """The machines and the network, without clients, nemesis and administrator."""
 
     scenario: Scenario
     queue: EventQueue
@@ -92,6 +99,10 @@ class Cluster(Protocol):
 
 
 class Machine:
+    has_apply_waiters = False
+    driver: Driver
+    """The driver of the current or most recent process."""
+
     def __init__(self, number: int, key: SigningKey, world: Cluster, random: Random) -> None:
         """Down, with a chain of nothing but genesis; without a place in the cluster: `set_up`."""
         self.number = number
@@ -114,16 +125,14 @@ class Machine:
         self._world = world
         self._queue = world.queue
         self._random = random
-        self._pump_planned = False
-        self._timer_due_us: int | None = None
         self._inbox: list[Callable[[], object]] = []
-        self._answers: list[Callable[[], None]] = []
-        self._is_pumping = False
-        self._has_other_news = True
-        self._has_blocks = False  # that were taken or saved without a pump
-        self.reads = DiskReads(
-            self, world.watch, world.trace, random, later=self._later, wake=self._wake
-        )
+        """Inputs that arrived during a pause."""
+        self._overdue: list[Callable[[], object]] = []
+        """The driver's callbacks that became due during a pause."""
+        self._output: _Output | None = None
+        self._has_other_input = True
+        """True if anything but responses and saves has arrived since the last pump."""
+        self.reads = DiskReads(self, world.watch, world.trace, random, later=self._later)
         self._furnish()
 
     # Life and death
@@ -202,13 +211,13 @@ class Machine:
             seeds=self.seeds,
             seeds_index=self.seeds_index,
         )
+        self.driver = Driver(self.replica, self, Admission(wait_us=QUEUE_WAIT_US))
+        self.driver.start()
         self._connect_peers()
         self._note(b"start", "starts")
         self._world.watch.started(self)
-        self._look_for_room()
         self.reads.start()
-        if self.replica is not None:  # it may have come upon a damaged block already
-            self._pump()
+        self._check_disk_space()
 
     def _make_raft(self, random: Random) -> Raft:
         """The core reads the blocks that say who the members are, and those not known committed."""
@@ -257,12 +266,10 @@ class Machine:
         self.replica = self.lookup = self.crash_at = None
         self.life += 1
         self.paused_until_us = 0
-        self._pump_planned = False
-        self._timer_due_us = None
+        self.driver.stop()
         self._inbox.clear()
-        self._answers.clear()
-        self._is_pumping = False
-        self._has_other_news = True
+        self._overdue.clear()
+        self._has_other_input = True
         self.on_crash(self)
 
     def pause(self, duration_us: int) -> None:
@@ -279,249 +286,204 @@ class Machine:
     def _resume(self, life: int) -> None:
         if life != self.life or self.is_paused:
             return
-        self._note(b"resume", "goes on after a pause")
-        inbox, self._inbox = self._inbox, []
-        for action in inbox:
+        self._note(b"resume", "resumes after a pause")
+        # As on a real event loop, expired timers fire before the sockets are read.
+        queued, self._overdue, self._inbox = [*self._overdue, *self._inbox], [], []
+        for action in queued:
             if life == self.life:
-                self._guarded(action)
-        if life == self.life:
-            self._pump()
+                self._iterate(action)
 
     # Inputs
 
     def receive(self, source: MemberId, raw: bytes) -> None:
-        """A peer's bytes arrive."""
-        self.when_awake(partial(self._receive, source, raw))
+        if len(self._inbox) < INBOX:
+            self.when_awake(partial(self._receive, source, raw))
 
     def hint_unreachable(self, peer: MemberId) -> None:
-        self.when_awake(partial(self._note_connection, peer, is_there=False))
+        self.call(lambda _machine: self._disconnected(peer))
 
     def hint_reachable(self, peer: MemberId) -> None:
-        self.when_awake(partial(self._note_connection, peer, is_there=True))
+        self.call(lambda machine: machine.running.reachable(peer))
 
-    def call(self, action: Callable[[Machine], None]) -> None:
-        """A client's call arrives; `action` runs on this machine's loop."""
+    def call(self, action: Callable[[Machine], object]) -> None:
+        """Run `action` on this machine's event loop, as an input that schedules a pump."""
         self.when_awake(partial(self._call, action))
 
     def answer(self, send: Callable[[], None]) -> None:
-        """An answer leaves for a client: after the pump that settled it, as on an event loop."""
-        if self._is_pumping:
-            self._answers.append(send)
-        else:
+        """Send a response to a client at the end of the current iteration."""
+        if self._output is None:
             send()
+        else:
+            self._output.responses.append(send)
 
     def flush_index(self) -> None:
-        """The index process does its work; see `disk.IndexProcess`."""
+        """Let the index process write a batch; see `disk.IndexProcess`."""
         if self.replica is not None and not self.is_paused:
             on_written = partial(self._indexed, self.life)
             self._indexing.flush(self.replica.applied_index, on_written, self.reads.damaged)
 
-    def _indexed(self, life: int, applied_index: int) -> None:
-        if life == self.life:
-            self.when_awake(partial(self._forget, self.running, applied_index))
-
-    def _forget(self, replica: Replica, applied_index: int) -> None:
-        """As the node's loop does: in slices, and whatever comes in between."""
-        if not replica.flushed(applied_index):
-            delay_us = self._random.randrange(1, 10 * TURN_US)  # its loop is busy
-            go_on = partial(self._forget, replica, applied_index)
-            self._later(delay_us, partial(self.when_awake, go_on))
-
     def when_awake(self, action: Callable[[], object]) -> None:
-        """Do that on this machine's loop: now, when it is awake again, or never."""
+        """Run `action` now, or after the pause. A machine that is down drops it."""
         if self.replica is None:
             return
-        if not self.is_paused:
-            self._guarded(action)
-        elif len(self._inbox) < INBOX:
+        if self.is_paused:
             self._inbox.append(action)
+        else:
+            self._iterate(action)
 
-    def _guarded(self, action: Callable[[], object]) -> None:
-        """A damaged block that the loop comes upon stops the node."""
-        try:
-            action()
-        except DamagedBlockError as error:
-            self._stop(error)
+    def _call(self, action: Callable[[Machine], object]) -> None:
+        self._has_other_input = True
+        self.driver.call(partial(action, self))
 
     def _receive(self, source: MemberId, raw: bytes) -> None:
-        """As `node.peers.transport` does: who is no peer here is not heard."""
-        if source not in self.peers:
+        if source not in self.peers:  # the real transport rejects unknown keys too
             self._world.trace.coverage["messages of strangers"] += 1
             return
         self._world.trace.event(self._queue.now_us, self.name, raw)
         message = decode_message(raw)
         term = self.running.raft.term
-        self.advance()
-        self._has_other_news |= not isinstance(message, AppendReply | HeartbeatReply)
-        self.running.receive(source, message)
+        self._has_other_input |= not isinstance(message, AppendReply | HeartbeatReply)
+        self.driver.receive(source, message)
         if self._world.trace.is_readable:
             name = f"node{self._world.numbers[source] + 1}"
             text = f"{name} → {self.name} {describe(message)}"
             self._world.trace.line(self._queue.now_us, text)
         self._world.watch.contacts.heard(self, source, message, term)
-        is_beat = isinstance(message, Heartbeat) and not self.running.raft.has_committed
-        if (is_beat or isinstance(message, Append)) and self.running.only_follows:
-            self._follow(has_blocks=not is_beat)
-        else:
-            self._wake_for_answer()
 
-    def advance(self) -> None:
-        """The replica's clocks move on, before it takes a message or a call."""
-        self.running.advance(self.clock.mono_us(), self.clock.wall_us())
+    def _disconnected(self, peer: MemberId) -> None:
+        self._world.watch.contacts.lost(self, peer)
+        self.running.unreachable(peer)
 
-    def _connect_peers(self) -> None:
-        """As `node.runtime.node` does: of whom the chain does not know, the seeds tell."""
-        known = self.peers.keys()
-        peers = self.running.fetching.peers.items()
-        self.peers = {key: member.peer for key, member in peers}
-        for peer in sorted(self.peers.keys() - known):
-            self._world.admitted(self, peer)
-
-    def _note_connection(self, peer: MemberId, *, is_there: bool) -> None:
-        if is_there:
-            self.running.reachable(peer)
-        else:
-            self._world.watch.contacts.lost(self, peer)
-            self.running.unreachable(peer)
-        self._wake()
-
-    def _call(self, action: Callable[[Machine], None]) -> None:
-        action(self)
-        self._wake()
-
-    # The loop
-
-    def _wake(self) -> None:
-        self._has_other_news = True
-        self._wake_for_answer()
-
-    def _wake_for_answer(self) -> None:
-        """A node's loop pumps for an answer only where that does something: see `_take_turn`."""
-        if self._pump_planned:
-            return
-        if self._random.random() < BUSY:
-            self._plan_pump(self._random.randrange(TURN_US))
-        else:
-            self._pump()
-
-    def _follow(self, *, has_blocks: bool) -> None:
-        """The short way of a node's loop: save and answer now, and pump later if there is news."""
-        self._world.trace.coverage["answers without a pump"] += 1
-        life = self.life
-        messages, save = self.running.raft.take_urgent()
-        envelopes = tuple(Envelope(target, channel_of(one), one) for target, one in messages)
-        self._carry_out(
-            Effects(envelopes, save, (), (), (), has_new_members=False, more=False), life
-        )
+    def _indexed(self, life: int, applied_index: int) -> None:
         if life == self.life:
-            self._world.watch.look(self)
-            self._has_blocks |= has_blocks
-            self._plan_timer()
+            self.when_awake(partial(self._drop_indexed, applied_index))
 
-    def _plan_pump(self, delay_us: int) -> None:
-        self._pump_planned = True
-        self._later(delay_us, self._planned_pump)
+    def _drop_indexed(self, applied_index: int) -> None:
+        self._has_other_input = True
+        if not self.driver.flushed(applied_index):
+            delay_us = self._random.randrange(1, 10 * TURN_US)  # long, so that reads interleave
+            self._later(delay_us, partial(self._indexed, self.life, applied_index))
 
-    def _planned_pump(self) -> None:
-        if self._pump_planned:
-            self._pump_planned = False
-            self.when_awake(self._pump)
+    # The driver's host
 
-    def _pump(self) -> None:
-        self._guarded(self._take_turn)
+    def now_us(self) -> int:
+        return self.clock.mono_us()
 
-    def _take_turn(self) -> None:
+    def wall_us(self) -> int:
+        return self.clock.wall_us()
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        delay_us = self._random.randrange(TURN_US) if self._random.random() < BUSY else 0
+        self._queue.after(delay_us, partial(self._fire, self.life, _Timer(), callback))
+
+    def call_later(self, delay_us: int, callback: Callable[[], None]) -> _Timer:
+        timer = _Timer()
+        wait_us = self.clock.wait_us(self.clock.mono_us() + delay_us)
+        self._queue.after(wait_us, partial(self._fire, self.life, timer, callback))
+        return timer
+
+    def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
+        assert self._output is not None, "the driver runs only within an iteration"
+        self._output.envelopes.append(Envelope(target, channel, message))
+
+    def save(self, save: Save) -> None:
+        assert self._output is not None, "the driver runs only within an iteration"
+        self._output.save = save
+
+    def on_pumped(self, effects: Effects, *, has_applied: bool) -> None:
+        del has_applied
+        assert self._output is not None, "the driver runs only within an iteration"
+        self._output.effects = effects
+
+    def _fire(self, life: int, timer: _Timer, callback: Callable[[], None]) -> None:
+        if life != self.life or timer.is_cancelled:
+            return
+        if self.is_paused:
+            self._overdue.append(callback)
+        else:
+            self._iterate(callback)
+
+    # One event-loop iteration
+
+    def _iterate(self, action: Callable[[], object]) -> None:
+        """Run `action`, emit its output, and check the invariants."""
+        if self._output is not None:  # a step of the iteration in progress
+            action()
+            return
         replica, life = self.running, self.life
-        is_due = self._has_other_news or replica.wake_us() <= self.clock.mono_us()
-        is_needless = not is_due and replica.awaits_others
-        replica.tick(self.clock.mono_us(), self.clock.wall_us())
         log = replica.raft.log
         applied_index = log.applied_index
         if log.commit_index > applied_index and self._crashes_at(Boundary.COMMITTED):
             return
-        self._is_pumping = True
-        effects = replica.pump()
-        self._is_pumping = False
-        self._has_other_news, self._has_blocks = effects.more, False
-        if is_needless:
-            self._world.watch.does_nothing(self, effects, applied_index)
+        may_skip_pump = (
+            not self._has_other_input
+            and replica.awaits_others
+            and replica.wake_us() > self.clock.mono_us()
+        )
+        self._output = output = _Output()
+        try:
+            action()
+        except DamagedBlockError as error:  # it stops a real node too
+            self._stop(error)
+            return
+        finally:
+            self._output = None
+        if output.effects is not None:
+            self._has_other_input = output.effects.more
+            if may_skip_pump:
+                self._world.watch.does_nothing(self, output.effects, applied_index)
         if log.applied_index > applied_index and self._crashes_at(Boundary.APPLIED):
             return
-        self._carry_out(effects, life)
-        if life != self.life:
-            return
-        if effects.more and not self._pump_planned:
-            self._plan_pump(0)
-        self._world.watch.look(self)
-        self._plan_timer()
+        self._emit(output)
+        if life == self.life:
+            self._world.watch.look(self)
 
-    def _carry_out(self, effects: Effects, life: int) -> None:
-        """Send, save, read and answer, in the order of the loop, if no crash comes between."""
-        if effects.save is not None and (
+    def _emit(self, output: _Output) -> None:
+        """Send, save, read and respond, in the order of a real node, until a crash occurs."""
+        life = self.life
+        if output.save is not None and (
             self._crashes_at(Boundary.BEFORE_SENDING) or self._crashes_at(Boundary.FIRST_SAVE)
         ):
             return
-        for target, channel, message in effects.envelopes:
+        for target, channel, message in output.envelopes:
             self._world.watch.leaves(self, target, message)
-            self.send(target, channel, message)
-        if effects.save is not None:
-            self._begin_save(effects.save)
+            self.transmit(target, channel, message)
+        if output.save is not None:
+            self._begin_save(output.save)
         if life != self.life:
             return
-        for recorded in effects.recorded:
-            self._later(
-                self._random.randrange(1, TURN_US), partial(self.reads.read_recorded, recorded)
-            )
-        for serving in effects.servings:
-            self._later(self._random.randrange(1, TURN_US), partial(self.reads.serve, serving))
-        for repair in effects.repairs:
-            self.reads.repair(repair)
-        if self._answers:
-            answers, self._answers = self._answers, []
-            for send in answers:
+        if output.effects is not None:
+            self.reads.begin(output.effects)
+            if output.effects.has_new_members:
+                self._connect_peers()
+        for send in output.responses:
+            if life == self.life:
                 send()
+        if output.responses:
             self._crashes_at(Boundary.ACKNOWLEDGED)
-        if life == self.life and effects.has_new_members:
-            self._connect_peers()
 
-    def _later(self, delay_us: int, action: Callable[[], object]) -> None:
-        """Do that in this life of the machine, or not at all."""
-        self._queue.after(delay_us, partial(self._unless_dead, self.life, action))
-
-    def _unless_dead(self, life: int, action: Callable[[], object]) -> None:
-        if life == self.life:
-            action()
-
-    def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
-        """As `node.peers.transport` does: who is no peer is not sent to."""
+    def transmit(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
+        """Put a message on the network. Like the real transport, drop it if `target` is no peer."""
         address = self.peers.get(target)
         if address is None:
             self._world.trace.coverage["messages to strangers"] += 1
         else:
             self._world.send(self, target, address, channel, encode_message(message))
 
-    def _plan_timer(self) -> None:
-        """One timer is out; one that comes too early looks again, one too late is overtaken."""
-        wait_us = self.clock.wait_us(self.running.wake_us())
-        due_us = self._queue.now_us + min(
-            max(wait_us, 1), LATER_US if self._has_blocks else IDLE_US
-        )
-        if self._timer_due_us is None or due_us < self._timer_due_us:
-            self._timer_due_us = due_us
-            self._later(due_us - self._queue.now_us, partial(self._timer, due_us))
+    def _connect_peers(self) -> None:
+        known = self.peers.keys()
+        peers = self.running.fetching.peers.items()
+        self.peers = {key: member.peer for key, member in peers}
+        for peer in sorted(self.peers.keys() - known):
+            self._world.admitted(self, peer)
 
-    def _timer(self, due_us: int) -> None:
-        if due_us != self._timer_due_us:
-            return
-        self._timer_due_us = None
-        if self.is_paused:
-            self._queue.at(self.paused_until_us, partial(self._resume, self.life))
-            return
-        is_due = self._has_blocks or self.running.wake_us() <= self.clock.mono_us()
-        if is_due or self._random.random() < BUSY:
-            self._pump()
-        else:
-            self._plan_timer()
+    def _later(self, delay_us: int, action: Callable[[], object]) -> None:
+        """Run `action` after a delay, unless the machine crashes first."""
+        self._queue.after(delay_us, partial(self._unless_dead, self.life, action))
+
+    def _unless_dead(self, life: int, action: Callable[[], object]) -> None:
+        if life == self.life:
+            action()
 
     # The disk
 
@@ -537,30 +499,26 @@ class Machine:
             self._later(delay_us, partial(self._crashes_at, self.crash_at))
 
     def _durable(self, save: Save) -> None:
-        """The disk has it, whether or not the process is awake to hear of it."""
+        """Report a finished save to the event loop. The disk finishes it even during a pause."""
         self._world.watch.saved(self, save)
         if not self._crashes_at(Boundary.UNTOLD):
-            tell = partial(self.when_awake, partial(self._saved, save))
-            self._later(self._random.randrange(TOLD_US), tell)
+            report = partial(self.when_awake, partial(self._saved, save))
+            self._later(self._random.randrange(SAVE_REPORT_US), report)
 
     def _saved(self, save: Save) -> None:
         self._world.trace.event(self._queue.now_us, self.name, b"saved")
-        self.running.saved(save)
+        self.driver.saved(save)
         if self._world.trace.is_readable:
             self._world.trace.line(self._queue.now_us, f"{self.name} {describe_save(save)}")
-        if self.running.only_follows:
-            self._follow(has_blocks=True)
-        else:
-            self._wake_for_answer()
 
     def _refused(self, save: Save, error: NoSpaceError) -> None:
         self._world.trace.coverage["saves refused: NoSpaceError"] += 1
-        tell = partial(self.call, lambda machine: machine.running.refused(save, error))
-        self._later(self._random.randrange(TOLD_US), tell)
+        report = partial(self.call, lambda machine: machine.running.refused(save, error))
+        self._later(self._random.randrange(SAVE_REPORT_US), report)
 
-    def _look_for_room(self) -> None:
+    def _check_disk_space(self) -> None:
+        self._later(DISK_CHECK_US, self._check_disk_space)
         self.call(lambda machine: machine.running.note_room(machine.disk.look_for_room()))
-        self._later(LOOK_US, self._look_for_room)
 
     def _crashes_at(self, boundary: Boundary) -> bool:
         if self.crash_at is not boundary:

@@ -67,7 +67,6 @@ class Network:
         self._last_due: dict[tuple[int, int, Channel], int] = {}
         self._old: deque[tuple[int, int, bytes]] = deque(maxlen=REMEMBERED)
         self.repeated = False
-        self.jitter_us = JITTER_US
         self.forge: Callable[[int, bytes], bytes | None] = lambda _source, _raw: None
 
     def calm(self) -> None:
@@ -75,10 +74,6 @@ class Network:
         self._rates = {}
         self._cuts.clear()
         self._hindrances.clear()
-        self.quicken()
-
-    def quicken(self) -> None:
-        self.jitter_us = JITTER_US
 
     def cut(self, links: Iterable[Link]) -> None:
         self._cuts.update(links)
@@ -132,7 +127,7 @@ class Network:
 
     def _due_us(self, source: int, target: int, channel: Channel, late_us: int) -> int:
         draw = self._random.random()
-        due_us = self._queue.now_us + MIN_DELAY_US + int(draw * draw * self.jitter_us) + late_us
+        due_us = self._queue.now_us + MIN_DELAY_US + int(draw * draw * JITTER_US) + late_us
         if self._happens(Fault.DELAY):
             due_us += self._draws[Fault.DELAY].randrange(LATE_US)
         wire = (source, target, channel)

@@ -22,11 +22,9 @@ from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS
 from bitnexus.cluster.simulation.forgery import forge_blocks
 from bitnexus.cluster.simulation.machine import Machine
-from bitnexus.cluster.simulation.membership_faults import SPARES, MembershipNemesis
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.record import Trace
-from bitnexus.cluster.simulation.script import Script
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.block import decode_transaction, transaction_id
 from bitnexus.consensus.membership.changes import MEMBERSHIP_KIND
@@ -50,6 +48,8 @@ PROGRESS_S: Final = 5
 FLUSH_US: Final = 400_000
 SUPERVISED_S: Final = 0.3
 SETTLE_S: Final = 2
+SPARES: Final = 2
+"""Machines in addition to the initial members."""
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
 FAILURES: Final = (
     AssertionError,
@@ -114,11 +114,10 @@ class World:
         self.clients = Clients(self)
         self.nemesis = Nemesis(self, on_strike=self.clients.burst)
         self.administrator = Administrator(self, sites)
-        MembershipNemesis(self)
+        self.administrator.on_change = self.nemesis.on_change
         self.watch.on_elected = self._elected
         if scenario.plan:  # processes are then started as soon as the real ones are
             self.nemesis.supervisor.mean_s = SUPERVISED_S
-        self.script = Script(self)
 
     def run(self) -> None:
         """The whole course; raises at the first violation."""
@@ -171,7 +170,7 @@ class World:
 
     def _elected(self, leader: Watched) -> None:
         machine = self.machines[leader.number]
-        self.nemesis.elected(machine)
+        self.nemesis.on_elected(machine)
         if self._has_administrator:
             self.administrator.elected(machine)
 
@@ -213,7 +212,6 @@ class World:
         """Faults stop; then reads and writes at every node, and one head, in time."""
         self.trace.event(self.queue.now_us, "heal")
         self.trace.line(self.queue.now_us, "HEAL")
-        self.script.stop()
         self.nemesis.stop()
         self.clients.stop()
         if self._has_administrator:

@@ -103,6 +103,7 @@ class RaftosMachine:
         self.member = self.name.encode()
         self.address = (self.name, FIRST_PORT + number)
         self.life = 0
+        self.in_service = True
         self.clock = Clock(world.queue)
         self.crash_at = None
         self.on_crash = lambda _machine: None

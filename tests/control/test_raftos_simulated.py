@@ -6,11 +6,9 @@ three nodes and 20 s each:
 
     profile   two leaders in one term   a second vote in one term   acknowledged, then gone
     calm      none                      none                        none
-    chaos     1, 7, 10, 12, 14, 17      8 seeds                     11 seeds
-    disk      8, 10, 13, 14, 15, 17     9 seeds                     14 seeds
-    network   none                      0, 12, 18                   5, 19
-
-Relies on `raftos_world.py` beside it.
+    chaos     8, 17                     9 seeds                     6 seeds
+    disk      11 seeds                  14 seeds                    12 seeds
+    network   none                      7 seeds                     6 seeds
 """
 
 import json
@@ -33,9 +31,9 @@ THOROUGH = pytest.mark.thorough
 
 ROOT = Path(__file__).resolve().parents[2]
 LOST = "acknowledged means present"
-SEEDS = range(1, 5)
-FORGETFUL_SEEDS = (12,)
-CRASH_SEEDS = (8, 11, 14)
+SEEDS = (1, 2, 3, 8)
+FORGETFUL_SEEDS = (2,)
+CRASH_SEEDS = (3, 5, 21)
 """Power cuts after which two lead one term: twice since files lose it, once since raftos does."""
 CRASHES = {Fault.CRASH_ONE, Fault.CRASH_MAJORITY, Fault.CRASH_ALL}
 
@@ -122,7 +120,7 @@ from tests.control import raftos_adapter
 from tests.control.raftos_world import scenario, simulate
 raftos = raftos_adapter.patched_raftos()
 raftos_adapter.configure(raftos, log_path=sys.argv[1])
-result = simulate(raftos, scenario(1, "chaos"), Path(sys.argv[1]))
+result = simulate(raftos, scenario(8, "chaos"), Path(sys.argv[1]))
 print(json.dumps([result.trace_hash, sorted(result.findings)]))
 """
 

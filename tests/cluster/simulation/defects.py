@@ -136,7 +136,7 @@ DEFECTS = (
         "a save does not truncate",
         ((Log, "take_save", forgets_to_truncate),),
         "contiguous",
-        first_seed=2,
+        first_seed=3,
     ),
     Defect("a crash loses a saved block", ((MemoryChain, "crash", forgets_last_block),), "."),
     Defect(
@@ -151,7 +151,7 @@ DEFECTS = (
         "chaos",
         5,
         80,
-        first_seed=6,
+        first_seed=13,
     ),
     Defect(
         "a candidate's log is not compared",
@@ -165,7 +165,7 @@ DEFECTS = (
         "chaos",
         3,
         340,
-        first_seed=439,
+        first_seed=47,
     ),
     Defect(
         "a new leader seals no block of its term",
@@ -176,12 +176,13 @@ DEFECTS = (
         "blocks of older terms are committed by counting",
         ((Leadership, "next_commit_index", replaced(counts_any_term)),),
         "by counting",
-        first_seed=6,
+        first_seed=3,
     ),
     Defect(
         "the leader counts itself before it saved",
         ((Leadership, "next_commit_index", replaced(counts_itself_unsaved)),),
         "durable on",
+        first_seed=2,
     ),
     Defect(
         "a minority commits",
@@ -197,7 +198,7 @@ DEFECTS = (
         "a follower commits what it did not match",
         ((Raft, "_on_append", commits_unmatched),),
         ".",
-        first_seed=7,
+        first_seed=3,
     ),
     Defect(
         "a follower truncates what agrees", ((AppendHandler, "_take_block", truncates_always),), "."
@@ -209,13 +210,13 @@ DEFECTS = (
         "chaos",
         3,
         90,
-        first_seed=180,
+        first_seed=22,
     ),
     Defect(
         "appends of older terms are taken",
         ((Raft, "_accept_term", follows_old_terms),),
         ".",
-        first_seed=16,
+        first_seed=4,
     ),
     *(
         Defect(
@@ -227,19 +228,19 @@ DEFECTS = (
         for rule, first_seed in (
             (Rule.HISTORY_ROOT, 5),
             (Rule.TRANSACTIONS_ROOT, 0),
-            (Rule.SIGNATURE, 0),
+            (Rule.SIGNATURE, 2),
             (Rule.SEALER, 5),
             (Rule.TIMESTAMP, 0),
             (Rule.CLUSTER, 0),
-            (Rule.COUNT, 6),
-            (Rule.PREVIOUS_HASH, 0),
+            (Rule.COUNT, 2),
+            (Rule.PREVIOUS_HASH, 4),
         )
     ),
     Defect(
         "a block is older than its parent",
         ((Sealer, "seal", seals_clock_time),),
         "timestamp",
-        first_seed=2,
+        first_seed=1,
     ),
     Defect(
         "a read is confirmed without a quorum",
@@ -248,13 +249,12 @@ DEFECTS = (
         "network",
         3,
         80,
-        first_seed=8,
+        first_seed=3,
     ),
     Defect(
         "a read is confirmed before a commit of the own term",
         ((Leadership, "_start_read_round", reads_before_own_commit),),
         "stale",
-        first_seed=16,
     ),
     Defect(
         "a read trusts a lease as long as an election timeout",
@@ -263,7 +263,7 @@ DEFECTS = (
         "network",
         3,
         80,
-        first_seed=14,
+        first_seed=3,
     ),
     Defect(
         "a read is answered before it is applied",
@@ -275,7 +275,6 @@ DEFECTS = (
         "memory forgets the rows of blocks that it still answers for",
         ((RecentIndex, "drop_through", replaced(drops_rows_early)),),
         "row|history|missing|stale",
-        first_seed=15,
     ),
     Defect(
         "a restart forgets which ids are known",
@@ -295,7 +294,7 @@ DEFECTS = (
         "network",
         3,
         60,
-        first_seed=30,
+        first_seed=3,
     ),
     Defect(
         "a known id gets a receipt whatever its content",
@@ -318,7 +317,7 @@ DEFECTS = (
         ((Replica, "_seal", remembers_sealed), (Replica, "_apply", settles_by_index)),
         "beyond its block|other content",
         "chaos",
-        first_seed=36,
+        first_seed=11,
     ),
     Defect(
         "the transaction that fills the queue is refused and taken",
@@ -327,8 +326,8 @@ DEFECTS = (
         "disk",
         3,
         60,
-        first_seed=18,
         seconds=5.0,
+        first_seed=15,
     ),
     Defect(
         "an index batch is reported before it is written",
@@ -356,13 +355,14 @@ DEFECTS = (
         ((Machine, "start", cuts_at_damage),),
         "acknowledged|majority|Completeness|committed|does not hold|gone|lost",
         "disk",
+        first_seed=1,
     ),
     Defect(
         "a damaged block is asked of nobody",
         ((BlockRepair, "go_on", replaced(lambda *_given, **_named: [])),),
         "damage is left after healing|at every node",
         "disk",
-        first_seed=11,
+        first_seed=1,
     ),
     Defect(
         "a repair is told of and not written",
@@ -375,7 +375,7 @@ DEFECTS = (
         ((Disk, "_end", saved_without_room),),
         "acknowledged unsaved|not on its disk|claims unsaved|there is no block",
         "disk",
-        first_seed=305,
+        first_seed=3,
     ),
     Defect(
         "a save refused by a full disk is forgotten",
@@ -383,7 +383,7 @@ DEFECTS = (
         "after healing",
         "disk",
         5,
-        first_seed=15,
+        first_seed=8,
     ),
     Defect(
         "a receipt leaves before its block is applied",

@@ -10,6 +10,7 @@ import pytest
 from bitnexus.cluster.simulation import machine as machines
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.world import simulate
+from bitnexus.consensus.ready import NEVER_US
 
 SCENARIOS = [
     Scenario(seed=1, nodes=3, seconds=15.0),
@@ -27,27 +28,20 @@ class Visits:
         """With `pumps` each replica is pumped then, if nothing is due: in vain."""
         self.count = 0
         self._pumps = pumps
-        self._resting = set()
-        guarded, carry_out = machines.Machine._guarded, machines.Machine._carry_out
+        iterate = machines.Machine._iterate
 
-        def given(machine, action):
-            if machine.replica is not None:
-                self._visit(machine, machine.replica)
-            self._resting.discard(id(machine))
-            guarded(machine, action)
+        def visit_first(machine, action):
+            if machine._output is None:
+                self._visit(machine, machine.replica, machine.driver)
+            iterate(machine, action)
 
-        def carried_out(machine, effects, life):
-            carry_out(machine, effects, life)
-            if not effects.more:
-                self._resting.add(id(machine))
+        monkeypatch.setattr(machines.Machine, "_iterate", visit_first)
 
-        monkeypatch.setattr(machines.Machine, "_guarded", given)
-        monkeypatch.setattr(machines.Machine, "_carry_out", carried_out)
-
-    def _visit(self, machine, replica):
-        machine.advance()
-        is_due = machine._has_blocks or machine.clock.mono_us() >= replica.wake_us()
-        if is_due or id(machine) not in self._resting:
+    def _visit(self, machine, replica, driver):
+        driver._advance()
+        is_planned = driver._pump_scheduled or driver.timer.has_deferred_work
+        is_gathering = replica.seal_us != NEVER_US  # an extra pump may seal the block earlier
+        if is_planned or is_gathering or machine.clock.mono_us() >= replica.wake_us():
             return
         self.count += 1
         if self._pumps:

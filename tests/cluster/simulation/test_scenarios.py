@@ -21,10 +21,11 @@ from bitnexus.cluster.chaos.scenario import (
 )
 from bitnexus.cluster.simulation.disk import Room
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
-from bitnexus.cluster.simulation.script import staged
-from bitnexus.cluster.simulation.script_faults import ONLY_REAL, STRIKES
+from bitnexus.cluster.simulation.plans import from_file
+from bitnexus.cluster.simulation.strikes import ONLY_REAL, STRIKES
 from bitnexus.cluster.simulation.world import World, simulate
 from bitnexus.consensus.ready import Role
+from bitnexus.node.member.channel import Channel
 from tests.cluster.simulation.defects import DEFECTS
 
 VICTIM = 0
@@ -41,7 +42,7 @@ def one_fault(kind, *, nodes=5, **given):
 
 def world_of(scenario, *, seed=3):
     """A cluster that is about to begin."""
-    world = World(staged(scenario, seed=seed, source="one"), readable=True)
+    world = World(from_file(scenario, seed=seed, source="one"), readable=True)
     for machine in world.machines:
         machine.start()
     if world._has_administrator:
@@ -65,7 +66,7 @@ def until(world, seconds):
 def test_the_library_keeps_every_rule_in_virtual_time(name):
     """No violation, clients at work, and every fault either injected or left out with a word."""
     file = find_scenario(name)
-    result = simulate(staged(file, seed=file.seed, source=name))
+    result = simulate(from_file(file, seed=file.seed, source=name))
     assert result.violation is None
     assert result.operations > 20
     left_out = [key for key in result.coverage if key.startswith("left out, ")]
@@ -141,9 +142,8 @@ def test_healing_ends_what_is_still_at_work(kind):
     """A fault that is longer than the run is taken back before progress is demanded."""
     world = world_of(one_fault(kind))
     until(world, 3.0)
-    world.script.stop()
-    if kind != FaultKind.PAUSE:
-        assert not BITES[kind](world.machines[VICTIM], world)
+    world.nemesis.stop()
+    assert not BITES[kind](world.machines[VICTIM], world)
     world._heal()
     world._check_history()
 
@@ -231,6 +231,7 @@ def test_reset_links_lose_what_is_on_its_way_and_nothing_else():
     world = world_of(one_fault(FaultKind.RESET_LINKS, every_s=0.5))
     until(world, 2.001)
     assert is_cut_off(world.machines[VICTIM], world)
+    world.network.send(VICTIM, 1, Channel.CONTROL, b"lost")
     until(world, 2.1)
     assert not is_cut_off(world.machines[VICTIM], world)
     until(world, 5.5)
@@ -307,9 +308,9 @@ def test_a_fault_that_cannot_strike_is_left_out_with_a_word():
     """A ring of three, and two processes under one key."""
     for kind, word in (
         (FaultKind.RING, "everybody is a neighbour"),
-        (FaultKind.DUPLICATE, "real processes alone"),
+        (FaultKind.DUPLICATE, "needs real processes"),
     ):
-        result = simulate(staged(one_fault(kind, nodes=3), seed=1, source=""))
+        result = simulate(from_file(one_fault(kind, nodes=3), seed=1, source=""))
         assert kind not in result.faults
         assert any(kind in key and word in key for key in result.coverage)
 
@@ -354,7 +355,9 @@ def test_a_name_that_is_none_is_answered_with_those_that_are_like_it():
 def test_a_mix_is_drawn_from_the_seed_of_the_run():
     """So that one file gives as many runs as there are seeds."""
     text = 'name = "mixed"\nstory = "Anything."\nduration_s = 10\n[mix]\ngap_s = 1\n'
-    plans = [staged(parse_scenario(text, source="t"), seed=seed, source="").plan for seed in (1, 2)]
+    plans = [
+        from_file(parse_scenario(text, source="t"), seed=seed, source="").plan for seed in (1, 2)
+    ]
     assert plans[0]
     assert plans[0] != plans[1]
 
@@ -381,5 +384,7 @@ def test_the_library_finds_planted_defects(scenario, defect):
     planted = next(each for each in DEFECTS if each.name == defect)
     file = find_scenario(scenario)
     with planted.planted():
-        violations = (simulate(staged(file, seed=seed, source="")).violation for seed in range(8))
+        violations = (
+            simulate(from_file(file, seed=seed, source="")).violation for seed in range(8)
+        )
         assert any(violation is not None for violation in violations)

@@ -54,7 +54,11 @@ class Committing:
         self.applied_index = 0
         self.obstacle = None
         self.raft = SimpleNamespace(
-            leader=None, is_disk_full=False, wrong_clocks={}, has_timed_out=lambda _now_us: False
+            leader=None,
+            term=0,
+            is_disk_full=False,
+            wrong_clocks={},
+            has_timed_out=lambda _now_us: False,
         )
         self.seal_us = NEVER_US
         self.is_stalled = False
@@ -113,7 +117,7 @@ class Node:
         if self.unread and not self.replica.is_stalled:
             self.longest_us = max(self.longest_us, self.clock.now_us - self.unread.popleft())
             self.loop.submit(Submission(RAWS, wait=Wait.COMMITTED, on_done=lambda _: None))
-        self.loop._wake()
+        self.loop._driver.wake()
         await asyncio.sleep(0)
 
 

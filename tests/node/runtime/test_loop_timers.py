@@ -12,9 +12,10 @@ import uvloop
 from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, ReadRequest, encode_message
 from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
 from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.driver import MAX_DEFERRED_BLOCKS
 from bitnexus.node.member.effects import Effects, Load
-from bitnexus.node.runtime.loop import PUT_OFF_BLOCKS, MemberLoop
-from bitnexus.node.runtime.loop_timer import IDLE_US, WATCH_US
+from bitnexus.node.member.loop_timer import IDLE_US, WATCH_US
+from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.storage.lmdb.environment import Room
 
 WAITS = 50
@@ -34,6 +35,9 @@ class Gathering:
         self.raft = SimpleNamespace(
             leader=None,
             term=0,
+            quorum_losses=0,
+            role=None,
+            log=SimpleNamespace(roster=SimpleNamespace(latest=SimpleNamespace(members=()))),
             is_disk_full=False,
             wrong_clocks={},
             has_timed_out=lambda _now_us: self.has_timed_out,
@@ -130,7 +134,7 @@ def test_messages_from_a_stall_are_read_before_time_passes(run):
         async with running(replica) as member:
             loop.add_reader(near, read)
             loop.call_soon(stand_still)
-            member._wake()
+            member._driver.wake()
             await is_read.wait()
             await asyncio.sleep(0.05)
             loop.remove_reader(near)
@@ -157,9 +161,9 @@ async def test_an_idle_loop_sleeps_until_something_is_due():
     async with running(replica) as loop:
         for due_us, more in ((NEVER_US, 0), (0, 1)):
             replica.seal_us = due_us
-            loop._pump_once()
+            loop._driver._pump_once()
             pumps = replica.pumps
-            loop._timer._call()
+            loop._driver.timer._call()
             assert pumps + more == replica.pumps
 
 
@@ -175,7 +179,7 @@ def test_a_loop_that_is_always_late_is_pumped_all_the_same():
 
         def work():
             nonlocal left
-            member._wake()
+            member._driver.wake()
             left -= 1
             if left:
                 loop.call_soon(work)
@@ -217,9 +221,9 @@ async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
         await asyncio.sleep(0)
         task.cancel()
         replica.committed = 1
-        loop._pump_once()
+        loop._driver._pump_once()
         (outcome,) = await asyncio.gather(task, return_exceptions=True)
-        assert loop._running, "it has not failed"
+        assert loop._driver.is_running, "it has not failed"
         assert isinstance(outcome, asyncio.CancelledError)
 
 
@@ -255,17 +259,17 @@ async def test_an_answer_that_changes_nothing_waits_for_the_timer(awaits_others)
     """Of a majority's three answers to a lone submit one lets its client hear."""
     replica = Leading()
     async with running(replica) as loop:
-        loop._timer._call()  # nothing was applied of late
+        loop._driver.timer._call()  # nothing was applied of late
         pumps, replica.awaits_others = replica.pumps, awaits_others
         loop.receive(bytes(32), encode_message(AppendReply(1, 1)))
         loop._on_saved(Save(HardState(), None, ()))
         await asyncio.sleep(0)
         assert pumps + (not awaits_others) == replica.pumps
         soon_us = time.monotonic_ns() // 1_000 + WATCH_US + 1_000
-        assert not awaits_others or loop._timer._due_us <= soon_us, (
+        assert not awaits_others or loop._driver.timer._due_us <= soon_us, (
             "slow followers wait for a heartbeat"
         )
-        loop._timer._call()  # as the timer does
+        loop._driver.timer._call()  # as the timer does
         await asyncio.sleep(0)
         assert pumps + 1 == replica.pumps
 
@@ -285,7 +289,7 @@ class Following(Leading):
     def __init__(self):
         super().__init__()
         self.raft.has_committed = False
-        self.raft.log = SimpleNamespace(commit_index=PUT_OFF_BLOCKS, applied_index=0)
+        self.raft.log = SimpleNamespace(commit_index=MAX_DEFERRED_BLOCKS, applied_index=0)
         self.raft.take_urgent = lambda: ((Outgoing(LEADER, AppendReply(1, 1)),), SAVE)
 
 
@@ -306,10 +310,10 @@ async def test_a_follower_without_clients_answers_before_any_pump(raw):
     """Blocks are applied when the timer calls, soon; a heartbeat leaves nothing to do."""
     async with following() as (loop, replica, done):
         loop._on_saved(SAVE) if raw is None else loop.receive(LEADER, raw)
-        assert ([LEADER, SAVE], 0, False) == (done, replica.pumps, loop._pump_scheduled)
+        assert ([LEADER, SAVE], 0, False) == (done, replica.pumps, loop._driver._pump_scheduled)
         if raw is not HEARTBEAT:
-            assert loop._timer._due_us <= time.monotonic_ns() // 1_000 + WATCH_US + 1_000
-        loop._timer._call()
+            assert loop._driver.timer._due_us <= time.monotonic_ns() // 1_000 + WATCH_US + 1_000
+        loop._driver.timer._call()
         assert (raw is not HEARTBEAT) == replica.pumps
 
 
@@ -318,14 +322,14 @@ async def test_a_heartbeat_puts_the_timer_off_and_shows_a_stall():
     """The loop would else wake up, and pump, when the former timeout ends."""
     async with following() as (loop, replica, _):
         replica.seal_us = 0
-        loop._pump_once()
+        loop._driver._pump_once()
         replica.seal_us = NEVER_US
-        loop._timer._due_us -= 500_000
-        timer = loop._timer._handle
+        loop._driver.timer._due_us -= 500_000
+        timer = loop._driver.timer._handle
         loop.receive(LEADER, HEARTBEAT)
         assert timer.cancelled()
         assert loop.take_worst_stall_us() >= 400_000
-        loop._timer._call()
+        loop._driver.timer._call()
         assert 1 == replica.pumps
 
 
@@ -340,7 +344,7 @@ async def test_a_follower_for_whom_somebody_waits_pumps_at_once(why, raw):
         waiting = asyncio.create_task(loop.wait_applied(-(why != "a stream of blocks")))
         await asyncio.sleep(0)
         loop._on_saved(SAVE) if raw is None else loop.receive(LEADER, raw)
-        assert ([], True) == (done, loop._pump_scheduled)
+        assert ([], True) == (done, loop._driver._pump_scheduled)
         waiting.cancel()
 
 
@@ -350,7 +354,7 @@ async def test_the_heartbeat_that_tells_of_a_commit_is_pumped_for():
     async with following() as (loop, replica, done):
         replica.raft.has_committed = True
         loop.receive(LEADER, HEARTBEAT)
-        assert ([], True) == (done, loop._pump_scheduled)
+        assert ([], True) == (done, loop._driver._pump_scheduled)
 
 
 @pytest.mark.asyncio
@@ -358,7 +362,7 @@ async def test_a_client_that_begins_to_wait_ends_the_delay():
     """Its block may be committed and saved here; the timer never calls."""
     async with following() as (loop, replica, _):
         loop.receive(LEADER, APPEND)
-        loop._timer.cancel()
+        loop._driver.timer.cancel()
         waiting = asyncio.create_task(loop.wait_applied(0))
         for _ in range(TURNS):
             await asyncio.sleep(0)
@@ -374,29 +378,29 @@ async def test_the_loop_watches_closely_after_a_block_and_then_rests(monkeypatch
     replica = Gathering()
     async with running(replica) as loop:
         replica.wake_us = lambda: NEVER_US
-        replica.committed, loop._timer._due_us = 1, NEVER_US
-        loop._pump_once()
-        assert WATCH_US == loop._timer._due_us
-        loop._timer._call()
-        assert IDLE_US == loop._timer._due_us
+        replica.committed, loop._driver.timer._due_us = 1, NEVER_US
+        loop._driver._pump_once()
+        assert WATCH_US == loop._driver.timer._due_us
+        loop._driver.timer._call()
+        assert IDLE_US == loop._driver.timer._due_us
 
 
 @pytest.mark.asyncio
 async def test_the_timer_lets_no_timeout_run_out_before_sockets_are_read():
     """It is the timer that calls first after a pause."""
     async with following() as (loop, replica, _):
-        loop._timer._work_us, replica.has_timed_out = 0, True
-        loop._timer._call()
-        assert (0, True) == (replica.pumps, loop._pump_scheduled)
+        loop._driver.timer._work_us, replica.has_timed_out = 0, True
+        loop._driver.timer._call()
+        assert (0, True) == (replica.pumps, loop._driver._pump_scheduled)
 
 
 @pytest.mark.asyncio
 async def test_a_follower_that_asks_for_a_read_hears_of_commits_at_once():
     """It has a client who waits."""
     async with running(Leading()) as loop:
-        assert not loop._news.is_awaited
+        assert not loop._driver._news.is_awaited(loop.now_us())
         loop.receive(bytes(32), encode_message(ReadRequest(1, 1)))
-        assert loop._news.is_awaited
+        assert loop._driver._news.is_awaited(loop.now_us())
 
 
 @pytest.mark.asyncio

@@ -17,6 +17,7 @@ from bitnexus.node.config import ConfigError
 from bitnexus.node.files.folder_lock import DataFolderInUseError
 from bitnexus.node.http.body_turns import FIRST_GUESS_BYTES, Bodies
 from bitnexus.node.identity import create_identity
+from bitnexus.node.member.loop_timer import IDLE_US
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.outcomes import (
     NodeFailedError,
@@ -27,7 +28,6 @@ from bitnexus.node.outcomes import (
     Wait,
 )
 from bitnexus.node.runtime.loop import MemberLoop
-from bitnexus.node.runtime.loop_timer import IDLE_US
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import BlockNotFoundError, StorageFailedError
 from tests.node.real_nodes import cluster_folders, start_all
@@ -155,7 +155,7 @@ async def test_a_node_that_takes_no_part_says_so_once(tmp_path):
             assert ("CORRUPT: planted", False) == (node.obstacle, node.ready)
             await until(lambda: bool(logs))
             for _ in range(3):
-                node._loop._pump_once()
+                node._loop._driver._pump_once()
     said = {"event": "takes_no_part", "log_level": "error", "reason": "CORRUPT: planted"}
     assert [said] == [one for one in logs if one["event"] == "takes_no_part"]
 
@@ -189,7 +189,7 @@ async def test_failed_save_stops_the_node_and_acknowledges_nothing(tmp_path, mon
         await node.record_transaction(user_id="ada", kind="n", payload=2)
     with pytest.raises(NodeFailedError, match="Input/output error"):
         await node.wait_ended()
-    assert not node._loop._running, "a leader whose disk failed must fall silent"
+    assert not node._loop._driver.is_running, "a leader whose disk failed must fall silent"
     await node.stop()
 
 
@@ -280,7 +280,7 @@ async def test_alerts_are_about_numbers_that_there_are(tmp_path):
     config = msgspec.structs.replace(cluster_folders(tmp_path, 1)[0], postgres_dsn="host=/nowhere")
     async with Node(config) as node:
         buckets = [f"{name}_bucket" for name in (*node.latencies, "peer_round_trip_seconds")]
-    names = (*node.metrics, *buckets, "http_answers_total", "build_info")
+        names = (*node.metrics, *buckets, "http_answers_total", "build_info")
     assert wanted <= {f"bitnexus_{name}" for name in names}
 
 
@@ -384,8 +384,8 @@ async def test_timed_out_reads_leave_nothing_behind(tmp_path):
 async def test_a_stall_of_the_loop_shows_once(node):
     """A timer that comes half a second late is the worst stall, until somebody has read it."""
     await node.read_barrier(timeout_s=10.0)
-    node._loop._timer._due_us -= 500_000 + IDLE_US  # it was not due yet
-    node._loop._timer._call()
+    node._loop._driver.timer._due_us -= 500_000 + IDLE_US  # it was not due yet
+    node._loop._driver.timer._call()
 
     assert node.metrics["loop_stall_worst_us"] >= 400_000
     assert node.metrics["loop_stall_worst_us"] < 400_000

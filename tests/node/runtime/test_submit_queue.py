@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.driver import SUBMITTED_PER_PUMP
 from bitnexus.node.member.effects import Load
 from bitnexus.node.member.pending_submissions import Submission
+from bitnexus.node.member.submit_queue import SubmitQueue
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.runtime.futures import Waiters
-from bitnexus.node.runtime.loop import SUBMITTED_PER_PUMP
-from bitnexus.node.runtime.submit_queue import SubmitQueue
 from tests.node.runtime.test_loop_timers import TURNS, Gathering, running
 
 SIZE_BYTES = 10
@@ -153,7 +153,7 @@ async def test_a_pump_tells_of_a_new_leader_once():
             news = asyncio.create_task(loop.wait_leader_news())
             await some_turns()
             replica.raft.leader = leader
-            loop._pump_once()
+            loop._driver._pump_once()
             await some_turns()
 
             assert is_news == news.done()

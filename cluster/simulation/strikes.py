@@ -1,8 +1,7 @@
-"""What each kind of fault of a plan does to a simulated cluster, and how it is taken back.
+"""Injects each kind of fault into a simulated cluster.
 
-A strike does its work and gives the way to undo it, which is taken once, whatever happened since.
-Kinds that have no row in `STRIKES` need real processes. Relies on the machines and the network to
-do as they are told.
+A strike applies one fault and returns a function that undoes it. The nemesis calls that function
+exactly once. A strike raises SkippedError if it cannot apply its fault at this moment.
 """
 
 from __future__ import annotations
@@ -12,10 +11,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.chaos.fault_context import SkippedError, pairs_of, pick
 from bitnexus.cluster.chaos.kinds import FaultKind
-from bitnexus.cluster.simulation.disk import Room
+from bitnexus.cluster.simulation.disk import SLOW_SAVE_US, Room
 from bitnexus.cluster.simulation.faults import BOUNDARIES, MICROS_PER_SECOND, Fault
 from bitnexus.cluster.simulation.machine import Cluster
 from bitnexus.cluster.simulation.network import Hindrance
+from bitnexus.cluster.simulation.plans import RandomInjection, name_of
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.ready import Role
 
@@ -27,40 +27,57 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.administrator import Administrator
     from bitnexus.cluster.simulation.clients import Clients
     from bitnexus.cluster.simulation.machine import Machine
-    from bitnexus.cluster.simulation.nemesis import Nemesis
     from bitnexus.cluster.simulation.network import Link
+    from bitnexus.cluster.simulation.supervisor import Supervisor
+
+    Undo = Callable[[], None]
+    Strike = Callable[["Stage", Injection], Undo]
 
 GRACE_US: Final = 100_000
-"""What a node takes to stop in order, its leadership handed over."""
+"""How long a graceful shutdown takes, including the leadership transfer."""
 RESTART_US: Final = 300_000
-LOOK_US: Final = 50_000
+POLL_US: Final = 50_000
 RESET_US: Final = 5_000
-"""How long nothing passes where a connection was reset."""
+"""How long a link stays down after a connection reset."""
 SHORTEST_LIFE_US: Final = 50_000
+MAX_DAMAGED: Final = 12
+"""The most blocks that one fault damages."""
+MAX_MEMBERS: Final = 7
+
+
+class Injector(Protocol):
+    """The part of the nemesis that strikes use."""
+
+    is_over: bool
+    supervisor: Supervisor
+
+    def on_change(self, leader: Machine, member: bytes) -> None: ...
 
 
 class Stage(Cluster, Protocol):
-    """The cluster with those who act on it: all that a fault may reach."""
+    """The cluster with its clients, nemesis and administrator."""
 
     clients: Clients
-    nemesis: Nemesis
     administrator: Administrator
+
+    @property
+    def nemesis(self) -> Injector: ...
 
 
 # Processes
 
 
-def kill(world: Stage, injection: Injection) -> Callable[[], None]:
-    """All in one moment; they are down until the end."""
+def kill(world: Stage, injection: Injection) -> Undo:
+    """Crash all targets at once, and keep them down."""
     victims = _victims(world, injection, injection.random)
     for victim in victims:
         world.nemesis.supervisor.hold(victim)
-        _crash(victim, FaultKind.KILL)
+        _crash(victim, name_of(injection))
     return partial(_release, world, victims)
 
 
-def crash_loop(world: Stage, injection: Injection) -> Callable[[], None]:
-    """Each time again soon after the start, and at times in the midst of recovery."""
+def crash_loop(world: Stage, injection: Injection) -> Undo:
+    """Crash the targets repeatedly, soon after each start and sometimes during recovery."""
     random = injection.random
     victims = _victims(world, injection, random)
     times = round(injection.numbers["times"])
@@ -79,24 +96,36 @@ def crash_loop(world: Stage, injection: Injection) -> Callable[[], None]:
     return going.clear
 
 
-def pause(world: Stage, injection: Injection) -> Callable[[], None]:
-    """Nothing is done meanwhile; then everything comes at once."""
+def crash_at_boundary(world: Stage, injection: Injection) -> Undo:
+    """Crash the targets when they next reach a random `Boundary` of this kind of fault."""
+    assert isinstance(injection, RandomInjection)
+    random = injection.random
+    boundary = random.choice(BOUNDARIES[injection.fault])
+    for victim in _victims(world, injection, random):
+        if injection.fault is Fault.CRASH_IN_RECOVERY:
+            _crash(victim, injection.fault)
+        victim.crash_at = boundary
+    return _nothing
+
+
+def pause(world: Stage, injection: Injection) -> Undo:
+    """Suspend the targets. Their inputs queue up until they resume."""
     for victim in _victims(world, injection, injection.random):
         if victim.replica is not None:
             victim.pause(_micros(injection))
     return _nothing
 
 
-def stop(world: Stage, injection: Injection) -> Callable[[], None]:
-    """A leader hands over first; they are down until the end."""
+def stop(world: Stage, injection: Injection) -> Undo:
+    """Shut the targets down gracefully, and keep them down."""
     victims = _victims(world, injection, injection.random)
     for victim in victims:
         _stop(world, victim)
     return partial(_release, world, victims)
 
 
-def rolling_restart(world: Stage, injection: Injection) -> Callable[[], None]:
-    """Each in turn, the next one when the one before has caught up."""
+def rolling_restart(world: Stage, injection: Injection) -> Undo:
+    """Restart each target after the previous target has caught up."""
     waiting = _victims(world, injection, injection.random)
     held: list[Machine] = []
 
@@ -111,14 +140,14 @@ def rolling_restart(world: Stage, injection: Injection) -> Callable[[], None]:
         if victim in held:
             held.remove(victim)
             world.nemesis.supervisor.release(victim)
-            look(victim, world.watch.committed[-1].index)
+            poll(victim, world.watch.committed[-1].index)
 
-    def look(victim: Machine, index: int) -> None:
+    def poll(victim: Machine, index: int) -> None:
         is_back = victim.replica is not None and victim.replica.applied_index >= index
         if is_back or not victim.in_service:
             next_one()
         elif not world.nemesis.is_over:
-            world.queue.after(LOOK_US, partial(look, victim, index))
+            world.queue.after(POLL_US, partial(poll, victim, index))
 
     def undo() -> None:
         waiting.clear()
@@ -129,7 +158,7 @@ def rolling_restart(world: Stage, injection: Injection) -> Callable[[], None]:
     return undo
 
 
-def clock_step(world: Stage, injection: Injection) -> Callable[[], None]:
+def clock_step(world: Stage, injection: Injection) -> Undo:
     step_us = int(injection.numbers["step_s"] * MICROS_PER_SECOND)
     victims = _victims(world, injection, injection.random)
 
@@ -141,8 +170,11 @@ def clock_step(world: Stage, injection: Injection) -> Callable[[], None]:
     return partial(step, -step_us)
 
 
-def disk_full(world: Stage, injection: Injection) -> Callable[[], None]:
-    """There is no room until the end: for blocks, or for less than that too."""
+# Disks
+
+
+def disk_full(world: Stage, injection: Injection) -> Undo:
+    """Fill the targets' disks to a random level."""
     random = injection.random
     victims = _victims(world, injection, random)
     room = random.choice(list(Room)[1:])
@@ -155,17 +187,41 @@ def disk_full(world: Stage, injection: Injection) -> Callable[[], None]:
     return partial(fill, Room.PLENTY)
 
 
+def stall_disk(world: Stage, injection: Injection) -> Undo:
+    """Delay the completion of every save until the fault ends."""
+    (victim,) = _victims(world, injection, injection.random)
+    victim.disk.stalled_until_us = world.queue.now_us + _micros(injection)
+    return _nothing
+
+
+def slow_disk(world: Stage, injection: Injection) -> Undo:
+    random = injection.random
+    (victim,) = _victims(world, injection, random)
+    victim.disk.save_us = random.randrange(SLOW_SAVE_US)
+    return victim.disk.quicken
+
+
+def corrupt_reads(world: Stage, injection: Injection) -> Undo:
+    """Make reads of some committed blocks return damaged bodies."""
+    random = injection.random
+    (victim,) = _victims(world, injection, random)
+    committed = range(1, min(victim.chain.hard_state.commit_index + 1, victim.chain.last_index))
+    damaged = random.sample(committed, min(len(committed), random.randrange(1, MAX_DAMAGED)))
+    victim.chain.damaged.update(damaged)
+    return partial(victim.disk.repair, damaged)
+
+
 # The network
 
 
-def cut(world: Stage, injection: Injection) -> Callable[[], None]:
+def cut(world: Stage, injection: Injection) -> Undo:
     links = _links(world, injection)
     world.network.cut(links)
     return partial(world.network.mend, links)
 
 
-def flap(world: Stage, injection: Injection) -> Callable[[], None]:
-    """Off and on, in turns of `every_s`."""
+def flap(world: Stage, injection: Injection) -> Undo:
+    """Cut and restore the links alternately, every `every_s`."""
     links = _links(world, injection)
     is_cut = False
 
@@ -174,7 +230,7 @@ def flap(world: Stage, injection: Injection) -> Callable[[], None]:
         (world.network.mend if is_cut else world.network.cut)(links)
         is_cut = not is_cut
 
-    stop_turning = _again_and_again(world, injection, turn)
+    stop_turning = _repeat(world, injection, turn)
 
     def undo() -> None:
         stop_turning()
@@ -184,8 +240,11 @@ def flap(world: Stage, injection: Injection) -> Callable[[], None]:
     return undo
 
 
-def swizzle(world: Stage, injection: Injection) -> Callable[[], None]:
-    """Cut off one by one, and back one by one in another order."""
+def swizzle(world: Stage, injection: Injection) -> Undo:
+    """Isolate the targets one by one, then reconnect them in another order.
+
+    This is FoundationDB's "swizzle-clogging", which reaches rare states while only some are back.
+    """
     random = injection.random
     victims = _victims(world, injection, random)
     step_us = _micros(injection) // len(victims)
@@ -218,8 +277,8 @@ def swizzle(world: Stage, injection: Injection) -> Callable[[], None]:
     return undo
 
 
-def hinder(world: Stage, injection: Injection) -> Callable[[], None]:
-    """Everything arrives, and late; where a link is narrow, what does not fit is dropped."""
+def hinder(world: Stage, injection: Injection) -> Undo:
+    """Delay messages. A narrow link also drops the messages that exceed its queue."""
     links = _links(world, injection)
     numbers = injection.numbers
     hindrance = Hindrance(
@@ -232,8 +291,8 @@ def hinder(world: Stage, injection: Injection) -> Callable[[], None]:
     return partial(world.network.ease, hindrance)
 
 
-def reset_links(world: Stage, injection: Injection) -> Callable[[], None]:
-    """What is on its way is lost, and both ends hear that the connection broke; again and again."""
+def reset_links(world: Stage, injection: Injection) -> Undo:
+    """Repeatedly drop the messages in flight and report a broken connection to both ends."""
     links = _links(world, injection)
 
     def reset() -> None:
@@ -241,21 +300,21 @@ def reset_links(world: Stage, injection: Injection) -> Callable[[], None]:
         world.queue.after(RESET_US, partial(world.network.mend, links))
         by_number = {machine.number: machine for machine in world.machines}
         for one, other in links:
-            _tell(world, by_number[one], by_number[other])
+            _disconnect(world, by_number[one], by_number[other])
 
-    return _again_and_again(world, injection, reset)
+    return _repeat(world, injection, reset)
 
 
-def cut_clients(world: Stage, injection: Injection) -> Callable[[], None]:
-    """No answer comes from the targets, and no call reaches them unless answers alone are lost."""
+def cut_clients(world: Stage, injection: Injection) -> Undo:
+    """Drop the targets' responses to clients and, for `cut-clients`, the requests too."""
     victims = _victims(world, injection, injection.random)
     count = partial(_count, world, victims, is_calls=injection.kind is FaultKind.CUT_CLIENTS)
     count(1)
     return partial(count, -1)
 
 
-def reset_clients(world: Stage, injection: Injection) -> Callable[[], None]:
-    """For a moment after each reset no answer arrives: it belongs to a connection that is gone."""
+def reset_clients(world: Stage, injection: Injection) -> Undo:
+    """Repeatedly reset client connections, which drops the responses that follow each reset."""
     victims = _victims(world, injection, injection.random)
 
     def reset() -> None:
@@ -263,28 +322,27 @@ def reset_clients(world: Stage, injection: Injection) -> Callable[[], None]:
         again = partial(_count, world, victims, -1, is_calls=False)
         world.queue.after(GRACE_US, again)
 
-    return _again_and_again(world, injection, reset)
+    return _repeat(world, injection, reset)
 
 
 # Members
 
 
-def transfer(world: Stage, injection: Injection) -> Callable[[], None]:
-    """The leader is asked to hand over; that it cannot now is an answer, too."""
+def transfer(world: Stage, injection: Injection) -> Undo:
+    """Request a leadership transfer, which the leader may refuse."""
     leader = _leader(world)
     if leader is None:
-        raise SkippedError("nobody leads")
+        raise SkippedError("there is no leader")
     is_named = isinstance(injection.target, list) or injection.target in _names(world)
     victims = _victims(world, injection, injection.random) if is_named else []
     if not is_named:
-        _note(world, injection, f"{leader.name} to anybody")
+        _note(world, injection, f"{leader.name} to any voter")
     _transfer_leadership(world, leader, victims[0].member if victims else None)
     return _nothing
 
 
-def member_change(world: Stage, injection: Injection) -> Callable[[], None]:
-    sites = world.administrator.sites
-    spare = [site for site in sites if not site.is_wanted and not site.machine.in_service]
+def member_change(world: Stage, injection: Injection) -> Undo:
+    spare = world.administrator.spare_sites
     if not spare:
         raise SkippedError("there is no spare machine")
     _note(world, injection, f"{spare[0].machine.name} joins")
@@ -292,8 +350,29 @@ def member_change(world: Stage, injection: Injection) -> Callable[[], None]:
     return partial(world.administrator.retire, spare[0])
 
 
-def wipe(world: Stage, injection: Injection) -> Callable[[], None]:
-    """A disk is lost; where that would lose the quorum for good, it is not."""
+def random_member_change(world: Stage, injection: Injection) -> Undo:
+    """Have the administrator add, remove or move a member. The change is permanent."""
+    administrator, random, nodes = world.administrator, injection.random, world.scenario.nodes
+    sizes = world.scenario.stream("sizes")
+    fewest = min(nodes, sizes.choice((1, 2, 3, 3, 3)))
+    most = max(nodes, min(MAX_MEMBERS, nodes + sizes.randrange(3)))
+    wanted = [site for site in administrator.sites if site.is_wanted]
+    spare = administrator.spare_sites
+    idle = [site for site in wanted if administrator.is_at_rest(site)]
+    (change,) = random.choices(("move", "add", "remove"), weights=(15, 45, 40))
+    if change == "move" and idle:
+        administrator.move(random.choice(idle), restarts=random.randrange(3) > 0)
+    elif change == "add" and spare and len(wanted) < most:
+        administrator.enlist(random.choice(spare))
+    elif idle and len(wanted) > fewest:
+        leader = _leader(world) if injection.target == "leader" else None
+        leading = [site for site in idle if site.machine is leader]
+        administrator.retire(random.choice(leading or idle))
+    return _nothing
+
+
+def wipe(world: Stage, injection: Injection) -> Undo:
+    """Erase the target's disk, unless that would lose the quorum permanently."""
     (victim, *_) = _victims(world, injection, injection.random)
     if not world.watch.members.is_survivable({victim.member}):
         raise SkippedError("too many disks are gone")
@@ -303,7 +382,7 @@ def wipe(world: Stage, injection: Injection) -> Callable[[], None]:
     return _nothing
 
 
-STRIKES: Final[Mapping[FaultKind, Callable[[Stage, Injection], Callable[[], None]]]] = {
+STRIKES: Final[Mapping[FaultKind, Strike]] = {
     FaultKind.KILL: kill,
     FaultKind.CRASH_LOOP: crash_loop,
     FaultKind.PAUSE: pause,
@@ -330,10 +409,27 @@ STRIKES: Final[Mapping[FaultKind, Callable[[Stage, Injection], Callable[[], None
     FaultKind.MEMBER_CHANGE: member_change,
     FaultKind.WIPE: wipe,
 }
+RANDOM_STRIKES: Final[Mapping[Fault, Strike]] = {
+    **dict.fromkeys(BOUNDARIES, crash_at_boundary),
+    Fault.DISK_STALL: stall_disk,
+    Fault.SLOW_DISK: slow_disk,
+    Fault.CORRUPT_READ: corrupt_reads,
+    Fault.MEMBER_CHANGE: random_member_change,
+}
+"""Random faults that scenario files cannot express, because real processes do not support them."""
 UNTIMED: Final = frozenset({FaultKind.ROLLING_RESTART})
-"""These end by themselves."""
+"""These faults ignore their duration and run to completion."""
 ONLY_REAL: Final = frozenset(FaultKind) - STRIKES.keys()
-"""PostgreSQL, which is not simulated, and two processes with one key: here it is one machine's."""
+"""Faults that are not simulated: those of PostgreSQL, and two processes with the same key."""
+
+
+def strike_for(injection: Injection) -> Strike:
+    """Return the function that injects a fault; raises SkippedError if there is none."""
+    if isinstance(injection, RandomInjection) and injection.fault in RANDOM_STRIKES:
+        return RANDOM_STRIKES[injection.fault]
+    if injection.kind in ONLY_REAL:
+        raise SkippedError("it needs real processes")
+    return STRIKES[injection.kind]
 
 
 def _names(world: Stage) -> tuple[str, ...]:
@@ -355,7 +451,7 @@ def _targets(world: Stage, injection: Injection, random: Random) -> tuple[str, .
 
 
 def _victims(world: Stage, injection: Injection, random: Random) -> list[Machine]:
-    """Whom a fault strikes now; raises SkippedError."""
+    """Select and trace the machines that a fault targets now; raises SkippedError."""
     names = _targets(world, injection, random)
     _note(world, injection, ", ".join(names))
     by_name = {machine.name: machine for machine in world.machines}
@@ -363,7 +459,7 @@ def _victims(world: Stage, injection: Injection, random: Random) -> list[Machine
 
 
 def _links(world: Stage, injection: Injection) -> list[Link]:
-    """The links between nodes that a fault closes now; raises SkippedError."""
+    """Select and trace the links that a fault affects now; raises SkippedError."""
     random = injection.random
     names = _targets(world, injection, random)
     pairs = pairs_of(injection, _names(world), names, random)
@@ -373,7 +469,7 @@ def _links(world: Stage, injection: Injection) -> list[Link]:
 
 
 def _note(world: Stage, injection: Injection, text: str) -> None:
-    world.trace.fault(world.queue.now_us, injection.kind, text)
+    world.trace.fault(world.queue.now_us, name_of(injection), text)
 
 
 def _micros(injection: Injection) -> int:
@@ -381,7 +477,7 @@ def _micros(injection: Injection) -> int:
 
 
 def _nothing() -> None:
-    """What ends by itself is not taken back."""
+    """Undo a fault that needs no undoing."""
 
 
 def _crash(victim: Machine, why: str) -> None:
@@ -409,31 +505,32 @@ def _stop(world: Stage, victim: Machine) -> None:
 
 def _transfer_leadership(world: Stage, leader: Machine, target: bytes | None) -> None:
     def ask(machine: Machine) -> None:
-        machine.advance()
         try:
-            machine.running.raft.transfer_leadership(target)
+            successor = machine.running.raft.transfer_leadership(target)
         except ChangeError as refusal:
             world.trace.coverage[f"transfers refused: {refusal.reason}"] += 1
+        else:
+            world.nemesis.on_change(machine, successor)
 
     leader.call(ask)
 
 
-def _tell(world: Stage, one: Machine, other: Machine) -> None:
-    """One end of a connection hears that it broke, and soon that there is a new one."""
+def _disconnect(world: Stage, one: Machine, other: Machine) -> None:
+    """Report a broken connection to `one`, and a new connection shortly afterwards."""
     if one.replica is None or other.member not in one.peers:
         return
     one.hint_unreachable(other.member)
-    back = partial(_tell_back, one, other, one.life)
+    back = partial(_reconnect, one, other, one.life)
     world.queue.after(RESET_US, back)
 
 
-def _tell_back(one: Machine, other: Machine, life: int) -> None:
+def _reconnect(one: Machine, other: Machine, life: int) -> None:
     if one.life == life:
         one.hint_reachable(other.member)
 
 
 def _count(world: Stage, victims: list[Machine], by: int, *, is_calls: bool) -> None:
-    """More or fewer faults close the way of calls and answers, or that of answers alone."""
+    """Adjust the number of faults that drop responses and, if `is_calls`, requests."""
     clients = world.clients
     for victim in victims:
         clients.unheard[victim.number] += by
@@ -441,10 +538,8 @@ def _count(world: Stage, victims: list[Machine], by: int, *, is_calls: bool) -> 
             clients.unreachable[victim.number] += by
 
 
-def _again_and_again(
-    world: Stage, injection: Injection, act: Callable[[], None]
-) -> Callable[[], None]:
-    """Do that now and every `every_s`, until the end."""
+def _repeat(world: Stage, injection: Injection, act: Callable[[], None]) -> Undo:
+    """Call `act` now and every `every_s`, until the fault is undone."""
     every_us = int(injection.numbers["every_s"] * MICROS_PER_SECOND)
     going = [True]
 

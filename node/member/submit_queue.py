@@ -1,7 +1,7 @@
-"""Holds clients' submissions until the loop gives them to the replica, and tells the node's load.
+"""Queues clients' submissions until the next pump, and reports the node's load.
 
-All that arrives within one turn of the loop is handed over together. What waits here counts as load
-like what the replica holds. Relies on `node.member.admission`, which judges that load.
+Submissions that arrive within one event-loop iteration reach the replica together. Queued
+submissions count as load, like the transactions that the replica holds.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ class SubmitQueue:
     """The submissions that the replica has not been given yet, oldest first."""
 
     def __init__(self, replica: Replica, admission: Admission) -> None:
-        """Starts empty."""
         self._replica = replica
         self._admission = admission
         self._waiting: list[Submission] = []

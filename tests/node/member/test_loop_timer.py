@@ -5,16 +5,16 @@ from types import SimpleNamespace
 import pytest
 
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.runtime.loop_timer import IDLE_US, WATCH_US, LoopTimer
+from bitnexus.node.member.loop_timer import IDLE_US, WATCH_US, LoopTimer
 
 
 class Sleeper:
     """A timer with its clock, and an event loop that runs only when it is told to."""
 
     def __init__(self):
-        self.now_us = self.pumps = 0
+        self.time_us = self.pumps = 0
         self.handles = {}
-        self.timer = LoopTimer(self.pump, clock_us=lambda: self.now_us)
+        self.timer = LoopTimer(self.pump, self)
 
     @property
     def due_us(self):
@@ -22,30 +22,28 @@ class Sleeper:
         (due_us,) = self.handles
         return due_us
 
-    def call_later(self, wait_s, callback):
-        """As an event loop does."""
-        due_us = self.now_us + round(wait_s * 1_000_000)
+    def now_us(self):
+        return self.time_us
+
+    def call_later(self, delay_us, callback):
+        due_us = self.time_us + delay_us
         self.handles[due_us] = callback
         return SimpleNamespace(cancel=lambda: self.handles.pop(due_us, None))
 
     def pump(self, *, has_applied=False):
         """Leaves nothing to do."""
         self.pumps += 1
-        self.timer.pumped(self.now_us, work_us=NEVER_US, has_applied=has_applied)
+        self.timer.pumped(self.time_us, work_us=NEVER_US, has_applied=has_applied)
 
     def sleep(self, *, late_us=0):
         """Until the timer calls."""
-        self.now_us = self.due_us + late_us
+        self.time_us = self.due_us + late_us
         self.handles.pop(self.due_us)()
 
 
 @pytest.fixture
-def sleeper(monkeypatch):
-    """At time 0; its timer is not set."""
-    sleeper = Sleeper()
-    event_loops = SimpleNamespace(get_running_loop=lambda: sleeper)
-    monkeypatch.setattr("bitnexus.node.runtime.loop_timer.asyncio", event_loops)
-    return sleeper
+def sleeper():
+    return Sleeper()
 
 
 @pytest.mark.parametrize(
@@ -62,7 +60,7 @@ def test_a_wait_is_rounded_up_to_whole_milliseconds(sleeper, work_us, due_us):
 
 
 def test_the_time_that_a_pump_took_is_not_slept_again(sleeper):
-    sleeper.now_us = 3_000
+    sleeper.time_us = 3_000
 
     sleeper.timer.pumped(0, work_us=5_000, has_applied=False)
 
@@ -73,20 +71,20 @@ def test_deferred_work_is_called_for_once(sleeper):
     """More of it does not put the call off, and after the pump the loop is idle again."""
     sleeper.timer.set(0, work_us=NEVER_US)
     sleeper.timer.defer()
-    sleeper.now_us = WATCH_US // 2
+    sleeper.time_us = WATCH_US // 2
     sleeper.timer.defer()
     assert WATCH_US == sleeper.due_us
 
     sleeper.sleep()
     sleeper.sleep()
 
-    assert (1, WATCH_US + IDLE_US) == (sleeper.pumps, sleeper.now_us)
+    assert (1, WATCH_US + IDLE_US) == (sleeper.pumps, sleeper.time_us)
 
 
 def test_a_pump_without_a_block_does_not_end_the_close_watch(sleeper):
     """Most pumps of a busy loop apply nothing."""
     sleeper.pump(has_applied=True)
-    sleeper.now_us = WATCH_US // 2
+    sleeper.time_us = WATCH_US // 2
 
     sleeper.pump(has_applied=False)
 

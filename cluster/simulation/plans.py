@@ -1,0 +1,130 @@
+"""Builds the fault plans that the nemesis runs: from a scenario file, or drawn from a profile.
+
+Each kind of random fault has its own random stream, so excluding one kind does not change the
+faults of the others. `campaign.shrink` depends on that.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from bitnexus.cluster.chaos.kinds import FaultKind
+from bitnexus.cluster.chaos.scenario import Injection, plan
+from bitnexus.cluster.simulation.faults import Fault, Scenario
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from random import Random
+
+    from bitnexus.cluster.chaos.scenario import Scenario as ScenarioFile
+
+MAX_CLIENTS: Final = 12
+"""More clients slow a run down and find nothing new."""
+MINUTE_S: Final = 60
+ONE: Final = ("leader", "random")
+"""One node. Half of the time it is the leader, whose failure has the most consequences."""
+USUALLY_ONE: Final = (*ONE * 9, "majority", "all")
+"""One node, or sometimes several at once, as in a power failure."""
+
+
+class RandomInjection(Injection, frozen=True, kw_only=True):
+    """A fault that was drawn from a profile. `kind` is the closest kind in scenario files."""
+
+    fault: Fault
+
+
+@dataclass(frozen=True, slots=True)
+class Recipe:
+    """The choices and ranges from which one kind of random fault is drawn."""
+
+    kinds: tuple[FaultKind, ...]
+    targets: tuple[str, ...] = ONE
+    for_s: tuple[float, float] = (0.0, 0.0)
+    numbers: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    is_skewed: bool = False
+    """If True, short durations are much more likely than long durations."""
+
+    def draw(self, fault: Fault, at_s: float, random: Random) -> RandomInjection:
+        shortest_s, longest_s = self.for_s
+        if self.is_skewed:
+            for_s = shortest_s * (longest_s / shortest_s) ** (random.random() ** 2)
+        else:
+            for_s = random.uniform(shortest_s, longest_s)
+        return RandomInjection(
+            fault=fault,
+            number=0,
+            kind=random.choice(self.kinds),
+            at_s=at_s,
+            for_s=for_s,
+            target=random.choice(self.targets),
+            direction="out" if random.getrandbits(1) else "in",
+            numbers={name: random.uniform(*limits) for name, limits in self.numbers.items()},
+            seed=random.getrandbits(64),
+        )
+
+
+_KILL: Final = (FaultKind.KILL,)
+_PAUSE: Final = (FaultKind.PAUSE,)
+_SIDE: Final = (*ONE, "minority", "majority")
+RECIPES: Final[Mapping[Fault, Recipe]] = {
+    Fault.CRASH_ONE: Recipe(_KILL, ONE, (0.02, 2.0)),
+    Fault.CRASH_AT_SAVE: Recipe(_KILL, USUALLY_ONE),
+    Fault.CRASH_AT_COMMIT: Recipe(_KILL, USUALLY_ONE),
+    Fault.CRASH_AT_INDEX: Recipe(_KILL, USUALLY_ONE),
+    Fault.CRASH_IN_RECOVERY: Recipe(_KILL, USUALLY_ONE),
+    Fault.CRASH_MAJORITY: Recipe(_KILL, ("majority",), (0.02, 2.0)),
+    Fault.CRASH_ALL: Recipe(_KILL, ("all",), (0.02, 2.0)),
+    Fault.PARTITION: Recipe((FaultKind.ISOLATE, FaultKind.SPLIT), _SIDE, (0.05, 6.0)),
+    Fault.ONE_WAY: Recipe((FaultKind.ONE_WAY,), _SIDE, (0.05, 4.0)),
+    Fault.LINK: Recipe((FaultKind.CUT_LINK,), ("random",), (0.05, 8.0)),
+    Fault.FLAP: Recipe((FaultKind.FLAP,), _SIDE, (1.0, 5.0), {"every_s": (0.05, 0.5)}),
+    Fault.SWIZZLE: Recipe((FaultKind.SWIZZLE,), ("minority", "majority", "all"), (1.0, 4.0)),
+    Fault.SLOW_NETWORK: Recipe(
+        (FaultKind.SLOW_LINKS,), ("all",), (0.3, 8.0), {"jitter_ms": (2.0, 150.0)}
+    ),
+    Fault.PAUSE: Recipe(_PAUSE, ONE, (0.1, 30.0), is_skewed=True),
+    Fault.DISK_STALL: Recipe(_PAUSE, ("random",), (0.1, 4.0)),
+    Fault.SLOW_DISK: Recipe(_PAUSE, ("random",), (0.0, 6.0)),
+    Fault.FULL_DISK: Recipe((FaultKind.DISK_FULL,), USUALLY_ONE, (0.2, 6.0)),
+    Fault.CORRUPT_READ: Recipe((FaultKind.WIPE,), ("random",), (0.3, 8.0)),
+    Fault.CLOCK_STEP: Recipe(
+        (FaultKind.CLOCK_STEP,), ("random",), (1.0, 30.0), {"step_s": (-3600.0, 3600.0)}
+    ),
+    Fault.MEMBER_CHANGE: Recipe((FaultKind.MEMBER_CHANGE,)),
+    Fault.TRANSFER: Recipe((FaultKind.TRANSFER,), ("none", "node1", "node2", "node3")),
+    Fault.WIPED_DISK: Recipe((FaultKind.WIPE,), (*ONE, "random")),
+}
+
+
+def random_plan(scenario: Scenario) -> Iterator[RandomInjection]:
+    """Draw the faults of the scenario's profile, each kind as a Poisson process."""
+    for fault, per_minute in scenario.rates().items():
+        if fault in RECIPES and per_minute > 0.0:
+            random, at_s = scenario.stream(f"nemesis {fault}"), 0.0
+            while (at_s := at_s + random.expovariate(per_minute / MINUTE_S)) < scenario.seconds:
+                yield RECIPES[fault].draw(fault, at_s, random)
+
+
+def name_of(injection: Injection) -> Fault | FaultKind:
+    """Return the name under which a fault is traced and counted."""
+    return injection.fault if isinstance(injection, RandomInjection) else injection.kind
+
+
+def from_file(file: ScenarioFile, *, seed: int, source: str) -> Scenario:
+    """Return the run that injects a file's faults; `source` is its name on the command line.
+
+    The file's workloads set only the number of clients. The simulator has its own workload.
+    """
+    clients = sum(workload.clients for workload in file.workloads)
+    return Scenario(
+        seed=seed,
+        nodes=file.nodes,
+        seconds=file.duration_s,
+        profile="calm",
+        clients=min(MAX_CLIENTS, clients),
+        plan=plan(msgspec.structs.replace(file, seed=seed)),
+        source=source,
+    )

@@ -1,0 +1,117 @@
+"""Wakes a member's driver when work is due, and measures how late the event loop runs.
+
+There is one timer and no periodic tick. Between deadlines the timer fires only to detect stalls:
+every `WATCH_US` while blocks arrive, and every `IDLE_US` otherwise. Times are microseconds of the
+monotonic clock.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+from bitnexus.consensus.ready import NEVER_US
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+WATCH_US: Final = 10_000
+"""The interval while blocks arrive. It is also the longest delay of deferred work."""
+IDLE_US: Final = 120_000
+"""The interval without blocks. Heartbeats arrive more often, so it rarely causes a wake-up."""
+MICROS_PER_MILLI: Final = 1_000
+
+
+class Timer(Protocol):
+    """A scheduled callback."""
+
+    def cancel(self) -> None:
+        """Prevent the callback from running."""
+
+
+class Scheduler(Protocol):
+    """Clocks and callbacks of an event loop, real or simulated."""
+
+    def now_us(self) -> int:
+        """Read the monotonic clock."""
+
+    def wall_us(self) -> int:
+        """Read the wall clock."""
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        """Run a callback in the next event-loop iteration."""
+
+    def call_later(self, delay_us: int, callback: Callable[[], None]) -> Timer:
+        """Run a callback after a delay."""
+
+
+class LoopTimer:
+    """The timer of a member's driver."""
+
+    def __init__(self, on_due: Callable[[], None], scheduler: Scheduler) -> None:
+        """`on_due` runs when work is due, and must lead to a call of `pumped`."""
+        self._on_due = on_due
+        self._scheduler = scheduler
+        self._work_us = NEVER_US
+        """The replica's next deadline."""
+        self.has_deferred_work = False
+        """True if the timer must cause a pump the next time it fires; see `defer`."""
+        self._is_busy = False
+        """True if a block was applied since the timer last fired."""
+        self._handle: Timer | None = None
+        self._due_us = NEVER_US
+        """When `_handle` should fire."""
+        self._worst_stall_us = 0
+
+    def set(self, now_us: int, *, work_us: int) -> None:
+        """Set the replica's next deadline."""
+        self._work_us = work_us
+        self._arm(now_us)
+
+    def pumped(self, now_us: int, *, work_us: int, has_applied: bool) -> None:
+        """Set the next deadline after a pump, which has also done the deferred work."""
+        self.has_deferred_work = False
+        self._is_busy |= has_applied
+        self.set(now_us, work_us=work_us)
+
+    def defer(self) -> None:
+        """Request a pump within `WATCH_US`, for work that no client waits for."""
+        if not self.has_deferred_work:
+            self.has_deferred_work = True
+            self._arm(self._scheduler.now_us())
+
+    def cancel(self) -> None:
+        """Prevent the timer from firing."""
+        if self._handle is not None:
+            self._handle.cancel()
+
+    def note_stall(self, now_us: int) -> None:
+        """Record a stall if the timer should already have fired."""
+        if now_us > self._due_us:
+            self._worst_stall_us = max(self._worst_stall_us, now_us - self._due_us)
+            self._due_us = now_us  # count each stall once
+
+    def take_worst_stall_us(self) -> int:
+        """Return and reset the longest stall. Only the time beyond the planned sleep counts."""
+        worst_us, self._worst_stall_us = self._worst_stall_us, 0
+        return worst_us
+
+    def _arm(self, now_us: int) -> None:
+        is_busy = self._is_busy or self.has_deferred_work
+        due_us = min(self._work_us, now_us + (WATCH_US if is_busy else IDLE_US))
+        if is_busy and self._due_us <= due_us:
+            return  # an early wake-up costs less than replacing the handle for every block
+        self.cancel()
+        now_us = self._scheduler.now_us()  # the caller's time is already stale
+        # Round up: uvloop rounds to the nearest millisecond, and would fire repeatedly until due.
+        wait_us = max(1, -((now_us - due_us) // MICROS_PER_MILLI)) * MICROS_PER_MILLI
+        self._due_us = now_us + wait_us
+        self._handle = self._scheduler.call_later(wait_us, self._call)
+
+    def _call(self) -> None:
+        now_us = self._scheduler.now_us()
+        self.note_stall(now_us)
+        self._due_us, self._is_busy = NEVER_US, False
+        if self.has_deferred_work or now_us >= self._work_us:
+            self._on_due()
+        else:
+            self._arm(now_us)
