@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.api.answers import history_item, time_text
-from bitnexus.node.api.authorization import refuse_held
-from bitnexus.node.api.problems import ProblemKind, fault_error
+from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import Text
 from bitnexus.node.api.reply import encode_json
 from bitnexus.node.api.shapes import FilteredBlock
@@ -69,9 +68,13 @@ def read_filter(asked: Asked) -> TransactionFilter | None:
     """Return the filter of a request, or None for whole blocks. Raises ProblemError."""
     prefix, kind = asked.query.text("user_prefix"), asked.query.text("kind")
     if prefix is None and kind is None:
-        detail = "whole blocks contain all users. Set user_prefix, which may be empty, or kind"
-        refuse_held(asked.client, detail)
-        return None
+        if asked.client.users is None:
+            return None
+        detail = (
+            f"{asked.client.name} is scoped to some users, but whole blocks contain all users. "
+            "Set user_prefix, which may be empty, or kind. In Python, use filtered_events"
+        )
+        raise ProblemError(make_problem(ProblemKind.FORBIDDEN, detail))
     if asked.query.choice("transactions") == "false":
         detail = "must be true if user_prefix or kind is set"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.transactions", detail)
