@@ -108,9 +108,8 @@ async def test_a_call_that_tells_of_all_users_is_refused(http, route):
 @pytest.mark.asyncio
 async def test_the_refusal_of_a_stream_or_a_block_names_the_reason(http):
     for path in ("events", "events?transactions=false"):
-        assert "Set user_prefix" in forbidden(
-            await http.get(f"/api/v1/ledger/{path}", headers=HELD)
-        )
+        response = await http.get(f"/api/v1/ledger/{path}", headers=HELD)
+        assert "Set user_prefix" in problem_of(response, 403, "forbidden")["detail"]
     for path in ("blocks", "blocks/latest", "blocks/0"):
         detail = forbidden(await http.get(f"/api/v1/ledger/{path}", headers=HELD))
         assert "this call tells of all" in detail
