@@ -2,6 +2,8 @@
 
 import pytest
 
+from bitnexus.node.client.retrying import Nodes
+from tests.node.scripted_node import SCRIPTED_URLS
 from tests.postgres_fixture import chain, database, postgres
 
 __all__ = ["chain", "database", "postgres"]
@@ -11,3 +13,15 @@ __all__ = ["chain", "database", "postgres"]
 def long_timeout(monkeypatch):
     """Let a client ask no second node because this machine is busy: each is a ledger of its own."""
     monkeypatch.setattr("bitnexus.node.client.retrying.SILENCE_S", 60.0)
+
+
+@pytest.fixture(autouse=True)
+def no_cluster_check_of_scripted_nodes(monkeypatch):
+    """Skip the cluster check of scripted nodes, because it would race their short timeouts."""
+    check = Nodes._check_cluster
+
+    async def check_other_nodes(nodes, url, attempt_s):
+        if url not in SCRIPTED_URLS:
+            await check(nodes, url, attempt_s)
+
+    monkeypatch.setattr(Nodes, "_check_cluster", check_other_nodes)

@@ -48,6 +48,8 @@ class Seen:
 
 
 Step = Answer | HangUp | Silence
+SCRIPTED_URLS = set()
+"""The running scripted nodes. `conftest` turns the client's cluster check off for these URLs."""
 
 
 class ScriptedNode:
@@ -62,9 +64,11 @@ class ScriptedNode:
     async def __aenter__(self):
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        SCRIPTED_URLS.add(self.url)
         return self
 
     async def __aexit__(self, kind, error, trace):
+        SCRIPTED_URLS.discard(self.url)
         self._server.close()
         for writer in self._writers:
             writer.close()
@@ -80,9 +84,6 @@ class ScriptedNode:
             method, target, _ = request_line.split(" ")
             if target == "/livez":  # what a client asks before it sends a change
                 writer.write(_encode(Answer(200)))
-                continue
-            if target == "/api/v1/cluster":  # a client's first request checks the cluster id
-                writer.write(_encode(Answer(200, {"cluster_id": "ab" * 32})))
                 continue
             self.seen.append(Seen(method, target, body))
             step = self._script.pop(0)

@@ -201,7 +201,12 @@ def test_comma_in_a_password_does_not_split_the_url():
     ],
 )
 @pytest.mark.parametrize(
-    "call", [pay, lambda one: next(one.events()), lambda one: one.remove_member("node2")]
+    "call",
+    [
+        lambda one: pay(one, timeout_s=0.05),
+        lambda one: next(one.events()),
+        lambda one: one.remove_member("node2"),
+    ],
 )
 def test_errors_hide_the_password_of_a_url(template, call):
     url = template.format(NOWHERE)
