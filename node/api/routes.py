@@ -488,7 +488,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     _open_route(
         "/readyz",
         "readReady",
-        "Whether a leader is known and this node has applied what is committed",
+        "Whether this node has a leader, is up to date and has no stalled dependency",
         read_ready,
         (Answer(200, "It is ready", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
     ),
