@@ -19,7 +19,7 @@ from typing import Final
 
 import structlog
 
-from bitnexus.node.cli.errors import printable
+from bitnexus.node.printable import printable
 
 MAX_QUEUED_CHARACTERS: Final = 1 << 20
 EXIT_TIMEOUT_S: Final = 5.0

@@ -25,6 +25,13 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 LAYERS: Final = ("consensus", "storage", "node", "cluster", "tools")
 """Each may import itself and what stands before it."""
 
+NODE_ORDER: Final = (
+    "printable allocator amounts rights outcomes json_types aio limits files client_keys config "
+    "identity file_modes access log input member index peers bootstrap proofs startup_repair "
+    "runtime api http zmq_port client offline imports cli __main__"
+).split()
+"""The directories and modules of node/. Each may import only itself and those before it."""
+
 PACKAGE: Final = "bitnexus"
 """What the layers are imported from; only `tools` is not installed."""
 
@@ -139,6 +146,22 @@ def import_direction(source: Source) -> list[str]:
         source.at(each.line, f"{source.layer}/ may not import {each.module}")
         for each in imports_of(source, source.nodes)
         if each.layer in forbidden
+    ]
+
+
+def node_import_order(source: Source) -> list[str]:
+    """Within node/, imports follow NODE_ORDER, also in functions and for the type checker."""
+    own = source.module.split(".")[2:3]
+    if source.layer != "node" or not own:
+        return []
+    if own[0] not in NODE_ORDER:
+        return [source.at(1, f"add {own[0]} to NODE_ORDER")]
+    later = NODE_ORDER[NODE_ORDER.index(own[0]) + 1 :]
+    return [
+        source.at(each.line, f"node/{own[0]} may not import node/{name}")
+        for each in imports_of(source, source.nodes)
+        for name in later
+        if f"{each.module}.{each.name}.".startswith(f"{PACKAGE}.node.{name}.")
     ]
 
 

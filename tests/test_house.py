@@ -124,6 +124,20 @@ def test_no_circle_of_imports() -> None:
     expect_none(house_rules.import_circles(sources()))
 
 
+@pytest.mark.parametrize(
+    ("path", "text", "expected"),
+    [
+        ("node/http/a.py", "from bitnexus.node.api import shapes", None),
+        ("node/api/a.py", "from bitnexus.node.http import server", "may not import node/http"),
+        ("node/config.py", "def f():\n from bitnexus.node import cli", "may not import node/cli"),
+        ("node/new/a.py", "", "add new to NODE_ORDER"),
+    ],
+)
+def test_an_import_against_the_order_of_node_is_found(path, text, expected):
+    breaches = house_rules.node_import_order(Source(path, text))
+    assert [True] * bool(expected) == [expected in breach for breach in breaches]
+
+
 def test_nothing_is_left_unfinished() -> None:
     """No text of the project holds a mark for work that somebody meant to do later."""
     texts = [path for path in files_under(ROOT) if path.suffix in TEXT_SUFFIXES]

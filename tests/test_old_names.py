@@ -21,17 +21,6 @@ assert node.client.Receipt is bitnexus.Receipt
 assert (ConflictError, LedgerClient) == (bitnexus.ConflictError, bitnexus.LedgerClient)
 assert (Node, load_config) == (bitnexus.Node, bitnexus.load_config)
 """
-ANY_MODULE = """
-from consensus.payload import InvalidTransactionError
-from node.client_errors import ConflictError
-from storage import errors
-from storage.chain import ChainStore
-import bitnexus
-from bitnexus.storage.chain.rows import StoredHeader
-assert ConflictError is bitnexus.ConflictError
-assert InvalidTransactionError is bitnexus.InvalidTransactionError
-assert errors.StorageError is bitnexus.StorageError
-"""
 
 
 def run(folder: Path, *arguments: str) -> tuple[int, str]:
@@ -53,12 +42,6 @@ def test_old_imports_lead_to_the_same_objects(tmp_path: Path) -> None:
         assert status == 0, said
         assert ":2: DeprecationWarning: node.client is bitnexus.node.client.ledger now" in said
         assert ":4: DeprecationWarning: node.server is bitnexus.node.runtime.node now" in said
-
-
-def test_every_old_name_works_in_a_checkout() -> None:
-    status, said = run(ROOT, "-c", ANY_MODULE)
-    assert status == 0, said
-    assert "consensus.payload is bitnexus.consensus.payload now" in said
 
 
 @pytest.mark.parametrize("program", ["node", "cluster", "cluster.bench.guard"])

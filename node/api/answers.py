@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 import msgspec
 from msgspec import UNSET
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
         Verdict,
     )
     from bitnexus.node.runtime.administration import MadeChange
-    from bitnexus.node.zmq_port.messages import Recorded
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _POSITION_TEXTS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
@@ -56,7 +55,22 @@ def hash_text(raw: bytes) -> str:
     return raw.hex()
 
 
-def receipt_answer(receipt: Receipt | Recorded) -> shapes.Receipt:
+class _ReceiptFields(Protocol):
+    """A receipt of the node, or of the client port."""
+
+    @property
+    def id(self) -> bytes: ...
+    @property
+    def index(self) -> int: ...
+    @property
+    def position(self) -> int: ...
+    @property
+    def block_hash(self) -> bytes: ...
+    @property
+    def timestamp_us(self) -> int: ...
+
+
+def receipt_answer(receipt: _ReceiptFields) -> shapes.Receipt:
     """Return a receipt as it is sent."""
     return shapes.Receipt(
         id=uuid_text(receipt.id),

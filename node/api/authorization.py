@@ -15,8 +15,8 @@ from bitnexus.consensus.block import decode_transaction, transaction_ids
 from bitnexus.node.access import ANYBODY, Client, Users
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
-from bitnexus.node.api.shapes import Shape
 from bitnexus.node.input.references import id_of_reference, is_uuid8
+from bitnexus.node.json_types import Shape
 from bitnexus.node.outcomes import ReceiptStatus, TransactionState
 from bitnexus.node.rights import Right
 

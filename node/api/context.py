@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeAlias
 
 from bitnexus.node.api.asked import Asked
+from bitnexus.node.api.decode_limiter import Bodies
 from bitnexus.node.api.reply import Reply, StreamReply
-from bitnexus.node.http.body_turns import Bodies
-from bitnexus.node.http.counted_turns import Turns
-from bitnexus.node.http.fair_turns import FairSlots, FairTurns
+from bitnexus.node.limits.counted_turns import Turns
+from bitnexus.node.limits.fair_turns import FairSlots, FairTurns
 
 if TYPE_CHECKING:
     from bitnexus.node.api.events import EventFeed

@@ -47,8 +47,8 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.query import Choice
 from bitnexus.node.api.reply import StreamReply, encode_json
-from bitnexus.node.http.connection_limits import ConnectionLimit
-from bitnexus.node.http.counted_turns import Turns
+from bitnexus.node.limits.connection_limits import ConnectionLimit
+from bitnexus.node.limits.counted_turns import Turns
 from bitnexus.node.outcomes import LedgerError, NoLeaderError
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from bitnexus.node.api.shapes import Hash, Index, Position, Shape, TransactionId
+from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
 
 Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$", description="Bytes in hex")]
 Size = Annotated[

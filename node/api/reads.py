@@ -43,12 +43,12 @@ from bitnexus.node.api.query import Choice, Parameter, Query, Text, Whole
 from bitnexus.node.api.reply import Reply, encode_json, json_reply
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
-from bitnexus.node.http.fair_turns import NoSlotError
+from bitnexus.node.api.totals import Totals
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.user_names import spelling_fault
 from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.limits.fair_turns import NoSlotError
 from bitnexus.node.outcomes import HistoryRow, Selection
-from bitnexus.node.totals import Totals
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
     from bitnexus.node.api.context import ApiContext, Asked
-    from bitnexus.node.http.fair_turns import FairSlots
+    from bitnexus.node.limits.fair_turns import FairSlots
     from bitnexus.node.outcomes import ReceiptStatus
     from bitnexus.node.runtime.node import Node
 

@@ -15,27 +15,20 @@ from msgspec import UNSET, Meta, UnsetType
 
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES, ChangeRefusal
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
+from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
 
 MAX_TIMEOUT_MS: Final = 60_000
 """The longest a call may ask a node to wait."""
 
-_HASH = Meta(pattern="^[0-9a-f]{64}$", description="32 bytes in hex")
 _TIME = Meta(
     description="RFC 3339, in UTC, with microseconds", extra_json_schema={"format": "date-time"}
 )
-_ID = Meta(description="The transaction's id", extra_json_schema={"format": "uuid"})
 _KEY = Meta(
     min_length=1,
     description="An idempotency key. The id is derived from `user_id` and this key",
 )
-_INDEX = Meta(ge=0, description="A block's place in the chain; genesis is 0")
-_POSITION = Meta(ge=0, description="The place within the block, from 0")
 
-Hash = Annotated[str, _HASH]
 Time = Annotated[str, _TIME]
-TransactionId = Annotated[str, _ID]
-Index = Annotated[int, _INDEX]
-Position = Annotated[int, _POSITION]
 UserId = Annotated[
     str, Meta(min_length=1, description=f"Whose it is: 1 to {MAX_USER_ID_BYTES} bytes of UTF-8")
 ]
@@ -58,10 +51,6 @@ Address = Annotated[
 ChangeReason = Annotated[
     str, Meta(description=f"Why a change is not made: {', '.join(ChangeRefusal)}")
 ]
-
-
-class Shape(msgspec.Struct, frozen=True, kw_only=True):
-    """Base of the shapes. A reader ignores members it does not know."""
 
 
 class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -149,7 +138,7 @@ class BatchAnswer(Shape, frozen=True, kw_only=True):
 class BatchRefusal(Problem, frozen=True, kw_only=True, omit_defaults=True):
     """A problem that every transaction of a batch has, with the problem of each."""
 
-    receipts: list[Problem] = []
+    receipts: list[Problem] = []  # noqa: RUF012 - msgspec copies it
 
 
 class RecordedTransaction(Shape, frozen=True, kw_only=True):

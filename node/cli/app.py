@@ -399,12 +399,3 @@ def node_recover(
         as_json=as_json,
         ignores_postgres=ignore_postgres,
     )
-
-
-def main() -> None:
-    """Run the command line and leave the process with its exit code."""
-    app(prog_name="python -m bitnexus.node.cli.app")
-
-
-if __name__ == "__main__":
-    main()

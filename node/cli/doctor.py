@@ -35,8 +35,8 @@ from bitnexus.node.config import (
     load_config,
     split_address,
 )
-from bitnexus.node.credentials import read_clients
-from bitnexus.node.files.modes import open_files
+from bitnexus.node.file_modes import open_files
+from bitnexus.node.http.credentials import read_clients
 from bitnexus.node.http.listening import ListenError, listen
 from bitnexus.node.http.tls import tls_context
 from bitnexus.node.identity import IdentityError

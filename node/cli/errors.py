@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from enum import IntEnum, unique
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.printable import printable
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from types import FrameType
@@ -235,12 +237,3 @@ def cleaning_up() -> Iterator[None]:
 def print_error(message: str) -> None:
     """Write one line on stderr."""
     sys.stderr.write(f"error: {printable(' '.join(message.split()))}\n")
-
-
-def printable(text: str) -> str:
-    """The text with what a terminal might obey written as an escape: others may have chosen it."""
-    if text.isprintable():
-        return text
-    return "".join(
-        one if one.isprintable() else one.encode("unicode_escape").decode() for one in text
-    )

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.consensus.block import InvalidBlockError, check_content
 from bitnexus.node.api.answers import time_text
 from bitnexus.node.cli.calls import open_client
-from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, error_text, printable
+from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, error_text
 from bitnexus.node.cli.output import counted, progress_bar, tell
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
@@ -36,6 +36,7 @@ from bitnexus.node.offline.chain_builder import ChainRefusedError
 from bitnexus.node.offline.export import ExportError, StoredSource, What, export
 from bitnexus.node.offline.export_proof import proof_path
 from bitnexus.node.offline.freshness import wait_until_current
+from bitnexus.node.printable import printable
 from bitnexus.storage.errors import StoreMissingError
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from unicodedata import combining, east_asian_width
 
 import msgspec
 
-from bitnexus.node.cli.errors import printable
+from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence

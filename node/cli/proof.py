@@ -219,7 +219,7 @@ def head_get(
 
     It is C2SP tlog-checkpoint text and commits to every block so far: keep it.
     """
-    from bitnexus.node.proofs.kept_head import latest_head
+    from bitnexus.node.client.kept_head import latest_head
 
     known = known_cluster(genesis, cluster_id)
     proved = nodes.call(lambda ledger: latest_head(ledger, cluster_id=known))
@@ -248,7 +248,7 @@ def head_verify(
 
     Exits with code 19 where it was changed or cut, or is another ledger's.
     """
-    from bitnexus.node.proofs.kept_head import KeptHeadError, check_kept_head
+    from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head
     from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
 
     known = known_cluster(genesis, cluster_id)

@@ -21,7 +21,6 @@ from bitnexus.node.cli.errors import (
     ExitCode,
     cleaning_up,
     postgres_errors,
-    printable,
 )
 from bitnexus.node.cli.files import naming
 from bitnexus.node.cli.init import (
@@ -41,6 +40,7 @@ from bitnexus.node.offline.backup import (
     open_to_read,
 )
 from bitnexus.node.offline.chain_builder import ChainBuilder, ChainRefusedError, Head, roster_of
+from bitnexus.node.printable import printable
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 

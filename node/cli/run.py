@@ -30,8 +30,8 @@ from bitnexus.node.cli.errors import (
 )
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.config import load_config, split_address
-from bitnexus.node.credentials import Credentials
 from bitnexus.node.files.file_systems import network_file_system
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.identity import load_identity
 from bitnexus.node.index.process_handle import IndexerFailedError
 from bitnexus.node.log import configure_log

@@ -7,13 +7,14 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from bitnexus.node.cli.calls import call
-from bitnexus.node.cli.errors import CommandError, ExitCode, printable
+from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.node_options import node_urls
 from bitnexus.node.cli.output import counted, say, write_json
 from bitnexus.node.files.text import TextFileError
 from bitnexus.node.imports.entries import Fault
 from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.lookups import read_rights
+from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator

@@ -465,7 +465,7 @@ class LedgerClient:
         They hold for all that is recorded through block `read_index`. `since`, `until` and `kind`
         are those of `transactions`.
         """
-        from bitnexus.node.totals import Totals
+        from bitnexus.node.api.totals import Totals
 
         parameters = {"limit": str(_ADDED_AT_ONCE), "consistency": consistency}
         parameters |= _selected(since, until, kind)

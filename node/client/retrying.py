@@ -17,7 +17,7 @@ import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.api.problem_kinds import CLUSTER_ID_HEADER, TYPE_PREFIX, ProblemKind
-from bitnexus.node.api.shapes import MAX_TIMEOUT_MS, Hash, Problem
+from bitnexus.node.api.shapes import MAX_TIMEOUT_MS, Problem
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.errors import UnavailableError, UsageError
 from bitnexus.node.client.http import (
@@ -28,6 +28,7 @@ from bitnexus.node.client.http import (
     hide_passwords,
 )
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
+from bitnexus.node.json_types import Hash
 
 if TYPE_CHECKING:
     from collections.abc import (

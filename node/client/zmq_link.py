@@ -20,13 +20,13 @@ import zmq
 from zmq.utils import z85
 
 from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.node.aio.deadlines import Deadlines
+from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.client.http import quote_invalid_url
 from bitnexus.node.client.retrying import Waits
 from bitnexus.node.config import join_address
 from bitnexus.node.identity import IdentityError, curve_public_z85
 from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub
-from bitnexus.node.runtime.deadlines import Deadlines
-from bitnexus.node.runtime.failure_guard import FailureGuard
 from bitnexus.node.zmq_port.messages import (
     MAX_MESSAGE_BYTES,
     MAX_REQUESTS,

@@ -14,6 +14,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.aio.failure_guard import Guard
 from bitnexus.node.api.problems import (
     ProblemError,
     ProblemKind,
@@ -23,12 +24,11 @@ from bitnexus.node.api.problems import (
     problem_reply,
 )
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
-from bitnexus.node.http.buffer_limits import LEAST_BYTES_PER_S, is_too_slow
 from bitnexus.node.http.requests import ChunkedBody, check_beginning
 from bitnexus.node.http.responses import CLOSE, CONTINUE, KEEP_ALIVE
 from bitnexus.node.http.service import body_limit
 from bitnexus.node.http.work import INTERNAL, STOPPING
-from bitnexus.node.runtime.failure_guard import Guard
+from bitnexus.node.limits.buffer_limits import LEAST_BYTES_PER_S, is_too_slow
 
 if TYPE_CHECKING:
     from bitnexus.node.api.reply import Reply, StreamReply

@@ -14,13 +14,13 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
+from bitnexus.node.aio.futures import cancelled
 from bitnexus.node.api.problems import ProblemKind, make_problem, problem_reply
-from bitnexus.node.http.buffer_limits import source_of
 from bitnexus.node.http.connection import UNREAD_TIMEOUT_S, Connection
-from bitnexus.node.http.connection_limits import ConnectionLimit
-from bitnexus.node.http.counted_turns import Turns
 from bitnexus.node.http.responses import CLOSE
-from bitnexus.node.runtime.futures import cancelled
+from bitnexus.node.limits.buffer_limits import source_of
+from bitnexus.node.limits.connection_limits import ConnectionLimit
+from bitnexus.node.limits.counted_turns import Turns
 
 if TYPE_CHECKING:
     import socket

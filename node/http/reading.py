@@ -17,10 +17,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from bitnexus.node.http.fair_turns import TURN_S
+from bitnexus.node.limits.fair_turns import TURN_S
 
 if TYPE_CHECKING:
-    from bitnexus.node.http.fair_turns import FairTurns
+    from bitnexus.node.limits.fair_turns import FairTurns
 
 AT_WILL: Final = 256
 """Connections that the loop reads from at will: at worst from all of them in one turn."""

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S
 from bitnexus.node.config import join_address
 from bitnexus.node.http.authentication import Authentication
-from bitnexus.node.http.buffer_limits import unread_beyond
 from bitnexus.node.http.connection import Connection
 from bitnexus.node.http.handshakes import Handshakes
 from bitnexus.node.http.listening import Acceptor, listen
 from bitnexus.node.http.service import Service
 from bitnexus.node.http.sources import Sources
+from bitnexus.node.limits.buffer_limits import unread_beyond
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Iterable, Mapping
 
     from bitnexus.node.access import Client
-    from bitnexus.node.credentials import Credentials
+    from bitnexus.node.http.credentials import Credentials
     from bitnexus.node.http.service import Served
     from bitnexus.node.runtime.node import Node
 

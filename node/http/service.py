@@ -19,6 +19,7 @@ from bitnexus.node.api.context import ApiContext, Asked
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
 from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
+from bitnexus.node.api.idempotency_key import IDEMPOTENCY_KEY
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.problem_kinds import CLUSTER_ID_HEADER
 from bitnexus.node.api.problems import (
@@ -32,8 +33,6 @@ from bitnexus.node.api.reads import read_id, read_receipt
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, is_submit
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
-from bitnexus.node.http.buffer_limits import Room
-from bitnexus.node.http.connection_limits import ConnectionLimit
 from bitnexus.node.http.cors import Cors
 from bitnexus.node.http.reading import Reading
 from bitnexus.node.http.requests import (
@@ -57,7 +56,8 @@ from bitnexus.node.http.work import (
     Single,
     SubmitBatch,
 )
-from bitnexus.node.input.idempotency_key import IDEMPOTENCY_KEY
+from bitnexus.node.limits.buffer_limits import Room
+from bitnexus.node.limits.connection_limits import ConnectionLimit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping

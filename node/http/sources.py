@@ -12,7 +12,7 @@ import ipaddress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from bitnexus.node.http.buffer_limits import source_of
+from bitnexus.node.limits.buffer_limits import source_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

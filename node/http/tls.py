@@ -1,8 +1,4 @@
-"""Makes the TLS context of the HTTP server from the files of its certificate and key.
-
-`node.credentials` calls it at the start and whenever these files have changed, and the server uses
-the new context for new connections. Relies on OpenSSL through the standard library.
-"""
+"""Builds the TLS context of the HTTP server from its certificate and key files."""
 
 from __future__ import annotations
 

@@ -20,6 +20,7 @@ from functools import lru_cache, partial
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
+from bitnexus.node.aio.failure_guard import Guard
 from bitnexus.node.api.context import Asked
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
@@ -38,7 +39,6 @@ from bitnexus.node.api.submit import (
 )
 from bitnexus.node.api.transaction_decoder import read_plain_singles
 from bitnexus.node.input.uuid7 import new_transaction_ids
-from bitnexus.node.runtime.failure_guard import Guard
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-import httpx
 import msgspec
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES, Sealer
@@ -24,6 +23,7 @@ from bitnexus.consensus.membership.changes import Change, ChangeKind, change_tra
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.shapes import Cluster
+from bitnexus.node.offline.probe import probe
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -155,14 +155,11 @@ def _answers(address: str, cluster_id: bytes) -> bool:
 
 
 def _answers_by(scheme: str, address: str, cluster_id: str) -> bool:
-    url = f"{scheme}://{address}/api/v1/cluster"
     try:
-        # No certificate is checked: an impostor learns nothing, and can only block a recovery.
-        response = httpx.get(url, timeout=ASK_TIMEOUT_S, trust_env=False, verify=False)  # noqa: S501 - no secret is sent
-        if response.status_code == HTTPStatus.UNAUTHORIZED:
-            return cluster_id in response.headers.get("www-authenticate", "")
-        return msgspec.json.decode(response.content, type=Cluster).cluster_id == cluster_id
-    except (httpx.HTTPError, httpx.InvalidURL, msgspec.MsgspecError):
-        return False
-    except UnicodeError:  # of the resolver, where a mistyped host can be no name: "10.0.0..5"
+        # An impostor can only block a recovery.
+        response = probe(scheme, address, "/api/v1/cluster", timeout_s=ASK_TIMEOUT_S)
+        if response.status == HTTPStatus.UNAUTHORIZED:
+            return cluster_id in response.challenge
+        return msgspec.json.decode(response.body, type=Cluster).cluster_id == cluster_id
+    except (OSError, msgspec.MsgspecError):
         return False

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import fcntl
 import time
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
-
-import httpx
 
 from bitnexus.node.config import LOCK_FILE, ConfigError, join_address, load_config
 from bitnexus.node.offline.backup import committed_index
+from bitnexus.node.offline.probe import probe
 from bitnexus.node.peers.http_place import is_unspecified
 
 if TYPE_CHECKING:
@@ -64,11 +64,10 @@ def _unready_reason(data_dir: Path) -> str | None:
     if is_unspecified(host):
         host = "::1" if ":" in host else "127.0.0.1"
     scheme = "http" if config.tls_certificate is None else "https"
-    url = f"{scheme}://{join_address(host, config.http_port)}/readyz"
+    address = join_address(host, config.http_port)
+    url = f"{scheme}://{address}/readyz"
     try:
-        response = httpx.get(url, timeout=_REQUEST_TIMEOUT_S, trust_env=False, verify=False)  # noqa: S501 - no secret is sent
-    except httpx.HTTPError as error:
+        status = probe(scheme, address, "/readyz", timeout_s=_REQUEST_TIMEOUT_S).status
+    except OSError as error:
         return f"the node does not respond at {url} ({error})"
-    if response.is_success:
-        return None
-    return f"the node is not ready ({url} returned {response.status_code})"
+    return None if status == HTTPStatus.OK else f"the node is not ready ({url} returned {status})"

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import zmq
 
+from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.config import split_address
 from bitnexus.node.identity import curve_public_z85
 from bitnexus.node.member.channel import Channel
@@ -34,7 +35,6 @@ from bitnexus.node.peers.link import HANDSHAKE_MS, Link, LinkSettings
 from bitnexus.node.peers.resolver import Resolver, Route, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub, cause_of
-from bitnexus.node.runtime.failure_guard import FailureGuard
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping

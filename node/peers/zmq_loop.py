@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from bitnexus.node.runtime.failure_guard import FailureGuard
+    from bitnexus.node.aio.failure_guard import FailureGuard
 
 _DRAIN_MESSAGES: Final = 256
 _DRAIN_S: Final = 0.002

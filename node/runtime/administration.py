@@ -16,9 +16,9 @@ import structlog
 
 from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.cli.errors import printable
 from bitnexus.node.outcomes import LedgerError, NoLeaderError, UnknownChangeError
 from bitnexus.node.peers.http_place import share_http
+from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -11,11 +11,11 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.aio.futures import cancelled
 from bitnexus.node.runtime.certificate_alarm import CertificateWatch
 from bitnexus.node.runtime.clock_alarm import chain_ahead_s, chain_alarm
 from bitnexus.node.runtime.copy_alarm import CopyWatch
 from bitnexus.node.runtime.disk_pace import DiskPace
-from bitnexus.node.runtime.futures import cancelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -2,7 +2,7 @@
 
 A call ends by its outcomes, by its deadline, or when its caller gives it up; a call that does not
 wait for the commit is held beyond its answer, until its transactions are settled or its time is up.
-Relies on `node.member.pending_submissions` for outcomes and `node.runtime.deadlines` for the time.
+Relies on `node.member.pending_submissions` for outcomes and `node.aio.deadlines` for the time.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ import time
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import RESERVED_KINDS, InvalidTransactionError, encode_transaction
+from bitnexus.node.aio.deadlines import Deadlines
 from bitnexus.node.input.uuid7 import id_bytes, new_transaction_id
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.outcomes import Wait
-from bitnexus.node.runtime.deadlines import Deadlines
 from bitnexus.node.runtime.histogram import Histogram
 
 if TYPE_CHECKING:

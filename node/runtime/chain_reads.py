@@ -13,8 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.messages import encode_message
+from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.member.catchup import serve
-from bitnexus.node.runtime.failure_guard import FailureGuard
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, IndexMistakenError
 
 if TYPE_CHECKING:

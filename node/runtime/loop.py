@@ -16,6 +16,8 @@ import structlog
 
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.messages import InvalidMessageError, decode_message, encode_message
+from bitnexus.node.aio.failure_guard import FailureGuard
+from bitnexus.node.aio.futures import Waiters
 from bitnexus.node.member.block_repair import LookAgain
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.driver import Driver
@@ -24,8 +26,6 @@ from bitnexus.node.runtime.chain_reads import ChainReads
 from bitnexus.node.runtime.clock_alarm import ClockLog
 from bitnexus.node.runtime.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.election_log import ElectionLog
-from bitnexus.node.runtime.failure_guard import FailureGuard
-from bitnexus.node.runtime.futures import Waiters
 from bitnexus.node.runtime.writer import SavingThread
 
 if TYPE_CHECKING:

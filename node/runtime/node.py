@@ -17,13 +17,14 @@ from typing import TYPE_CHECKING, Self
 from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.consensus.block import transaction_id as id_of
 from bitnexus.node import VERSION
+from bitnexus.node.aio.futures import cancelled, resolver
+from bitnexus.node.api.new_transaction_rules import is_new
 from bitnexus.node.bootstrap import check_name, load_bootstrap
 from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.files.folder_lock import FolderLock
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
-from bitnexus.node.input.rules import is_new
 from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.log import current_queue
@@ -55,7 +56,6 @@ from bitnexus.node.runtime.assembly import MICROS_PER_MILLI, make_raft
 from bitnexus.node.runtime.calls import Calls, new_transaction
 from bitnexus.node.runtime.damage import Repairs
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
-from bitnexus.node.runtime.futures import cancelled, resolver
 from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.runtime.members_watch import MembersWatch
@@ -462,7 +462,12 @@ class Node:
             pace=ScrubPace(config.scrub_mb_per_s, config.scrub_pause_s),
         )
         await index_repaired(
-            self._indexer, self._chain, self._repairs, config, self._bootstrap, is_stopped
+            self._indexer,
+            self._chain,
+            self._repairs.take_early,
+            config,
+            self._bootstrap,
+            is_stopped,
         )
         self._index = IndexStore.open(
             config.index_dir, cluster_id=self.cluster_id, secret=secret, readonly=True

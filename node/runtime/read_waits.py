@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from bitnexus.node.aio.futures import resolver
 from bitnexus.node.outcomes import BehindError, NoLeaderError
-from bitnexus.node.runtime.futures import resolver
 
 if TYPE_CHECKING:
     from collections.abc import Callable

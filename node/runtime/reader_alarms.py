@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from bitnexus.node.runtime.futures import cancelled
+from bitnexus.node.aio.futures import cancelled
 from bitnexus.storage.lmdb.readers import ReaderWatch
 
 if TYPE_CHECKING:

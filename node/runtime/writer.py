@@ -18,7 +18,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import Block
-from bitnexus.node.runtime.failure_guard import FailureGuard
+from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.storage.errors import NoSpaceError
 

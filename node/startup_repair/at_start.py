@@ -29,6 +29,7 @@ from bitnexus.consensus.messages import (
     decode_message,
     encode_message,
 )
+from bitnexus.node.aio.futures import cancelled
 from bitnexus.node.bootstrap import lost_chain, open_chain
 from bitnexus.node.index.process_handle import IndexDiskFailedError, IndexerFailedError
 from bitnexus.node.member.block_repair import BlockRepair, LookAgain
@@ -37,7 +38,6 @@ from bitnexus.node.member.peer_discovery import find_members, former_places
 from bitnexus.node.member.replica import PIPELINE_BLOCKS, RECENT_TRANSACTIONS
 from bitnexus.node.outcomes import NodeFailedError
 from bitnexus.node.peers.transport import Transport
-from bitnexus.node.runtime.futures import cancelled
 from bitnexus.node.startup_repair.blocks import DamagedBlocks, is_readable
 from bitnexus.node.startup_repair.headers import DamagedHeaders
 from bitnexus.storage.chain.salvage import (
@@ -67,7 +67,6 @@ if TYPE_CHECKING:
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.index.process_handle import Indexer
-    from bitnexus.node.runtime.damage import Repairs
     from bitnexus.storage.chain.salvage import KnownPlace
     from bitnexus.storage.chain.store import ChainStore
 
@@ -125,7 +124,7 @@ async def open_repaired(
 async def index_repaired(
     indexer: Indexer,
     chain: ChainStore,
-    repairs: Repairs,
+    take_damage: Callable[[], set[int]],
     config: NodeConfig,
     bootstrap: Bootstrap,
     is_stopped: Callable[[], bool],
@@ -144,7 +143,7 @@ async def index_repaired(
             await indexer.close(timeout_s=0)  # what is durable stays, and the next start goes on
             raise
         except IndexerFailedError:
-            damaged = repairs.take_early()
+            damaged = take_damage()
             if not damaged:
                 raise
             await heal_blocks(config, bootstrap, chain, damaged, is_stopped)

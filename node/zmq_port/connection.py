@@ -26,7 +26,7 @@ from bitnexus.node.api.problems import (
     full_problem,
     make_problem,
 )
-from bitnexus.node.http.buffer_limits import is_too_slow
+from bitnexus.node.limits.buffer_limits import is_too_slow
 from bitnexus.node.outcomes import LedgerError
 from bitnexus.node.zmq_port.limits import Dropped
 from bitnexus.node.zmq_port.messages import (

@@ -23,11 +23,11 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
+from bitnexus.node.aio.failure_guard import Guard
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.config import join_address
-from bitnexus.node.http.buffer_limits import Room, source_of, unread_beyond
 from bitnexus.node.http.listening import Acceptor, listen
-from bitnexus.node.runtime.failure_guard import Guard
+from bitnexus.node.limits.buffer_limits import Room, source_of, unread_beyond
 from bitnexus.node.zmq_port.connection import Connection
 from bitnexus.node.zmq_port.curve import Keys
 from bitnexus.node.zmq_port.limits import Dropped, PortLimits

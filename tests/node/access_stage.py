@@ -5,7 +5,7 @@ from pathlib import Path
 
 from bitnexus.node.access import access_entry
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.credentials import Credentials
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.http.server import HttpServer
 from bitnexus.node.rights import Right
 from tests.node.fake_ledger import FakeNode

@@ -13,8 +13,8 @@ from structlog.testing import capture_logs
 
 from bitnexus.node.client.ledger import AccessError, LedgerClient
 from bitnexus.node.config import ConfigError, NodeConfig
-from bitnexus.node.credentials import Credentials
 from bitnexus.node.http import handshakes
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.rights import Right
 from tests.node.access_stage import CERTIFICATE, TLS, guarded, write_clients
 from tests.node.api_fixture import problem_of

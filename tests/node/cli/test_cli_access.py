@@ -5,7 +5,7 @@ from pathlib import Path
 from bitnexus.node.access import access_entry
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.credentials import Credentials
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.rights import Right
 from tests.node.access_stage import CERTIFICATE, credentials_in
 from tests.node.cli.test_cli_submit import line_of, recorded_ids, write

@@ -56,7 +56,7 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
                     "dataclasses",
                     "urllib.parse",
                     "bitnexus.consensus.block",
-                    "bitnexus.node.totals",
+                    "bitnexus.node.api.totals",
                 ),
                 *("bitnexus.node.api.proof_shapes", "bitnexus.node.client.changes"),
             },

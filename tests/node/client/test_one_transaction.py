@@ -9,7 +9,7 @@ from bitnexus import AccessError, Ledger, Node, NodeConfig, NotFoundError, Proto
 from bitnexus.node.access import access_entry
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.credentials import Credentials
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.rights import Right
 from tests.node.api_fixture import TRANSACTIONS, problem_of

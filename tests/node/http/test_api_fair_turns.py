@@ -7,10 +7,10 @@ import asyncio
 
 import pytest
 
+from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, READING, Bodies
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES
-from bitnexus.node.http.body_turns import FIRST_GUESS_BYTES, READING, Bodies
-from bitnexus.node.http.counted_turns import Turns
-from bitnexus.node.http.fair_turns import MOST_STEPS, FairQueue, FairSlots, FairTurns, NoSlotError
+from bitnexus.node.limits.counted_turns import Turns
+from bitnexus.node.limits.fair_turns import MOST_STEPS, FairQueue, FairSlots, FairTurns, NoSlotError
 
 pytestmark = pytest.mark.asyncio
 TURN_S = 0.005

@@ -5,9 +5,9 @@ import contextlib
 
 import pytest
 
-from bitnexus.node.http.buffer_limits import RATE_GRACE_S
 from bitnexus.node.http.connection import ARRIVAL_TIMEOUT_S, ROOMLESS_BYTES
 from bitnexus.node.http.service import ROOM_SHARE_BYTES
+from bitnexus.node.limits.buffer_limits import RATE_GRACE_S
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.http_line import GOOD, LIVE, STATUS, let_pass, reset, until
 

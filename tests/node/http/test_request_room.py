@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from bitnexus.node.http.buffer_limits import LEAST_BYTES_PER_S, RATE_GRACE_S, Room, is_too_slow
-from bitnexus.node.http.connection_limits import ConnectionLimit
+from bitnexus.node.limits.buffer_limits import LEAST_BYTES_PER_S, RATE_GRACE_S, Room, is_too_slow
+from bitnexus.node.limits.connection_limits import ConnectionLimit
 
 X, Y = "192.0.2.1", "192.0.2.2"
 

@@ -12,7 +12,7 @@ from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.access import STRICT_IDS, access_entry
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.credentials import Credentials
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.outcomes import Refusal, RefusalReason
 from bitnexus.node.rights import Right
 from tests.node.cli_stage import node, run, serving

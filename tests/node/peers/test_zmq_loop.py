@@ -6,8 +6,8 @@ import pytest
 import pytest_asyncio
 import zmq
 
+from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub
-from bitnexus.node.runtime.failure_guard import FailureGuard
 from tests.node.transport_members import open_descriptors, turn, until
 
 

@@ -13,9 +13,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
+from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, Bodies
 from bitnexus.node.config import ConfigError
 from bitnexus.node.files.folder_lock import DataFolderInUseError
-from bitnexus.node.http.body_turns import FIRST_GUESS_BYTES, Bodies
 from bitnexus.node.identity import create_identity
 from bitnexus.node.member.loop_timer import IDLE_US
 from bitnexus.node.member.pending_submissions import Submission

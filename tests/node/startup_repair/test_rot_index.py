@@ -14,7 +14,7 @@ from bitnexus.consensus.block import transaction_id
 from bitnexus.node.cli import run as cli_run
 from bitnexus.node.cli.errors import CommandError
 from bitnexus.node.cli.run import MOST_REPAIRS, REPAIRS_WITHIN_S, _serve_once
-from bitnexus.node.credentials import Credentials
+from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.index import process as index_process
 from bitnexus.node.index.process_handle import IndexDiskFailedError, IndexerFailedError
 from bitnexus.node.outcomes import (

@@ -11,8 +11,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.http.buffer_limits import RATE_GRACE_S, source_of
 from bitnexus.node.input.uuid7 import new_transaction_id
+from bitnexus.node.limits.buffer_limits import RATE_GRACE_S, source_of
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.zmq_port.messages import MAX_MESSAGE_BYTES, LookUp, Submit, encode_requests
 from bitnexus.node.zmq_port.server import ClientPort

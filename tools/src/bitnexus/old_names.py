@@ -1,17 +1,14 @@
-"""The names that modules had before 0.2: `node.client` is `bitnexus.node.client`.
+"""Keeps the import names that 0.1 documented: `node.client`, `node.config` and `node.server`.
 
-An old name leads to the module itself, never to a second copy of it: an error that is raised under
-one name is caught under the other. Installed, each old name that was documented is a file of two
-lines which calls `lead`. A checkout still has whole folders of the old names; where one is imported
-as it was, its `__init__.py` calls `adopt`, and a finder leads on from there, to where
-`tools/old_names.txt` says that the module is now. Relies on no other module of the project.
+An old name is an alias of the current module, never a second copy, so an exception raised under one
+name is caught under the other. In an installation, each old name is a stub that calls `lead`. In a
+checkout, the source directories shadow those stubs, so their `__init__.py` calls `adopt`.
 """
 
 from __future__ import annotations
 
 import sys
 import warnings
-from functools import cache
 from importlib import import_module
 from importlib.abc import InspectLoader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
@@ -24,12 +21,13 @@ if TYPE_CHECKING:
     from types import CodeType, ModuleType
 
 _PACKAGE: Final = "bitnexus"
+_MOVED: Final = {"node.client": "node.client.ledger", "node.server": "node.runtime.node"}
 _THIN: Final = "cluster.chaos.pytest_plugin"
-"""A module of its own in a checkout too: pytest refuses one plugin under two names."""
+"""A separate module even in a checkout, because pytest rejects one plugin under two names."""
 
 
 def lead(old: str, new: str) -> None:
-    """Put today's module in the place of the one named `old`, which calls this, and say so."""
+    """Replace the calling module `old` with the module `new`, and warn."""
     warnings.warn(f"{old} is {new} now", DeprecationWarning, stacklevel=3)
     sys.modules[old] = import_module(new)
 
@@ -45,22 +43,14 @@ def warn_of_program(old: str) -> None:
 
 
 def adopt(top: str) -> None:
-    """Lead from a folder of a checkout, imported by its old name, to the package in its place."""
+    """Replace a source directory that was imported as `top` with the package `bitnexus.top`."""
     sys.modules[top] = import_module(f"{_PACKAGE}.{top}")
     if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
         sys.meta_path.insert(0, _Finder())
 
 
-@cache
-def _moved() -> dict[str, str]:
-    """Where modules are now that have other names, for a checkout alone."""
-    table = Path(__file__).parents[2] / "old_names.txt"
-    lines = table.read_text(encoding="utf-8").splitlines()
-    return dict(line.split() for line in lines if not line.startswith("#"))
-
-
 def _name_now(old: str) -> str:
-    return f"{_PACKAGE}.{_moved().get(old, old)}"
+    return f"{_PACKAGE}.{_MOVED.get(old, old)}"
 
 
 class _Finder(MetaPathFinder):
@@ -69,7 +59,7 @@ class _Finder(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Find `node.client`, but not `node` itself, nor a module of somebody else's `node`."""
+        """Find `node.client`, but not `node` itself or an application's own `node` package."""
         del path, target
         top, _, rest = fullname.partition(".")
         if not rest or sys.modules.get(top) is not sys.modules.get(f"{_PACKAGE}.{top}"):
@@ -82,17 +72,17 @@ class _Finder(MetaPathFinder):
 
 
 class _Loader(InspectLoader):
-    """Loads nothing twice."""
+    """Aliases a module instead of loading it again."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Put today's module in the place of the new, empty one."""
+        """Replace the empty module with the current module."""
         old = module.__name__
         new = _name_now(old)
         warnings.warn(f"{old} is {new} now", DeprecationWarning, stacklevel=2)
         sys.modules[old] = import_module(new)
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """The code that `python -m` runs."""
+        """Return the code that `python -m` runs."""
         warn_of_program(fullname.removesuffix(".__main__"))
         spec = find_spec(_name_now(fullname))
         assert spec is not None, "it was found before"
@@ -100,4 +90,4 @@ class _Loader(InspectLoader):
         return spec.loader.get_code(spec.name)
 
     def get_source(self, fullname: str) -> None:
-        """None: it stands in today's module."""
+        """Return None, because an alias has no source."""

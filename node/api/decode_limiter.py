@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.http.fair_turns import FairSlots
+from bitnexus.node.limits.fair_turns import FairSlots
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -3,7 +3,7 @@
 Both stand in files that are replaced while the node runs, when a client comes or goes and when a
 certificate is renewed. `refresh` reads them again where they have changed. A file that cannot be
 used then leaves what was there in force, and is an alarm; at the start it keeps the node from
-running. Files that others on this machine can read or write are told too (`node.files.modes`).
+running. Files that others on this machine can read or write are told too (`node.file_modes`).
 Relies on `node.http.tls`, which makes the TLS context of a certificate.
 """
 
@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 import structlog
 
 from bitnexus.node.access import changes_between, clients_digest, load_clients
-from bitnexus.node.cli.errors import printable
 from bitnexus.node.config import ConfigError
-from bitnexus.node.files.modes import open_files, refuse_written_by_all
+from bitnexus.node.file_modes import open_files, refuse_written_by_all
 from bitnexus.node.http.tls import tls_context
+from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
     import ssl

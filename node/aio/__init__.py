@@ -1,0 +1,1 @@
+"""Helpers for code that runs on an asyncio event loop."""

@@ -1,0 +1,1 @@
+"""Limits that share connections, memory and event-loop time fairly among clients."""
