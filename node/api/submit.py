@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, TypeGuard
 from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body
 from bitnexus.node.api.authorization import require_own_ids, require_users
 from bitnexus.node.api.idempotency_key import check_reuse, read_key, read_with_key
-from bitnexus.node.api.new_transaction_rules import settle_doubts
 from bitnexus.node.api.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.api.problems import (
     ProblemError,
@@ -30,6 +29,7 @@ from bitnexus.node.api.shapes import (
     Receipt,
 )
 from bitnexus.node.api.transaction_decoder import read_submission
+from bitnexus.node.input.rules import settle_doubts
 from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.outcomes import Accepted, Refusal, Wait
 from bitnexus.node.outcomes import Receipt as NodeReceipt

@@ -30,7 +30,6 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.fast_codec import PlainKind, PlainPayload, PlainUserId, encode_plain
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.api.faults import find_fault, show_step
-from bitnexus.node.api.new_transaction_rules import Doubt
 from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.input.exact_numbers import (
     ChangedNumberError,
@@ -40,6 +39,7 @@ from bitnexus.node.input.exact_numbers import (
     may_change,
 )
 from bitnexus.node.input.references import id_of_reference
+from bitnexus.node.input.rules import Doubt
 from bitnexus.node.input.user_names import are_taken, name_fault
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ class Submission(msgspec.Struct, frozen=True):
 
     `order` says for each transaction sent where it is in `transactions`; None where the two lists
     are the same, which is nearly always. `doubts` must be settled before anything is recorded: see
-    `node.api.new_transaction_rules`.
+    `node.input.rules`.
     """
 
     is_batch: bool

@@ -18,13 +18,13 @@ from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.consensus.block import transaction_id as id_of
 from bitnexus.node import VERSION
 from bitnexus.node.aio.futures import cancelled, resolver
-from bitnexus.node.api.new_transaction_rules import is_new
 from bitnexus.node.bootstrap import check_name, load_bootstrap
 from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.files.folder_lock import FolderLock
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
+from bitnexus.node.input.rules import is_new
 from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.log import current_queue

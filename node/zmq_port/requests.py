@@ -19,7 +19,6 @@ from bitnexus.consensus.block import (
     transaction_id,
 )
 from bitnexus.consensus.fast_codec import plain_user_ids
-from bitnexus.node.api.new_transaction_rules import Doubt, settle_doubts
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
     ProblemError,
@@ -28,6 +27,7 @@ from bitnexus.node.api.problems import (
     fault_error,
 )
 from bitnexus.node.api.transaction_decoder import check_batch, without_repeats
+from bitnexus.node.input.rules import Doubt, settle_doubts
 from bitnexus.node.input.user_names import are_taken, name_fault
 from bitnexus.node.outcomes import Receipt, TransactionState
 from bitnexus.node.zmq_port.messages import (

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.api.idempotency_key import read_key
-from bitnexus.node.api.new_transaction_rules import settle_doubts
 from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.transaction_decoder import read_submission
 from bitnexus.node.input.references import id_of_reference
+from bitnexus.node.input.rules import settle_doubts
 from bitnexus.node.input.user_names import are_taken, name_fault
 from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.runtime.calls import new_transaction

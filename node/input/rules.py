@@ -14,7 +14,6 @@ from bitnexus.node.outcomes import TransactionState
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from bitnexus.node.api.problems import ProblemError
     from bitnexus.node.outcomes import ReceiptStatus
 
 
@@ -32,7 +31,7 @@ class Doubt(NamedTuple):
     """Why a transaction is refused, unless its id is recorded already: then it is a retry."""
 
     transaction_id: bytes
-    error: ProblemError
+    error: Exception
 
 
 async def settle_doubts(node: Reader, doubts: Iterable[Doubt], *, timeout_s: float) -> None:
