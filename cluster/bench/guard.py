@@ -39,7 +39,7 @@ from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.consensus.messages import decode_message, encode_message
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.http.authentication import Authentication
-from bitnexus.node.http.connection import Connection
+from bitnexus.node.http.connection import HttpConnection
 from bitnexus.node.http.service import Service
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.driver import Driver
@@ -125,17 +125,17 @@ class Sink:
         return False
 
 
-async def connections_to(front: Front) -> list[Connection]:
+async def connections_to(front: Front) -> list[HttpConnection]:
     """The server's ends of the clients' connections."""
     service = Service(cast("Node", front), Authentication("127.0.0.1"), max_connections=CLIENTS)
     service.responses.set_time(time.time())
-    connections = [Connection(service) for _ in range(CLIENTS)]
+    connections = [HttpConnection(service) for _ in range(CLIENTS)]
     for connection in connections:
         connection.connection_made(cast("asyncio.Transport", Sink()))
     return connections
 
 
-async def submit_round(connections: Sequence[Connection]) -> None:
+async def submit_round(connections: Sequence[HttpConnection]) -> None:
     """One round of submits: each of the clients has one under way, and it must be recorded."""
     for connection in connections:
         connection.data_received(_REQUEST)
@@ -310,7 +310,7 @@ def count_calls(submits: int = LONE_SUBMITS) -> int:
         nonlocal calls
         calls += event in {"call", "c_call"}
 
-    async def submit_alone(connections: Sequence[Connection]) -> None:
+    async def submit_alone(connections: Sequence[HttpConnection]) -> None:
         await submit_round(connections)  # what only the first one does
         sys.setprofile(count)
         try:

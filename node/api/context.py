@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeAlias
 
-from bitnexus.node.api.asked import Asked
-from bitnexus.node.api.decode_limiter import Bodies
+from bitnexus.node.api.decode_limiter import BodyDecodeLimiter
 from bitnexus.node.api.reply import Reply, StreamReply
-from bitnexus.node.limits.counted_turns import Turns
-from bitnexus.node.limits.fair_turns import FairSlots, FairTurns
+from bitnexus.node.api.request import Asked
+from bitnexus.node.limits.fair_scheduling import FairScheduler, FairSemaphore
+from bitnexus.node.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
     from bitnexus.node.api.events import EventFeed
@@ -36,14 +36,14 @@ class ApiContext:
     more_metrics: Callable[[], Mapping[str, int]] = dict
     counts: Counter[int] = field(default_factory=Counter)
     """How many answers of each status code were given."""
-    bodies: Bodies = field(default_factory=Bodies)
-    refusals: Turns = field(default_factory=lambda: Turns(1))
+    bodies: BodyDecodeLimiter = field(default_factory=BodyDecodeLimiter)
+    refusals: StepLimiter = field(default_factory=lambda: StepLimiter(1))
     """Submits that are refused while the queue is full."""
-    fair: FairTurns = field(default_factory=FairTurns)
+    fair: FairScheduler = field(default_factory=FairScheduler)
     """Work on the loop, of all connections."""
-    pages: FairSlots = field(default_factory=lambda: FairSlots(4))
+    pages: FairSemaphore = field(default_factory=lambda: FairSemaphore(4))
     """Large answers to reads that are made at a time."""
-    barriers: FairSlots = field(default_factory=lambda: FairSlots(64))
+    barriers: FairSemaphore = field(default_factory=lambda: FairSemaphore(64))
     """Reads for such answers that wait for the leader at a time: all go on at one moment."""
 
 

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.limits.fair_turns import FairSlots
+from bitnexus.node.limits.fair_scheduling import FairSemaphore
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -25,11 +25,11 @@ _WEIGHT: Final = 0.1
 """Of the newest body in that guess."""
 
 
-class Bodies:
+class BodyDecodeLimiter:
     """Those of one server."""
 
     def __init__(self) -> None:
-        self._reading = FairSlots(READING)
+        self._reading = FairSemaphore(READING)
         self._each_bytes: float = FIRST_GUESS_BYTES
 
     @asynccontextmanager

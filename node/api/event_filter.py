@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.api.answers import history_item, time_text
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.query import Text
+from bitnexus.node.api.query import TextParam
 from bitnexus.node.api.reply import encode_json
 from bitnexus.node.api.shapes import FilteredBlock
 from bitnexus.node.outcomes import HistoryRow
@@ -22,21 +22,21 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
-    from bitnexus.node.api.asked import Asked
+    from bitnexus.node.api.request import Asked
 
 FILTER_PARAMETERS: Final = (
-    Text(
+    TextParam(
         "user_prefix",
         "Only transactions of users whose id starts with this text. If it is empty, all users that"
         " the token may read",
     ),
-    Text("kind", "Only transactions of this kind"),
+    TextParam("kind", "Only transactions of this kind"),
 )
 EVENT_END: Final = b"]}\n\n"
 """Closes the list of transactions, the JSON object and the event."""
 
 
-class Row(NamedTuple):
+class EncodedTransaction(NamedTuple):
     """One transaction as JSON, and the fields that filters compare."""
 
     user_id: str
@@ -52,7 +52,7 @@ class TransactionFilter:
     kind: str | None
     scope: Users | None
 
-    def select(self, rows: Sequence[Row]) -> list[bytes]:
+    def select(self, rows: Sequence[EncodedTransaction]) -> list[bytes]:
         """Return the JSON of the rows that match."""
         prefix, kind, scope = self.user_prefix, self.kind, self.scope
         return [
@@ -94,13 +94,13 @@ def encode_start(block: Block) -> bytes:
     return (b"id: %d\ndata: %b\n\n" % (block.index, encode_json(empty))).removesuffix(EVENT_END)
 
 
-def encode_rows(block: Block) -> list[Row]:
+def encode_rows(block: Block) -> list[EncodedTransaction]:
     """Return every transaction of a block as a row."""
     items = (
         history_item(HistoryRow(Place(block.index, position), raw, block.timestamp_us))
         for position, raw in enumerate(block.transactions)
     )
-    return [Row(item.user_id, item.kind, encode_json(item)) for item in items]
+    return [EncodedTransaction(item.user_id, item.kind, encode_json(item)) for item in items]
 
 
 def _check_text(name: str, text: str | None, min_bytes: int, max_bytes: int) -> None:

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.query import Text, Whole
+from bitnexus.node.api.query import IntParam, TextParam
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.asked import Asked
+    from bitnexus.node.api.request import Asked
     from bitnexus.node.runtime.node import Node
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
@@ -22,13 +22,13 @@ _MAX_INDEX: Final = (1 << 63) - 1
 _MAX_DIGITS: Final = 19
 _HASH: Final = re.compile(r"[0-9a-fA-F]{64}")
 POSITION_PARAMETERS: Final = (
-    Whole("from", 0, _MAX_INDEX, None, "The first block; without it the next that is committed"),
-    Text("previous_hash", "The hash of the block before `from`, in hex. A mismatch is 410"),
+    IntParam("from", 0, _MAX_INDEX, None, "The first block; without it the next that is committed"),
+    TextParam("previous_hash", "The hash of the block before `from`, in hex. A mismatch is 410"),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class StreamPosition:
     """The first block to send, and optionally the hash that an earlier block must have."""
 
     first: int
@@ -62,7 +62,7 @@ class Position:
         return True
 
 
-def read_position(asked: Asked, *, last_index: int) -> Position:
+def read_position(asked: Asked, *, last_index: int) -> StreamPosition:
     """Return the position of a request; the default follows `last_index`. Raises ProblemError."""
     start = asked.query.optional_whole("from")
     first = last_index + 1 if start is None else start
@@ -72,11 +72,11 @@ def read_position(asked: Asked, *, last_index: int) -> Position:
         first = _read_index(given) + 1
     previous_hash = asked.query.text("previous_hash")
     if previous_hash is None:
-        return Position(first)
+        return StreamPosition(first)
     if not start or not _HASH.fullmatch(previous_hash):
         detail = "must be 64 hex digits, and requires `from` of 1 or more"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.previous_hash", detail)
-    return Position(first, start - 1, bytes.fromhex(previous_hash))
+    return StreamPosition(first, start - 1, bytes.fromhex(previous_hash))
 
 
 def _read_index(given: list[bytes]) -> int:

@@ -45,21 +45,21 @@ from bitnexus.node.api.problems import (
     make_problem,
     passing_problem,
 )
-from bitnexus.node.api.query import Choice
+from bitnexus.node.api.query import ChoiceParam
 from bitnexus.node.api.reply import StreamReply, encode_json
 from bitnexus.node.limits.connection_limits import ConnectionLimit
-from bitnexus.node.limits.counted_turns import Turns
+from bitnexus.node.limits.step_limiter import StepLimiter
 from bitnexus.node.outcomes import LedgerError, NoLeaderError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.api.asked import Asked
-    from bitnexus.node.api.event_filter import Row, TransactionFilter
-    from bitnexus.node.api.event_position import Position
+    from bitnexus.node.api.event_filter import EncodedTransaction, TransactionFilter
+    from bitnexus.node.api.event_position import StreamPosition
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
+    from bitnexus.node.api.request import Asked
     from bitnexus.node.api.shapes import Problem
     from bitnexus.node.runtime.node import Node
 
@@ -100,12 +100,14 @@ _PROGRESS: Final = b"event: progress\n"
 _STOPPING: Final = b'event: end\ndata: {"detail":"this node is stopping"}\n\n'
 EVENT_PARAMETERS: Final[tuple[Parameter, ...]] = (
     *POSITION_PARAMETERS,
-    Choice("transactions", ("true", "false"), "false tells each block without its transactions"),
+    ChoiceParam(
+        "transactions", ("true", "false"), "false tells each block without its transactions"
+    ),
     *FILTER_PARAMETERS,
 )
 
 
-class View(Enum):
+class EventEncoding(Enum):
     """The encoding of a block that a stream needs."""
 
     HEADER = auto()
@@ -118,7 +120,7 @@ class Event:
 
     __slots__ = ("data", "holders", "memory_bytes", "rows")
 
-    def __init__(self, data: bytes, rows: Sequence[Row] = ()) -> None:
+    def __init__(self, data: bytes, rows: Sequence[EncodedTransaction] = ()) -> None:
         """For filtered streams, `data` is the start of the event and `rows` follow it."""
         self.data = data
         self.rows = rows
@@ -132,11 +134,16 @@ class Stream:
     """One consumer: what it is sent next, and how it is told of news."""
 
     def __init__(
-        self, position: Position, view: View, *, opened_in_round: int, cut: Callable[[], None]
+        self,
+        position: StreamPosition,
+        view: EventEncoding,
+        *,
+        opened_in_round: int,
+        cut: Callable[[], None],
     ) -> None:
         """`cut` closes its connection at once, whatever is still to be sent."""
         self.next = position.first
-        self.unverified: Position | None = position
+        self.unverified: StreamPosition | None = position
         """The start position, until it is known to be in the chain."""
         self.view = view
         self.opened_in_round = opened_in_round
@@ -176,7 +183,7 @@ class EventFeed:
         held_bytes: int = HELD_BYTES,
     ) -> None:
         self.heartbeat_s = heartbeat_s
-        self.turns = Turns(_CHUNKS_PER_TURN)
+        self.turns = StepLimiter(_CHUNKS_PER_TURN)
         self.is_stopping = False
         self.leader_timeout_s = leader_timeout_s
         self._node = node
@@ -189,9 +196,9 @@ class EventFeed:
         self._admitted: ConnectionLimit[Stream] = ConnectionLimit(max_streams)
         self._watchers: list[asyncio.Task[None]] = []
         self._pages = asyncio.Semaphore(_PAGES_AT_ONCE)
-        self._reading: dict[tuple[int, View], asyncio.Task[None]] = {}
+        self._reading: dict[tuple[int, EventEncoding], asyncio.Task[None]] = {}
         self._kept_bytes, self._held_bytes = kept_bytes, held_bytes
-        self._cache: OrderedDict[tuple[int, View], Event] = OrderedDict()
+        self._cache: OrderedDict[tuple[int, EventEncoding], Event] = OrderedDict()
         self._cached_bytes = 0
         self._held: dict[Event, None] = {}
         self._held_now = 0
@@ -210,7 +217,7 @@ class EventFeed:
         """The last block there is an event of."""
         return self._source.commit_index
 
-    async def verify(self, position: Position) -> None:
+    async def verify(self, position: StreamPosition) -> None:
         """Raise ProblemError if a position is certainly not in the chain.
 
         If no leader responds in time, the stream repeats the check before its first event.
@@ -223,7 +230,7 @@ class EventFeed:
         await position.verify(self._node, is_current=is_current)
 
     def open(
-        self, position: Position, *, view: View, source: str, cut: Callable[[], None]
+        self, position: StreamPosition, *, view: EventEncoding, source: str, cut: Callable[[], None]
     ) -> Stream:
         """Return a new stream. The caller must `close` it.
 
@@ -307,7 +314,7 @@ class EventFeed:
             if not event.holders and event in self._held:
                 self._forget(event)
 
-    async def _read(self, first: int, view: View) -> Event:
+    async def _read(self, first: int, view: EventEncoding) -> Event:
         """Return the event of a block that is not in the cache; one read serves all who wait."""
         key = (first, view)
         while (event := self._cache.get(key)) is None:
@@ -320,7 +327,7 @@ class EventFeed:
             await asyncio.shield(reading)
         return event
 
-    async def _read_page(self, first: int, view: View) -> None:
+    async def _read_page(self, first: int, view: EventEncoding) -> None:
         async with self._pages:
             blocks = await self._source.committed_blocks(first, _PAGE_BYTES)
             events = await asyncio.to_thread(_encode, blocks, view)
@@ -328,12 +335,12 @@ class EventFeed:
         for block, event in reversed(list(zip(blocks, events, strict=True))):
             self._put((block.index, view), event)
 
-    def _on_read(self, key: tuple[int, View], done: asyncio.Task[None]) -> None:
+    def _on_read(self, key: tuple[int, EventEncoding], done: asyncio.Task[None]) -> None:
         del self._reading[key]
         if not done.cancelled():
             done.exception()  # those who wait raise it; there may be none left
 
-    def _put(self, key: tuple[int, View], event: Event) -> None:
+    def _put(self, key: tuple[int, EventEncoding], event: Event) -> None:
         if key in self._cache:
             self._cache.move_to_end(key)
             return
@@ -407,10 +414,10 @@ def _stale_problem(error: LedgerError) -> Problem:
     return passing_problem(kind, detail)
 
 
-def _encode(blocks: Sequence[Block], view: View) -> list[Event]:
-    if view is View.ROWS:
+def _encode(blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
+    if view is EventEncoding.ROWS:
         return [Event(encode_start(block), encode_rows(block)) for block in blocks]
-    shape = block_detail if view is View.FULL else block_summary
+    shape = block_detail if view is EventEncoding.FULL else block_summary
     return [Event(b"id: %d\ndata: %b\n\n" % (one.index, encode_json(shape(one)))) for one in blocks]
 
 
@@ -430,9 +437,14 @@ async def follow_blocks(api: HasEvents, asked: Asked) -> StreamReply:
     await feed.verify(position)
     if asked.method == "HEAD":  # takes the place of no stream
         return StreamReply(_HEADERS, None)
-    view = View.FULL if asked.query.choice("transactions") == "true" else View.HEADER
+    view = (
+        EventEncoding.FULL if asked.query.choice("transactions") == "true" else EventEncoding.HEADER
+    )
     stream = feed.open(
-        position, view=view if wanted is None else View.ROWS, source=asked.source, cut=asked.cut
+        position,
+        view=view if wanted is None else EventEncoding.ROWS,
+        source=asked.source,
+        cut=asked.cut,
     )
     return StreamReply(_HEADERS, partial(_serve, feed, stream, wanted), partial(feed.close, stream))
 

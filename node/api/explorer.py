@@ -24,7 +24,7 @@ from bitnexus.node.api.problems import ProblemError, ProblemKind, make_problem
 from bitnexus.node.api.reply import Reply
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.asked import Asked
+    from bitnexus.node.api.request import Asked
 
 WEB_FOLDER: Final = Path(__file__).resolve().parent.parent / "web"
 

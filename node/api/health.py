@@ -37,7 +37,7 @@ _PREFIX: Final = "bitnexus_"
 _COUNTER_SUFFIX: Final = "_total"
 
 
-class _Numbers(Collector):
+class _ValueCollector(Collector):
     """The node's numbers and the API's own, as Prometheus families."""
 
     def __init__(self, numbers: Mapping[str, int], answers: Mapping[int, int]) -> None:
@@ -61,7 +61,7 @@ class _Numbers(Collector):
         yield build
 
 
-class _Histograms(Collector):
+class _HistogramCollector(Collector):
     """The node's latency histograms, as Prometheus families."""
 
     def __init__(self, node: Node) -> None:
@@ -108,8 +108,8 @@ def read_metrics(api: ApiContext, _asked: Asked) -> Reply:
         "http_pages_waiting": api.pages.waiting + api.barriers.waiting,
         "http_pages_refused_total": api.pages.refused + api.barriers.refused,
     }
-    registry.register(_Numbers(numbers, api.counts))
-    registry.register(_Histograms(api.node))
+    registry.register(_ValueCollector(numbers, api.counts))
+    registry.register(_HistogramCollector(api.node))
     return Reply(_OK, generate_latest(registry), CONTENT_TYPE_LATEST.encode("ascii"))
 
 

@@ -20,7 +20,7 @@ import msgspec
 
 from bitnexus.consensus.block import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.query import Text
+from bitnexus.node.api.query import TextParam
 from bitnexus.node.outcomes import Selection
 from bitnexus.storage.index.recent import MAX_POSITION, Place
 
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 
 _NUL: Final = "must not contain a NUL character"
 _FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"
-FROM: Final = Text("from", f"Only what was recorded from then on: {_FORM}")
-TO: Final = Text("to", f"Only what was recorded until then, a day being meant whole: {_FORM}")
+FROM: Final = TextParam("from", f"Only what was recorded from then on: {_FORM}")
+TO: Final = TextParam("to", f"Only what was recorded until then, a day being meant whole: {_FORM}")
 _DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _TIME: Final = re.compile(
     _DAY.pattern + r"T[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,9})?(?:Z|[+-][0-9]{2}:[0-9]{2})",
@@ -49,13 +49,13 @@ _MAX_INDEX: Final = (1 << 40) - 1
 """Beyond it the index has no places."""
 
 
-class Question(msgspec.Struct, frozen=True):
+class HistoryQuery(msgspec.Struct, frozen=True):
     """A question that is well formed."""
 
     user_id: str
     newest_first: bool
     after: Place | None
-    period: Period
+    period: TimeRange
     kind: str | None
 
     async def selection(self, node: Node) -> Selection:
@@ -72,7 +72,7 @@ class Question(msgspec.Struct, frozen=True):
         return Selection(self.user_id, self.newest_first, after, until, self.kind)
 
 
-def read_question(asked: Asked, *, newest_first: bool) -> Question:
+def parse_history_query(asked: Asked, *, newest_first: bool) -> HistoryQuery:
     """Read path and query of a call; raises ProblemError."""
     user_id, query = asked.path["user_id"], asked.query
     _check_user_id(user_id)
@@ -80,7 +80,7 @@ def read_question(asked: Asked, *, newest_first: bool) -> Question:
     if kind is not None:
         _check_text("query.kind", kind, MAX_KIND_BYTES)
     after = _read_cursor(query.text("after"), user_id)
-    return Question(user_id, newest_first, after, read_period(query), kind)
+    return HistoryQuery(user_id, newest_first, after, parse_time_range(query), kind)
 
 
 def _check_user_id(user_id: str) -> None:
@@ -108,14 +108,14 @@ def _read_cursor(text: str | None, user_id: str) -> Place | None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", str(error)) from None
 
 
-class Period(NamedTuple):
+class TimeRange(NamedTuple):
     """Microseconds since 1970: the first that counts, and the first that does not any more."""
 
     first_us: int | None
     end_us: int | None
 
 
-def read_period(query: Query) -> Period:
+def parse_time_range(query: Query) -> TimeRange:
     """Return the period that a call asks for; raises ProblemError naming the parameter."""
     first, last = query.text("from"), query.text("to")
     first_us = None if first is None else _read("from", first)
@@ -124,7 +124,7 @@ def read_period(query: Query) -> Period:
         end_us += _DAY_US if _DAY.fullmatch(last) else 1
         if first_us is not None and first_us >= end_us:
             raise fault_error(ProblemKind.INVALID_REQUEST, "query.to", "is before `from`")
-    return Period(first_us, end_us)
+    return TimeRange(first_us, end_us)
 
 
 def _read(name: str, text: str) -> int:

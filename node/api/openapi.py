@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.node.api.query import Choice, Text, Whole
+from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.routes import refusal
 from bitnexus.node.api.shapes import BatchEntry, FilteredBlock, Problem
@@ -152,14 +152,14 @@ def _response(answer: Answer, schemas: dict[type, dict[str, Any]]) -> dict[str, 
 def _parameter(parameter: Parameter) -> dict[str, Any]:
     schema: dict[str, Any]
     match parameter:
-        case Whole():
+        case IntParam():
             schema = {"type": "integer", "minimum": parameter.low, "maximum": parameter.high}
             if parameter.default is not None:
                 schema["default"] = parameter.default
-        case Choice():
+        case ChoiceParam():
             options = list(parameter.options)
             schema = {"type": "string", "enum": options, "default": options[0]}
-        case Text():
+        case TextParam():
             schema = {"type": "string"}
     described: dict[str, Any] = {
         "name": parameter.name,
@@ -167,7 +167,7 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
         "description": parameter.description,
         "schema": schema,
     }
-    if not isinstance(parameter, Choice) and parameter.is_required:
+    if not isinstance(parameter, ChoiceParam) and parameter.is_required:
         described["required"] = True
     return described
 

@@ -24,7 +24,7 @@ _MAX_SHOWN: Final = 40
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class IntParam:
     """A whole number within bounds, both included. `default` None means it may be left out."""
 
     name: str
@@ -37,7 +37,7 @@ class Whole:
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
+class ChoiceParam:
     """One word of a few; the first is the default."""
 
     name: str
@@ -46,7 +46,7 @@ class Choice:
 
 
 @dataclass(frozen=True, slots=True)
-class Text:
+class TextParam:
     """Any text, which the handler reads and validates."""
 
     name: str
@@ -54,7 +54,7 @@ class Text:
     is_required: bool = False
 
 
-Parameter: TypeAlias = Whole | Choice | Text
+Parameter: TypeAlias = IntParam | ChoiceParam | TextParam
 
 
 class Query:
@@ -66,25 +66,25 @@ class Query:
         self._values = values
 
     def whole(self, name: str) -> int:
-        """Return the value of a `Whole` that has a default."""
+        """Return the value of a `IntParam` that has a default."""
         value = self._values[name]
         assert isinstance(value, int)
         return value
 
     def optional_whole(self, name: str) -> int | None:
-        """Return the value of a `Whole`, None where it was left out."""
+        """Return the value of a `IntParam`, None where it was left out."""
         value = self._values[name]
         assert not isinstance(value, str)
         return value
 
     def choice(self, name: str) -> str:
-        """Return the value of a `Choice`."""
+        """Return the value of a `ChoiceParam`."""
         value = self._values[name]
         assert isinstance(value, str)
         return value
 
     def text(self, name: str) -> str | None:
-        """Return the value of a `Text`, None where it was left out."""
+        """Return the value of a `TextParam`, None where it was left out."""
         value = self._values[name]
         assert not isinstance(value, int)
         return value
@@ -130,19 +130,19 @@ def _pairs(raw: bytes) -> dict[str, str]:
 def _read(parameter: Parameter, given: dict[str, str]) -> int | str | None:
     value = given.get(parameter.name)
     match parameter:
-        case Whole():
+        case IntParam():
             return parameter.default if value is None else _read_whole(parameter, value)
-        case Choice():
+        case ChoiceParam():
             if value is None:
                 return parameter.options[0]
             if value not in parameter.options:
                 raise _fault(parameter.name, f"must be {' or '.join(parameter.options)}")
             return value
-        case Text():
+        case TextParam():
             return value
 
 
-def _read_whole(parameter: Whole, value: str) -> int:
+def _read_whole(parameter: IntParam, value: str) -> int:
     is_number = value.isascii() and value.isdigit() and len(value) <= _MAX_DIGITS
     if not is_number or not parameter.low <= int(value) <= parameter.high:
         detail = f"must be a whole number from {parameter.low} to {parameter.high}"

@@ -31,7 +31,7 @@ from bitnexus.node.api.answers import (
     recorded_transaction,
 )
 from bitnexus.node.api.authorization import own_status, refuse_held
-from bitnexus.node.api.history_query import FROM, TO, encode_cursor, read_question
+from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_history_query
 from bitnexus.node.api.problems import (
     ProblemError,
     ProblemKind,
@@ -39,7 +39,7 @@ from bitnexus.node.api.problems import (
     fault_error,
     make_problem,
 )
-from bitnexus.node.api.query import Choice, Parameter, Query, Text, Whole
+from bitnexus.node.api.query import ChoiceParam, IntParam, Parameter, Query, TextParam
 from bitnexus.node.api.reply import Reply, encode_json, json_reply
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
@@ -47,7 +47,7 @@ from bitnexus.node.api.totals import Totals
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.user_names import spelling_fault
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.limits.fair_turns import NoSlotError
+from bitnexus.node.limits.fair_scheduling import NoSlotError
 from bitnexus.node.outcomes import HistoryRow, Selection
 from bitnexus.storage.index.recent import Place
 
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
     from bitnexus.node.api.context import ApiContext, Asked
-    from bitnexus.node.limits.fair_turns import FairSlots
+    from bitnexus.node.limits.fair_scheduling import FairSemaphore
     from bitnexus.node.outcomes import ReceiptStatus
     from bitnexus.node.runtime.node import Node
 
@@ -78,12 +78,12 @@ _HASH: Final = re.compile("[0-9a-fA-F]{64}")
 
 Source = TypeVar("Source")
 
-_CONSISTENCY: Final = Choice(
+_CONSISTENCY: Final = ChoiceParam(
     "consistency",
     ("linearizable", "local"),
     "linearizable sees everything acknowledged before the call; local sees what this node has",
 )
-_MIN_INDEX: Final = Whole(
+_MIN_INDEX: Final = IntParam(
     "min_index",
     0,
     (1 << 63) - 1,
@@ -91,11 +91,11 @@ _MIN_INDEX: Final = Whole(
     "The answer is at least as new as this block, as a receipt or a read_index told it: with"
     " consistency=local, a session at any nodes sees its own writes and never goes back",
 )
-AFTER: Final = Text("after", "The `next` of the page before")
-KIND: Final = Text("kind", "Only transactions of exactly this kind")
+AFTER: Final = TextParam("after", "The `next` of the page before")
+KIND: Final = TextParam("kind", "Only transactions of exactly this kind")
 READ_PARAMETERS: Final[tuple[Parameter, ...]] = (_CONSISTENCY, _MIN_INDEX, TIMEOUT)
 KEY_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    Text(
+    TextParam(
         "key",
         "The idempotency key, without quotes, percent-encoded. A space is %20",
         is_required=True,
@@ -103,23 +103,25 @@ KEY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     *READ_PARAMETERS,
 )
 HISTORY_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    Whole("limit", 1, MAX_PAGE_ROWS, 100, "The most transactions in the answer"),
+    IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The most transactions in the answer"),
     AFTER,
-    Choice("order", ("desc", "asc"), "desc is newest first"),
+    ChoiceParam("order", ("desc", "asc"), "desc is newest first"),
     FROM,
     TO,
     KIND,
     *READ_PARAMETERS,
 )
 BLOCKS_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    Whole("first", 0, (1 << 63) - 1, None, "The first index; without it the last blocks are given"),
-    Whole("limit", 1, MAX_BLOCK_PAGE, 20, "The most blocks in the answer"),
+    IntParam(
+        "first", 0, (1 << 63) - 1, None, "The first index; without it the last blocks are given"
+    ),
+    IntParam("limit", 1, MAX_BLOCK_PAGE, 20, "The most blocks in the answer"),
 )
 MAX_PAGE_USERS: Final = 1000
 USERS_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    Text("prefix", "Only users whose names begin so, upper and lower case being two"),
+    TextParam("prefix", "Only users whose names begin so, upper and lower case being two"),
     AFTER,
-    Whole("limit", 1, MAX_PAGE_USERS, 100, "The most users in the answer"),
+    IntParam("limit", 1, MAX_PAGE_USERS, 100, "The most users in the answer"),
     *READ_PARAMETERS,
 )
 MAX_ADDED: Final = 50_000
@@ -131,7 +133,7 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
     FROM,
     TO,
     KIND,
-    Whole(
+    IntParam(
         "limit",
         1,
         MAX_ADDED,
@@ -146,12 +148,12 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
 HEAD_TYPE: Final = "text/plain; charset=utf-8"
 _MAX_SIZE: Final = (1 << 63) - 1
 _HOW: Final = "is waited for where this node has not come so far; without it all that is applied"
-_SIZE: Final = Whole("size", 1, _MAX_SIZE, None, f"How many blocks the head covers: {_HOW}")
+_SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"How many blocks the head covers: {_HOW}")
 HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, TIMEOUT)
 PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, *READ_PARAMETERS)
 CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    Whole("from", 1, _MAX_SIZE, None, "The size of the older head", is_required=True),
-    Whole("to", 1, _MAX_SIZE, None, f"The size of the newer head: {_HOW}"),
+    IntParam("from", 1, _MAX_SIZE, None, "The size of the older head", is_required=True),
+    IntParam("to", 1, _MAX_SIZE, None, f"The size of the newer head: {_HOW}"),
     TIMEOUT,
 )
 
@@ -159,7 +161,7 @@ CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
 async def read_history(api: ApiContext, asked: Asked) -> Reply:
     """Answer with a page of a user's transactions."""
     query = asked.query
-    question = read_question(asked, newest_first=query.choice("order") == "desc")
+    question = parse_history_query(asked, newest_first=query.choice("order") == "desc")
     timeout_ms = query.whole("timeout_ms")
     async with slot(api.barriers, asked, timeout_ms):
         read_index = await barrier(api.node, query)
@@ -312,7 +314,7 @@ async def refuse_other_spelling(node: Node, user_id: str) -> None:
 
 @asynccontextmanager
 async def slot(
-    slots: FairSlots, asked: Asked, timeout_ms: int = DEFAULT_TIMEOUT_MS
+    slots: FairSemaphore, asked: Asked, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> AsyncIterator[None]:
     """Work on a large answer within the block, few at a time; raises ProblemError for too many."""
     try:
@@ -453,7 +455,7 @@ async def _find_users(
 
 async def read_totals(api: ApiContext, asked: Asked) -> Reply:
     """Answer with sums by kind and currency, of what is recorded through `read_index`."""
-    question = read_question(asked, newest_first=False)
+    question = parse_history_query(asked, newest_first=False)
     query, user_id = asked.query, question.user_id
     timeout_ms, limit = query.whole("timeout_ms"), query.optional_whole("limit")
     async with slot(api.barriers, asked, timeout_ms):

@@ -18,7 +18,7 @@ from bitnexus.node.api.problems import (
     problem_reply,
     refusal_problem,
 )
-from bitnexus.node.api.query import Choice, Whole
+from bitnexus.node.api.query import ChoiceParam, IntParam
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.shapes import (
     MAX_TIMEOUT_MS,
@@ -29,7 +29,7 @@ from bitnexus.node.api.shapes import (
     Receipt,
 )
 from bitnexus.node.api.transaction_decoder import read_submission
-from bitnexus.node.input.rules import settle_doubts
+from bitnexus.node.input.rules import check_deferred_errors
 from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text
 from bitnexus.node.outcomes import Accepted, Refusal, Wait
 from bitnexus.node.outcomes import Receipt as NodeReceipt
@@ -45,11 +45,11 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT_MS: Final = 10_000
 
-TIMEOUT: Final = Whole(
+TIMEOUT: Final = IntParam(
     "timeout_ms", 1, MAX_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, "How long to wait at most"
 )
 SUBMIT_PARAMETERS: Final = (
-    Choice(
+    ChoiceParam(
         "wait",
         tuple(wait.value for wait in Wait),
         "Until what to wait: until the transaction is committed, or only until it is queued",
@@ -84,7 +84,7 @@ async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
     api.bodies.note_read(len(asked.body), len(submission.transactions))
     await require_users(asked.client, submission)
     await require_own_ids(api, asked, submission, key, timeout_s=timeout_s)
-    await settle_doubts(node, submission.doubts, timeout_s=timeout_s)
+    await check_deferred_errors(node, submission.doubts, timeout_s=timeout_s)
     outcomes = await node.submit(submission.transactions, wait=wait, timeout_s=timeout_s)
     if key is not None:
         check_reuse(submission, key, outcomes)

@@ -1,11 +1,9 @@
-"""Turns the body of a submit request into canonical transactions, or refuses all of it.
+"""Decodes the body of a submit request into canonical transactions, or rejects all of it.
 
-Strict JSON (RFC 8259) by msgspec, which is native: NaN, duplicate keys, integers beyond 64 bits
-and halves of surrogate pairs are refused, never corrected. A batch is first split into its
-transactions and then decoded in slices, so that a large one does not hold the loop. Some rules
-hold for new transactions alone: a `Doubt` tells of one that breaks them and may be a retry. Relies
-on `consensus.block` for the bytes and their limits, on `exact_numbers` and `user_names` for the
-rules, and on `faults` to name the place of a fault.
+msgspec parses strict JSON (RFC 8259). NaN, duplicate keys, integers beyond 64 bits and unpaired
+surrogates are rejected, never corrected. A batch is split into transactions and then decoded in
+slices, so that a large batch does not block the event loop. A transaction that breaks a rule for
+new transactions gets a `DeferredError`, because it may be a retry.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.fast_codec import PlainKind, PlainPayload, PlainUserId, encode_plain
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.faults import find_fault, show_step
+from bitnexus.node.api.json_scanner import find_violation, show_step
 from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.input.exact_numbers import (
     ChangedNumberError,
@@ -39,7 +37,7 @@ from bitnexus.node.input.exact_numbers import (
     may_change,
 )
 from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.input.rules import Doubt
+from bitnexus.node.input.rules import DeferredError
 from bitnexus.node.input.user_names import are_taken, name_fault
 
 if TYPE_CHECKING:
@@ -87,7 +85,7 @@ class _PlainSlice(NamedTuple):
     quotes: int
 
 
-class _Batch(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+class _RawBatch(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """A batch, split but not decoded."""
 
     transactions: list[msgspec.Raw]
@@ -119,7 +117,7 @@ class _Either(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 _EITHER_DECODER: Final = msgspec.json.Decoder(_Either)
-_BATCH_DECODER: Final = msgspec.json.Decoder(_Batch)
+_BATCH_DECODER: Final = msgspec.json.Decoder(_RawBatch)
 _OUTLINES_DECODER: Final = msgspec.json.Decoder(_Outlines)
 _ONE_DECODER: Final = msgspec.json.Decoder(_Incoming)
 _SLICE_DECODER: Final = msgspec.json.Decoder(list[_Incoming])
@@ -158,7 +156,7 @@ class Submission(msgspec.Struct, frozen=True):
     is_batch: bool
     transactions: list[bytes]
     order: tuple[int, ...] | None = None
-    doubts: tuple[Doubt, ...] = ()
+    doubts: tuple[DeferredError, ...] = ()
     keyed_ids: frozenset[bytes] = frozenset()
     """The ids that were derived from a `key` in the body."""
 
@@ -166,7 +164,7 @@ class Submission(msgspec.Struct, frozen=True):
 class _Notes(NamedTuple):
     """Collects `Submission.doubts` and `Submission.keyed_ids` while a body is decoded."""
 
-    doubts: list[Doubt]
+    doubts: list[DeferredError]
     keyed_ids: set[bytes]
 
     def add_to(self, submission: Submission) -> Submission:
@@ -230,7 +228,7 @@ def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None,
     return (yield from _read_batch(head.transactions, body, new_ids))
 
 
-def _decode_head(body: bytes) -> _Either | _Batch:
+def _decode_head(body: bytes) -> _Either | _RawBatch:
     """Decode all but the transactions of a batch; raises DECODE_ERRORS."""
     if len(body) <= MAX_TEXT_BYTES:
         return _EITHER_DECODER.decode(body)
@@ -459,19 +457,19 @@ def _id_from_key(incoming: _Incoming, key: str, path: str) -> bytes:
     return identifier
 
 
-def _doubt(incoming: _Incoming, text: bytes, path: str, identifier: bytes) -> Doubt | None:
+def _doubt(incoming: _Incoming, text: bytes, path: str, identifier: bytes) -> DeferredError | None:
     """Say which rule for new transactions one breaks, if any."""
     try:
         check_numbers(text)
     except ChangedNumberError as error:
         located = locate(text, path, _SINGLE_DEPTH)
         other = fault_error(ProblemKind.INVALID_CONTENT, f"{path}.payload", str(error))
-        return Doubt(identifier, located or other)
+        return DeferredError(identifier, located or other)
     fault = name_fault(incoming.user_id)
     if fault is None:
         return None
     refusal = fault_error(ProblemKind.INVALID_CONTENT, f"{path}.user_id", fault)
-    return Doubt(identifier, refusal)
+    return DeferredError(identifier, refusal)
 
 
 def _is_too_large(incoming: _Incoming) -> bool:
@@ -549,7 +547,7 @@ def _explain_body(body: bytes, error: Exception) -> Generator[None, None, Proble
 
 def locate(text: bytes, path: str, depth_around: int) -> ProblemError | None:
     """Return the first fault in a text as a problem, if it is found."""
-    found = find_fault(text, path=path, depth_around=depth_around)
+    found = find_violation(text, path=path, depth_around=depth_around)
     if found is None:
         return None
     return fault_error(_SYNTAX[found.is_syntax], found.path, found.detail)

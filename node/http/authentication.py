@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.access import Client
     from bitnexus.node.api.reply import Reply
-    from bitnexus.node.http.requests import Fields, RequestLine
+    from bitnexus.node.http.parser import HeaderFields, RequestLine
     from bitnexus.node.rights import Right
 
 _SCRIPT: Final = b"x-requested-with"
@@ -56,7 +56,7 @@ class Authentication:
         self._clients = clients
         self._realm = realm
 
-    def client_of(self, fields: Fields) -> Client:
+    def client_of(self, fields: HeaderFields) -> Client:
         """Return who sent a request."""
         clients = self._clients()
         if clients is None:
@@ -64,7 +64,7 @@ class Authentication:
         token = _token_in(fields.values(b"authorization"))
         return STRANGER if token is None else clients.get(digest_of(token), STRANGER)
 
-    def host_refusal(self, fields: Fields, line: RequestLine | None = None) -> Reply | None:
+    def host_refusal(self, fields: HeaderFields, line: RequestLine | None = None) -> Reply | None:
         """Return the answer to a request that is meant for another server.
 
         `line` is needed where it says more than a path: a whole URL counts before `Host`
@@ -77,7 +77,7 @@ class Authentication:
             hosts = [line.authority]
         return None if all(map(self._is_own, hosts)) else _MISDIRECTED
 
-    def refusal(self, client: Client, fields: Fields, needs: frozenset[Right]) -> Reply:
+    def refusal(self, client: Client, fields: HeaderFields, needs: frozenset[Right]) -> Reply:
         """Return the answer to a client that has none of the rights that a call needs."""
         if client is not STRANGER:
             detail = f"{client.name} needs the right to {' or '.join(sorted(needs))}"

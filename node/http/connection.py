@@ -24,16 +24,16 @@ from bitnexus.node.api.problems import (
     problem_reply,
 )
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
-from bitnexus.node.http.requests import ChunkedBody, check_beginning
+from bitnexus.node.http.jobs import INTERNAL, STOPPING
+from bitnexus.node.http.parser import ChunkedBody, check_beginning
 from bitnexus.node.http.responses import CLOSE, CONTINUE, KEEP_ALIVE
 from bitnexus.node.http.service import body_limit
-from bitnexus.node.http.work import INTERNAL, STOPPING
 from bitnexus.node.limits.buffer_limits import LEAST_BYTES_PER_S, is_too_slow
 
 if TYPE_CHECKING:
     from bitnexus.node.api.reply import Reply, StreamReply
-    from bitnexus.node.http.service import Head, Service
-    from bitnexus.node.http.work import Work
+    from bitnexus.node.http.jobs import Job
+    from bitnexus.node.http.service import RequestHead, Service
 
 ARRIVAL_TIMEOUT_S: Final = 30
 """How long a request may take to arrive whole: one that never ends must not hold memory."""
@@ -61,7 +61,7 @@ _LINE_END: Final = b"\r\n"
 _LAST_CHUNK: Final = b"0\r\n\r\n"
 
 
-class Connection(asyncio.Protocol):
+class HttpConnection(asyncio.Protocol):
     """One connection. Nothing of it refers to itself when it is over: it is freed at once."""
 
     transport: asyncio.Transport
@@ -73,12 +73,12 @@ class Connection(asyncio.Protocol):
     """What that counts as, see `sources`."""
     is_proxy: bool = False
     """Whether it is trusted to say whose requests it brings."""
-    work: Work | None = None
+    work: Job | None = None
     """What the request under way waits for."""
     unread_since: float | None = None
     """When the client stopped reading, or was to be closed; None while it reads."""
 
-    _head: Head | None = None
+    _head: RequestHead | None = None
     """That of a request whose body is arriving."""
     _chunks: ChunkedBody | None = None
     """That body, where it comes in chunks."""
@@ -276,7 +276,7 @@ class Connection(asyncio.Protocol):
         self._service.report(fault)
         self._answer_last(problem_reply(INTERNAL))
 
-    def _await_body(self, head: Head, *, is_alone: bool) -> None:
+    def _await_body(self, head: RequestHead, *, is_alone: bool) -> None:
         """Wait for the body of a request; `is_alone` says that none of it is here."""
         self._service.refuse_while_full(head)
         self._head = head
@@ -291,7 +291,7 @@ class Connection(asyncio.Protocol):
         if is_alone and expected == b"100-continue" and not head.call.line.is_old:
             self.transport.write(CONTINUE)
 
-    def _take_body(self, head: Head, data: bytes | bytearray) -> int:
+    def _take_body(self, head: RequestHead, data: bytes | bytearray) -> int:
         chunks = self._chunks
         if chunks is None:
             used = head.sender.fields.body_bytes
@@ -307,7 +307,7 @@ class Connection(asyncio.Protocol):
         self._begin(self._service.renew(head), body)
         return used
 
-    def _begin(self, head: Head, body: bytes) -> None:
+    def _begin(self, head: RequestHead, body: bytes) -> None:
         self._head = self._chunks = self._begun_at = self._idle_since = None
         line, options = head.call.line, head.sender.fields.connection
         if line.is_old:
@@ -330,7 +330,7 @@ class Connection(asyncio.Protocol):
         if not self._buffer:
             check_beginning(bytes(data))
 
-    def _hold_room(self, head: Head, size_bytes: int) -> None:
+    def _hold_room(self, head: RequestHead, size_bytes: int) -> None:
         """Hold room for a large body until it is answered; raises ProblemError if there is none."""
         if size_bytes <= ROOMLESS_BYTES:
             return

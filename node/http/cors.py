@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from bitnexus.node.http.requests import Fields
+    from bitnexus.node.http.parser import HeaderFields
 
 _VARY: Final = b"vary: origin\r\n"
 _RESPONSE: Final = b"access-control-expose-headers: *\r\n"
@@ -28,7 +28,7 @@ class Cors:
     def __init__(self, origins: Iterable[str]) -> None:
         self._origins = frozenset(origin.encode("ascii") for origin in origins)
 
-    def response_fields(self, request: Fields) -> bytes:
+    def response_fields(self, request: HeaderFields) -> bytes:
         """Return the encoded header fields for the response to a request."""
         if not self._origins:
             return b""

@@ -38,7 +38,9 @@ class Credentials:
     def __init__(self, config: NodeConfig, *, now_s: Callable[[], float] = time.time) -> None:
         """Read them; raises ConfigError where a file cannot be used."""
         access, certificate, key = config.access_file, config.tls_certificate, config.tls_key
-        self._clients = _Kept(lambda: None if access is None else read_clients(access), access)
+        self._clients = _WatchedFiles(
+            lambda: None if access is None else read_clients(access), access
+        )
         self._now_s = now_s
         self.clients = self._clients.value
         """The clients whose tokens have not expired, by token digest. None allows everyone."""
@@ -50,7 +52,7 @@ class Credentials:
         if self.clients is not None:
             names = ",".join(client.name for client in self.clients.values())
             _log.info("credentials_read", clients=len(self.clients), names=names)
-        self._tls = _Kept(
+        self._tls = _WatchedFiles(
             lambda: None if certificate is None else tls_context(certificate, key), certificate, key
         )
         self._config = config
@@ -99,7 +101,7 @@ class Credentials:
                 _log.warning("file_open_to_others", detail=one)
 
 
-class _Kept(Generic[_Value]):
+class _WatchedFiles(Generic[_Value]):
     """What some files say. A fault in one kind of them does not keep another from counting."""
 
     def __init__(self, read: Callable[[], _Value], *files: Path | None) -> None:

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from bitnexus.node.aio.futures import cancelled
 from bitnexus.node.api.problems import ProblemKind, make_problem, problem_reply
-from bitnexus.node.http.connection import UNREAD_TIMEOUT_S, Connection
+from bitnexus.node.http.connection import UNREAD_TIMEOUT_S, HttpConnection
 from bitnexus.node.http.responses import CLOSE
 from bitnexus.node.limits.buffer_limits import source_of
 from bitnexus.node.limits.connection_limits import ConnectionLimit
-from bitnexus.node.limits.counted_turns import Turns
+from bitnexus.node.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
     import socket
@@ -42,7 +42,7 @@ _PLAIN: Final = problem_reply(
 )
 
 
-class _Early(asyncio.Protocol):
+class _BufferingProtocol(asyncio.Protocol):
     """Keeps what a client says before there is somebody to hear it."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class _Early(asyncio.Protocol):
         self.said += data
 
 
-class _Newcomer(_Early):
+class _PendingHandshake(_BufferingProtocol):
     """Stands between a connection and its TLS until that is agreed on."""
 
     wire: asyncio.Transport
@@ -123,7 +123,7 @@ class _Newcomer(_Early):
             self.tls.buffer_updated(len(part))
 
 
-class Handshakes:
+class HandshakeLimiter:
     """Hands connections to their protocols, encrypted where there is a certificate."""
 
     def __init__(
@@ -132,8 +132,8 @@ class Handshakes:
         """`tls` gives what a new connection is encrypted with, `limit` bounds the newcomers."""
         self._tls = tls
         self._service = service
-        self._admitted: ConnectionLimit[_Newcomer] = ConnectionLimit(limit)
-        self._turns = Turns(1)
+        self._admitted: ConnectionLimit[_PendingHandshake] = ConnectionLimit(limit)
+        self._turns = StepLimiter(1)
 
     async def connect(self, make: Callable[[], asyncio.Protocol], accepted: socket.socket) -> None:
         """Hand a connection on, or close it where its client speaks no TLS, or not in time."""
@@ -142,7 +142,7 @@ class Handshakes:
         assert tls is not None, "a server that has begun with TLS goes on with it"
         task = asyncio.current_task()
         assert task is not None
-        newcomer = _Newcomer(task)
+        newcomer = _PendingHandshake(task)
         try:
             if not self._admit(newcomer, accepted):
                 accepted.close()
@@ -153,7 +153,7 @@ class Handshakes:
         finally:
             self._admitted.leave(newcomer)
 
-    def _admit(self, newcomer: _Newcomer, accepted: socket.socket) -> bool:
+    def _admit(self, newcomer: _PendingHandshake, accepted: socket.socket) -> bool:
         try:
             source = source_of(accepted.getpeername()[0])
         except OSError:  # it has gone
@@ -165,13 +165,13 @@ class Handshakes:
         return True
 
     async def _let_in(
-        self, newcomer: _Newcomer, make: Callable[[], asyncio.Protocol], tls: ssl.SSLContext
+        self, newcomer: _PendingHandshake, make: Callable[[], asyncio.Protocol], tls: ssl.SSLContext
     ) -> None:
         """Agree on TLS, and put the protocol in the newcomer's place; raises OSError.
 
         Who speaks plain HTTP is told so: else it would not know what became of its request.
         """
-        wire, early = newcomer.wire, _Early()
+        wire, early = newcomer.wire, _BufferingProtocol()
         try:
             await newcomer.news()
             if not newcomer.said.startswith(_HANDSHAKE):
@@ -181,7 +181,7 @@ class Handshakes:
             if newcomer.is_gone:
                 return  # nobody would tell the protocol
             protocol = make()
-            assert isinstance(protocol, Connection)
+            assert isinstance(protocol, HttpConnection)
             assert newcomer.tls is not None
             protocol.wire = wire
             transport.set_protocol(protocol)
@@ -195,7 +195,7 @@ class Handshakes:
             raise
 
     async def _agree(
-        self, newcomer: _Newcomer, early: _Early, tls: ssl.SSLContext
+        self, newcomer: _PendingHandshake, early: _BufferingProtocol, tls: ssl.SSLContext
     ) -> asyncio.Transport:
         """Shake hands, each step in its turn; raises OSError."""
         loop = asyncio.get_running_loop()

@@ -26,7 +26,7 @@ _STATUS_LINES: Final = {
 }
 
 
-class Responses:
+class ResponseEncoder:
     """Encodes the answers of one server."""
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ from bitnexus.node.api.problems import (
 from bitnexus.node.api.query import Query, decode_percent, parse_query
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.api.routes import Route
-from bitnexus.node.http.requests import RequestLine
+from bitnexus.node.http.parser import RequestLine
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -39,7 +39,7 @@ _SERVER: Final = "*"
 """The target of OPTIONS that means the server as a whole."""
 
 
-class Call(msgspec.Struct, frozen=True):
+class RouteMatch(msgspec.Struct, frozen=True):
     """What a request line asks for; `refusal` is the answer where there is no such call.
 
     `fault` is the answer to what is wrong with its path or its query, for clients that may make it.
@@ -53,7 +53,7 @@ class Call(msgspec.Struct, frozen=True):
     fault: Reply | None = None
 
 
-class _Place:
+class _PathRoutes:
     """One path of the table, and the routes there by their methods."""
 
     def __init__(self, parameter: str) -> None:
@@ -78,15 +78,15 @@ class Router:
     """Finds the calls of a table."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._places: dict[tuple[str, str], _Place] = {}
+        self._places: dict[tuple[str, str], _PathRoutes] = {}
         """By what stands before the parameter of a path, and after it."""
         for route in routes:
             before, _, rest = route.path.partition("{")
             parameter, _, after = rest.partition("}")
             assert "{" not in after, "one part of a path is looked for"
-            self._places.setdefault((before, after), _Place(parameter)).add(route)
+            self._places.setdefault((before, after), _PathRoutes(parameter)).add(route)
 
-    def find(self, line: RequestLine) -> Call:
+    def find(self, line: RequestLine) -> RouteMatch:
         """Return the call that a line asks for."""
         path = line.path.decode("latin-1")
         if "%" in path:
@@ -103,29 +103,29 @@ class Router:
         if place is not None:
             return _call_at(place, line, {place.parameter: part})
         if path == _SERVER and line.method == "OPTIONS":
-            return Call(
+            return RouteMatch(
                 line, refusal=_options((b"allow", b"GET, HEAD, POST, PATCH, DELETE, OPTIONS"))
             )
         problem = make_problem(ProblemKind.NOT_FOUND, f"there is no {path[:_MAX_SHOWN]}")
-        return Call(line, refusal=problem_reply(problem))
+        return RouteMatch(line, refusal=problem_reply(problem))
 
 
-def _call_at(place: _Place, line: RequestLine, parts: dict[str, str]) -> Call:
+def _call_at(place: _PathRoutes, line: RequestLine, parts: dict[str, str]) -> RouteMatch:
     found = place.routes.get(line.method)
     if found is None:
         if line.method == "OPTIONS":
-            return Call(line, refusal=_options(place.allow))
+            return RouteMatch(line, refusal=_options(place.allow))
         detail = f"{line.method} does not work here; the Allow header says what does"
         problem = make_problem(ProblemKind.METHOD_NOT_ALLOWED, detail)
-        return Call(line, refusal=problem_reply(problem, (place.allow,)))
+        return RouteMatch(line, refusal=problem_reply(problem, (place.allow,)))
     route, read_query = found
     try:
         for name, part in parts.items():
             if "%" in part:
                 parts[name] = _decode(name, part)
-        return Call(line, route, parts, read_query(line.query))
+        return RouteMatch(line, route, parts, read_query(line.query))
     except ProblemError as error:
-        return Call(line, route, fault=error_reply(error))
+        return RouteMatch(line, route, fault=error_reply(error))
 
 
 def _decode(name: str, part: str) -> str:

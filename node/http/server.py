@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S
 from bitnexus.node.config import join_address
 from bitnexus.node.http.authentication import Authentication
-from bitnexus.node.http.connection import Connection
-from bitnexus.node.http.handshakes import Handshakes
+from bitnexus.node.http.connection import HttpConnection
+from bitnexus.node.http.handshakes import HandshakeLimiter
 from bitnexus.node.http.listening import Acceptor, listen
 from bitnexus.node.http.service import Service
-from bitnexus.node.http.sources import Sources
+from bitnexus.node.http.sources import SourceResolver
 from bitnexus.node.limits.buffer_limits import unread_beyond
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.access import Client
     from bitnexus.node.http.credentials import Credentials
-    from bitnexus.node.http.service import Served
+    from bitnexus.node.http.service import ServedConnection
     from bitnexus.node.runtime.node import Node
 
 STOP_TIMEOUT_S: Final = 5.0
@@ -91,7 +91,7 @@ class HttpServer:
                 clients=self._clients,
             ),
             max_connections=self._max_connections,
-            sources=Sources(trusted_proxies),
+            sources=SourceResolver(trusted_proxies),
             scheme="http" if self._tls() is None else "https",
             on_fault=on_fault,
             more_metrics=more_metrics,
@@ -102,7 +102,7 @@ class HttpServer:
         )
 
     @property
-    def connections(self) -> set[Served]:
+    def connections(self) -> set[ServedConnection]:
         """Those that are there now."""
         return self.service.connections
 
@@ -121,9 +121,9 @@ class HttpServer:
         connect = None
         if self._tls() is not None:
             limit = self._max_connections // 2
-            connect = Handshakes(self._tls, self.service, limit=limit).connect
+            connect = HandshakeLimiter(self._tls, self.service, limit=limit).connect
         self._acceptor = Acceptor(
-            listener, lambda _address: Connection(self.service), connect=connect
+            listener, lambda _address: HttpConnection(self.service), connect=connect
         )
         self._looking = asyncio.get_running_loop().create_task(self._look_each_second())
         self._looking.add_done_callback(self._on_looking_end)

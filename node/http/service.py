@@ -34,29 +34,29 @@ from bitnexus.node.api.reply import Reply
 from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, is_submit
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
 from bitnexus.node.http.cors import Cors
-from bitnexus.node.http.reading import Reading
-from bitnexus.node.http.requests import (
+from bitnexus.node.http.jobs import (
+    STOPPING,
+    STOPPING_CHANGE,
+    STOPPING_SUBMIT,
+    Batcher,
+    ReceiptBatch,
+    Requester,
+    SingleJob,
+    SubmitBatch,
+)
+from bitnexus.node.http.parser import (
     HEAD_END,
     MAX_HEAD_BYTES,
-    Fields,
+    HeaderFields,
     head_too_large,
     parse_fields,
     parse_line,
 )
-from bitnexus.node.http.responses import Responses
-from bitnexus.node.http.routing import Call, Router
-from bitnexus.node.http.sources import Sources
-from bitnexus.node.http.work import (
-    STOPPING,
-    STOPPING_CHANGE,
-    STOPPING_SUBMIT,
-    Batches,
-    Caller,
-    ReceiptBatch,
-    Single,
-    SubmitBatch,
-)
-from bitnexus.node.limits.buffer_limits import Room
+from bitnexus.node.http.read_limiter import ReadLimiter
+from bitnexus.node.http.responses import ResponseEncoder
+from bitnexus.node.http.routing import RouteMatch, Router
+from bitnexus.node.http.sources import SourceResolver
+from bitnexus.node.limits.buffer_limits import ByteBudget
 from bitnexus.node.limits.connection_limits import ConnectionLimit
 
 if TYPE_CHECKING:
@@ -93,10 +93,10 @@ _OTHER_CLUSTER: Final = error_reply(
 _log: Final = structlog.get_logger(__name__)
 
 
-class Sender(msgspec.Struct, frozen=True):
+class RequestContext(msgspec.Struct, frozen=True):
     """What the fields of a request tell of it: how it goes on, and who sent it."""
 
-    fields: Fields
+    fields: HeaderFields
     client: Client
     refusal: Reply | None
     """The answer where they are meant for another server."""
@@ -108,18 +108,18 @@ class Sender(msgspec.Struct, frozen=True):
     """The encoded CORS header fields of its response."""
 
 
-class Head(msgspec.Struct, frozen=True):
+class RequestHead(msgspec.Struct, frozen=True):
     """The head of a request."""
 
-    call: Call
-    sender: Sender
+    call: RouteMatch
+    sender: RequestContext
     refusal: Reply | None
     """The answer to a request that is not carried out, whatever its body holds."""
     text: bytes
     """As it came."""
 
 
-class Served(Caller, Protocol):
+class ServedConnection(Requester, Protocol):
     """A connection, as far as the service keeps it and the server ends it."""
 
     unread_since: float | None
@@ -152,7 +152,7 @@ class Service:
         authentication: Authentication,
         *,
         max_connections: int,
-        sources: Sources | None = None,
+        sources: SourceResolver | None = None,
         scheme: str = "http",
         on_fault: Callable[[BaseException], None] | None = None,
         more_metrics: Callable[[], Mapping[str, int]] = dict,
@@ -166,17 +166,17 @@ class Service:
         """
         feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
         self.api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
-        self.connections: set[Served] = set()
-        self.admitted: ConnectionLimit[Served] = ConnectionLimit(max_connections)
-        self.room = Room(ROOM_BYTES, share_bytes=ROOM_SHARE_BYTES)
-        self.reading = Reading(self.api.fair)
-        self.responses = Responses()
-        self.sources = sources or Sources()
+        self.connections: set[ServedConnection] = set()
+        self.admitted: ConnectionLimit[ServedConnection] = ConnectionLimit(max_connections)
+        self.room = ByteBudget(ROOM_BYTES, share_bytes=ROOM_SHARE_BYTES)
+        self.reading = ReadLimiter(self.api.fair)
+        self.responses = ResponseEncoder()
+        self.sources = sources or SourceResolver()
         self._authentication = authentication
         self._cors = Cors(cors_origins)
         self._scheme = scheme
         self._on_fault = on_fault
-        self._batches = Batches(self)
+        self._batches = Batcher(self)
         self._tasks: set[asyncio.Task[None]] = set()
         router = Router(ROUTES)
         remember = lru_cache(maxsize=_REMEMBERED)
@@ -189,7 +189,7 @@ class Service:
         self._find_sender.cache_clear()
         self._find_head.cache_clear()
 
-    def read_head(self, data: bytes | bytearray) -> Head | None:
+    def read_head(self, data: bytes | bytearray) -> RequestHead | None:
         """Read the head that `data` begins with; None where it goes on. Raises ProblemError."""
         end = data.find(HEAD_END, 0, MAX_HEAD_BYTES) + len(HEAD_END)
         if end < len(HEAD_END):
@@ -200,11 +200,11 @@ class Service:
             return self._read_head(bytes(data[:end]))
         return self._find_head(bytes(data[:end]))
 
-    def renew(self, head: Head) -> Head:
+    def renew(self, head: RequestHead) -> RequestHead:
         """Return a head with its sender as of now: a body may have taken half a minute."""
         return self._find_head(head.text)
 
-    def refuse_while_full(self, head: Head) -> None:
+    def refuse_while_full(self, head: RequestHead) -> None:
         """Refuse a long submit before its body has come; raises ProblemError.
 
         To read a short one costs less than to end the connection, as a refusal before that does.
@@ -214,7 +214,7 @@ class Service:
         if is_submit(head.call.route) and not is_short and self.api.node.is_full:
             raise ProblemError(full_problem())
 
-    def carry_out(self, connection: Caller, head: Head, body: bytes) -> None:
+    def carry_out(self, connection: Requester, head: RequestHead, body: bytes) -> None:
         """Answer a request that is whole and not refused."""
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
@@ -239,12 +239,12 @@ class Service:
             self.refuse(connection, head, _NO_BODY)
             return
         asked = self._ask(connection, head, body)
-        Single(self, connection, asked.source, stopping=stopping).begin(route.handler, asked)
+        SingleJob(self, connection, asked.source, stopping=stopping).begin(route.handler, asked)
 
-    def refuse(self, connection: Caller, head: Head, reply: Reply) -> None:
+    def refuse(self, connection: Requester, head: RequestHead, reply: Reply) -> None:
         """Answer a request that is not carried out, which takes its turn as well."""
         source = self._source(connection, head.sender)
-        Single(self, connection, source).answer_soon(reply)
+        SingleJob(self, connection, source).answer_soon(reply)
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Do something in a task, which is kept until it ends."""
@@ -264,19 +264,19 @@ class Service:
         if self._on_fault is not None:
             self._on_fault(fault)
 
-    def _source(self, connection: Caller, sender: Sender) -> str:
+    def _source(self, connection: Requester, sender: RequestContext) -> str:
         """Return what a request comes from: a client that showed its token, else an address."""
         if sender.name is None and not connection.is_proxy:
             return connection.source
         forwarded = b",".join(sender.fields.values(b"x-forwarded-for"))
         return self.sources.source(connection.host, forwarded, sender.name)
 
-    def _read_head(self, text: bytes) -> Head:
+    def _read_head(self, text: bytes) -> RequestHead:
         line_end = text.find(_LINE_END)
         call, sender = self._find_call(text[:line_end]), self._find_sender(text[line_end:])
-        return Head(call, sender, self._refusal(call, sender), text)
+        return RequestHead(call, sender, self._refusal(call, sender), text)
 
-    def _refusal(self, call: Call, sender: Sender) -> Reply | None:
+    def _refusal(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
         """Return the answer to a request that is not carried out, whatever its body holds."""
         line, route, fields = call.line, call.route, sender.fields
         is_elsewhere = sender.refusal
@@ -302,15 +302,17 @@ class Service:
             return call.fault
         return _body_refusal(route, fields)
 
-    def _read_sender(self, block: bytes) -> Sender:
+    def _read_sender(self, block: bytes) -> RequestContext:
         fields = parse_fields(block)
         client = self._authentication.client_of(fields)
         name = None if client in {ANYBODY, STRANGER} else client.name
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
         refusal = self._authentication.host_refusal(fields)
-        return Sender(fields, client, refusal, name, has_key, self._cors.response_fields(fields))
+        return RequestContext(
+            fields, client, refusal, name, has_key, self._cors.response_fields(fields)
+        )
 
-    def _ask(self, connection: Caller, head: Head, body: bytes) -> Asked:
+    def _ask(self, connection: Requester, head: RequestHead, body: bytes) -> Asked:
         """Return a request as its handler sees it."""
         call, sender = head.call, head.sender
         line, headers = call.line, sender.fields.headers
@@ -336,7 +338,7 @@ def body_limit(route: Route | None) -> int:
     return MAX_BODY_BYTES if is_submit(route) else MAX_CHANGE_BYTES
 
 
-def _body_refusal(route: Route, fields: Fields) -> Reply | None:
+def _body_refusal(route: Route, fields: HeaderFields) -> Reply | None:
     """Return the answer to a call with a body that it may not have, or from another site's page."""
     headers = fields.headers
     has_body = fields.is_chunked or bool(fields.body_bytes)

@@ -25,7 +25,7 @@ _CLIENT: Final = "client "
 """Begins the source of a client with a token: no address has a space."""
 
 
-class Sources:
+class SourceResolver:
     """Tells the source of each request to one server."""
 
     def __init__(self, trusted_proxies: Iterable[str] = ()) -> None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from bitnexus.node.outcomes import ReceiptStatus
 
 
-class Reader(Protocol):
+class ReceiptReader(Protocol):
     """What the rules ask of a node."""
 
     async def receipt_status(self, transaction_id: bytes) -> ReceiptStatus:
@@ -27,21 +27,23 @@ class Reader(Protocol):
         """Wait until all that is committed now is applied."""
 
 
-class Doubt(NamedTuple):
+class DeferredError(NamedTuple):
     """Why a transaction is refused, unless its id is recorded already: then it is a retry."""
 
     transaction_id: bytes
     error: Exception
 
 
-async def settle_doubts(node: Reader, doubts: Iterable[Doubt], *, timeout_s: float) -> None:
+async def check_deferred_errors(
+    node: ReceiptReader, doubts: Iterable[DeferredError], *, timeout_s: float
+) -> None:
     """Raise the ProblemError of the first transaction that is new; all of them break a rule."""
     for doubt in doubts:
         if await is_new(node, doubt.transaction_id, timeout_s=timeout_s):
             raise doubt.error
 
 
-async def is_new(node: Reader, transaction_id: bytes, *, timeout_s: float) -> bool:
+async def is_new(node: ReceiptReader, transaction_id: bytes, *, timeout_s: float) -> bool:
     """Whether no transaction with this id is recorded or under way."""
     status = await node.receipt_status(transaction_id)
     if status.state is TransactionState.UNKNOWN:

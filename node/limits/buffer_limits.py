@@ -21,7 +21,7 @@ RATE_GRACE_S: Final = 2.0
 """How long a request may be on its way before its rate counts."""
 
 
-class Reading(Protocol):
+class BufferedConnection(Protocol):
     """A connection whose client reads its answers, or does not."""
 
     unread_since: float | None
@@ -32,10 +32,10 @@ class Reading(Protocol):
         """What waits for the client."""
 
 
-_Connection = TypeVar("_Connection", bound=Reading)
+_Connection = TypeVar("_Connection", bound=BufferedConnection)
 
 
-class Room:
+class ByteBudget:
     """So many bytes, given in the order of asking."""
 
     def __init__(self, limit_bytes: int, *, share_bytes: int) -> None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Client(Protocol):
+class Evictable(Protocol):
     """A connection, or a stream of events."""
 
     @property
@@ -23,7 +23,7 @@ class Client(Protocol):
         """Whether no request is under way."""
 
 
-_Client = TypeVar("_Client", bound=Client)
+_Client = TypeVar("_Client", bound=Evictable)
 
 
 class ConnectionLimit(Generic[_Client]):

@@ -7,7 +7,7 @@ Single submits that one turn takes from a connection go to the node as one call.
 ready within one turn of the loop leave in one frame, with one write.
 
 A client that asks for more than it may have is not read from until it has had its answers; one that
-breaks the protocol is dropped. Relies on `node.zmq_port.zmtp` and `node.zmq_port.requests`.
+breaks the protocol is dropped. Relies on `node.zmq_port.zmtp` and `node.zmq_port.validation`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.limits.buffer_limits import is_too_slow
 from bitnexus.node.outcomes import LedgerError
-from bitnexus.node.zmq_port.limits import Dropped
+from bitnexus.node.zmq_port.limits import DropReason
 from bitnexus.node.zmq_port.messages import (
     MAX_MESSAGE_BYTES,
     VERSION,
@@ -39,16 +39,16 @@ from bitnexus.node.zmq_port.messages import (
     outcome_fields,
     problem_fields,
 )
-from bitnexus.node.zmq_port.requests import (
-    Doubtful,
-    Examination,
+from bitnexus.node.zmq_port.validation import (
+    BatchValidator,
+    DeferredRequest,
     are_quickly_taken,
     find_refusal,
     look_up,
     name_doubt,
     transaction_problem,
 )
-from bitnexus.node.zmq_port.zmtp import Fault, Session, ZmtpError
+from bitnexus.node.zmq_port.zmtp import Session, ZmtpError, ZmtpViolation
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -74,7 +74,7 @@ SLICE_BYTES: Final = 256 << 10
 """How much of one client's is worked on before others have their turn: about a millisecond."""
 
 
-class Connection(asyncio.Protocol):
+class PortConnection(asyncio.Protocol):
     """One connection, from its first byte to its end. The times are the port's to look at."""
 
     def __init__(self, port: ClientPort) -> None:
@@ -99,8 +99,8 @@ class Connection(asyncio.Protocol):
         self._inbox: deque[bytes] = deque()
         self._inbox_bytes = self._open_bytes = 0
         self._requests: deque[Submit | LookUp] = deque()
-        self._examination: Examination | None = None
-        self._look_ups: deque[LookUp | Doubtful] = deque()
+        self._examination: BatchValidator | None = None
+        self._look_ups: deque[LookUp | DeferredRequest] = deque()
         self._looking: asyncio.Task[None] | None = None
         self._calls: dict[int, Submission] = {}
         self._last_call = 0
@@ -226,10 +226,10 @@ class Connection(asyncio.Protocol):
             if now - self._begun_at > limits.handshake_s:
                 self._transport.abort()
         elif self.unread_since is not None and now - self.unread_since > limits.unread_s:
-            self.drop(Dropped.UNREAD)
+            self.drop(DropReason.UNREAD)
         elif not self._session.is_open:
             if now - self._heard_at > limits.handshake_s:
-                self.drop(Dropped.HANDSHAKE_TIME)
+                self.drop(DropReason.HANDSHAKE_TIME)
         elif not self._is_paused:
             self._look_at_silence(now)
 
@@ -280,7 +280,7 @@ class Connection(asyncio.Protocol):
         # of frames: a flood of either has turns as well.
         self._arrived += data
         if not self._session.is_open and len(self._arrived) > MAX_EARLY_BYTES:
-            self.drop(Fault.TOO_LARGE)
+            self.drop(ZmtpViolation.TOO_LARGE)
             return
         self._port.wake(self)
         if len(self._arrived) > TAKE_BYTES:
@@ -362,7 +362,7 @@ class Connection(asyncio.Protocol):
         try:
             numbers = decode_numbers(message)
         except DECODE_ERRORS:
-            self.drop(Dropped.UNDECODABLE)
+            self.drop(DropReason.UNDECODABLE)
             return False
         detail, _, place = str(error).partition(" - at ")
         if place == "`$[0]`":
@@ -391,7 +391,7 @@ class Connection(asyncio.Protocol):
         """A slice of a batch; after its last one it is refused, or goes to the node."""
         examination = self._examination
         if examination is None:
-            examination = self._examination = Examination(request)
+            examination = self._examination = BatchValidator(request)
         seen = examination.go_on(count, size_bytes)
         if examination.is_done:
             self._requests.popleft()
@@ -401,7 +401,7 @@ class Connection(asyncio.Protocol):
             else:
                 self._unanswered_transactions += len(request.transactions)
                 if examination.doubts:
-                    self._queue_look_up(Doubtful(request, examination.doubts))
+                    self._queue_look_up(DeferredRequest(request, examination.doubts))
                 else:
                     numbers = (request.number,)
                     self._offer(request.wait, request.timeout_ms, request.transactions, numbers)
@@ -417,7 +417,7 @@ class Connection(asyncio.Protocol):
                     self._answer(number, (problem_fields(problem),))
                 elif (doubt := name_doubt(raw)) is not None:
                     request = Submit(number, wait, timeout_ms, (raw,))
-                    self._queue_look_up(Doubtful(request, [doubt]))
+                    self._queue_look_up(DeferredRequest(request, [doubt]))
                 else:
                     taken.append((number, raw))
             group = taken
@@ -473,7 +473,7 @@ class Connection(asyncio.Protocol):
 
     # Look-ups, one after the other: they are no part of the hot path
 
-    def _queue_look_up(self, request: LookUp | Doubtful) -> None:
+    def _queue_look_up(self, request: LookUp | DeferredRequest) -> None:
         self._look_ups.append(request)
         if self._looking is None:
             self._looking = asyncio.get_running_loop().create_task(self._look_up_all())
@@ -482,14 +482,14 @@ class Connection(asyncio.Protocol):
         with self._port.guard(self):
             while self._look_ups:
                 request = self._look_ups.popleft()
-                if isinstance(request, Doubtful):
+                if isinstance(request, DeferredRequest):
                     await self._settle(request)
                     continue
                 fields = await look_up(self._port.node, request)
                 self._answer(request.number, (fields,))
             self._looking = None
 
-    async def _settle(self, doubtful: Doubtful) -> None:
+    async def _settle(self, doubtful: DeferredRequest) -> None:
         """Hands over a request if what is in doubt is recorded already, else refuses it."""
         request = doubtful.request
         problem = await find_refusal(self._port.node, doubtful)
@@ -507,7 +507,7 @@ class Connection(asyncio.Protocol):
             return
         self._transport.write(data)
         if self.unsent_bytes > self._limits.unsent_bytes:
-            self.drop(Dropped.UNREAD)
+            self.drop(DropReason.UNREAD)
 
     def _regulate(self) -> None:
         """Reads from the client, or not, as it may have more."""
@@ -547,9 +547,9 @@ class Connection(asyncio.Protocol):
         if session.ttl_s is not None:
             longest_s = min(longest_s, max(session.ttl_s, limits.tick_s))
         if session.expected_bytes and self._arrives_too_slowly(now - self._begun_at):
-            self.drop(Dropped.ARRIVAL_TIME)
+            self.drop(DropReason.ARRIVAL_TIME)
         elif silent_s > longest_s:
-            self.drop(Dropped.SILENT)
+            self.drop(DropReason.SILENT)
         elif (
             session.speaks_ping and now - max(self._heard_at, self._pinged_at) > limits.ping_after_s
         ):

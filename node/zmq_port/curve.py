@@ -60,14 +60,14 @@ class ReplayedError(CurveError):
     """A nonce that does not ascend: the peer's own or somebody's copy of what it sent before."""
 
 
-class Keys(NamedTuple):
+class KeyPair(NamedTuple):
     """A Curve25519 key pair, 32 bytes each."""
 
     public: bytes
     secret: bytes
 
     @classmethod
-    def of(cls, secret: bytes) -> Keys:
+    def of(cls, secret: bytes) -> KeyPair:
         """The pair of a secret key."""
         return cls(crypto_scalarmult_base(secret), secret)
 
@@ -75,7 +75,7 @@ class Keys(NamedTuple):
 class CurveServer:
     """One connection's handshake, and after it its messages. The calls come in that order."""
 
-    def __init__(self, keys: Keys, entropy: Callable[[int], bytes]) -> None:
+    def __init__(self, keys: KeyPair, entropy: Callable[[int], bytes]) -> None:
         """`keys` are the server's long-term pair; `entropy` gives that many random bytes."""
         self._keys = keys
         self._entropy = entropy
@@ -93,7 +93,7 @@ class CurveServer:
         if _opened(box, b"CurveZMQHELLO---" + nonce, shared) != _HELLO_SIGNATURE:
             raise CurveError("the HELLO's box does not hold 64 zeros")
         self._peer_nonce = int.from_bytes(nonce, "big")
-        own = Keys.of(self._entropy(KEY_BYTES))
+        own = KeyPair.of(self._entropy(KEY_BYTES))
         self._cookie_key = self._entropy(KEY_BYTES)
         cookie_nonce = self._entropy(_LONG_NONCE_BYTES)
         cookie = cookie_nonce + crypto_secretbox(

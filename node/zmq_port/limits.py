@@ -57,7 +57,7 @@ class PortLimits:
 
 
 @unique
-class Dropped(StrEnum):
+class DropReason(StrEnum):
     """Why a connection was dropped whose ZMTP was in order; `zmtp.Fault` has the rest."""
 
     HANDSHAKE_TIME = "handshake_time"

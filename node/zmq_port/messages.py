@@ -122,14 +122,14 @@ class Nothing(_Part, tag=_NOTHING, frozen=True):
 PortOutcome: TypeAlias = Recorded | Taken | Refused | Nothing
 
 
-class Answer(_Part, frozen=True):
+class PortResponse(_Part, frozen=True):
     """What became of one request."""
 
     number: Number
     outcomes: tuple[PortOutcome, ...]
 
 
-class Requests(_Part, frozen=True):
+class RequestMessage(_Part, frozen=True):
     """One message of a client."""
 
     version: Literal[1]
@@ -150,17 +150,17 @@ class _NumberedRequests(msgspec.Struct, array_like=True, frozen=True, gc=False):
     requests: Annotated[tuple[_NumberedRequest, ...], Meta(min_length=1, max_length=MAX_REQUESTS)]
 
 
-class Answers(_Part, frozen=True):
+class ResponseMessage(_Part, frozen=True):
     """One message of a node."""
 
     version: Literal[1]
-    answers: tuple[Answer, ...]
+    answers: tuple[PortResponse, ...]
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_REQUESTS: Final = msgspec.msgpack.Decoder(Requests)
+_REQUESTS: Final = msgspec.msgpack.Decoder(RequestMessage)
 _NUMBERED: Final = msgspec.msgpack.Decoder(_NumberedRequests)
-_ANSWERS: Final = msgspec.msgpack.Decoder(Answers)
+_ANSWERS: Final = msgspec.msgpack.Decoder(ResponseMessage)
 
 Fields: TypeAlias = tuple[object, ...]
 """An outcome as the array that travels: of tuples the node makes ten where it made one struct."""
@@ -186,7 +186,7 @@ def encode_answers(answers: Sequence[tuple[int, Sequence[Fields]]]) -> bytes:
     return _ENCODER.encode((VERSION, answers))
 
 
-def decode_answers(message: bytes) -> tuple[Answer, ...]:
+def decode_answers(message: bytes) -> tuple[PortResponse, ...]:
     """The answers of a message; raises one of DECODE_ERRORS."""
     return _ANSWERS.decode(message).answers
 

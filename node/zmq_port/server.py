@@ -27,11 +27,11 @@ from bitnexus.node.aio.failure_guard import Guard
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.config import join_address
 from bitnexus.node.http.listening import Acceptor, listen
-from bitnexus.node.limits.buffer_limits import Room, source_of, unread_beyond
-from bitnexus.node.zmq_port.connection import Connection
-from bitnexus.node.zmq_port.curve import Keys
-from bitnexus.node.zmq_port.limits import Dropped, PortLimits
-from bitnexus.node.zmq_port.zmtp import Fault
+from bitnexus.node.limits.buffer_limits import ByteBudget, source_of, unread_beyond
+from bitnexus.node.zmq_port.connection import PortConnection
+from bitnexus.node.zmq_port.curve import KeyPair
+from bitnexus.node.zmq_port.limits import DropReason, PortLimits
+from bitnexus.node.zmq_port.zmtp import ZmtpViolation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -64,19 +64,21 @@ class ClientPort:
         self.node = node
         self.host = host
         self.port = port
-        self.keys = Keys.of(parse_key(identity.curve_secret_z85.decode("ascii")))
+        self.keys = KeyPair.of(parse_key(identity.curve_secret_z85.decode("ascii")))
         self._public_key = identity.public_key
         self.limits = limits or PortLimits()
-        self.room = Room(self.limits.large_total_bytes, share_bytes=self.limits.large_source_bytes)
+        self.room = ByteBudget(
+            self.limits.large_total_bytes, share_bytes=self.limits.large_source_bytes
+        )
         self.dropped: Counter[str] = Counter()
         self.requests = self.transactions = 0
         self._client_keys = frozenset(client_keys)
         self._accepted = self._turned_away = 0
-        self._connections: dict[Connection, str] = {}
+        self._connections: dict[PortConnection, str] = {}
         self._by_source: Counter[str] = Counter()
         self._has_changed = asyncio.Event()
-        self._awake: dict[Connection, None] = {}
-        self._answering: dict[Connection, None] = {}
+        self._awake: dict[PortConnection, None] = {}
+        self._answering: dict[PortConnection, None] = {}
         self._is_turn_due = self._is_flush_due = False
         self._acceptor: Acceptor | None = None
         self._tick: asyncio.TimerHandle | None = None
@@ -95,7 +97,7 @@ class ClientPort:
     @property
     def metrics(self) -> dict[str, int]:
         """Counters and gauges by name; every reason to drop is there from the start."""
-        reasons = [*Fault, *Dropped]
+        reasons = [*ZmtpViolation, *DropReason]
         return {
             "client_connections": len(self._connections),
             "client_connections_accepted_total": self._accepted,
@@ -112,7 +114,7 @@ class ClientPort:
         self._max_connections = min(self.limits.connections, files // 2)
         listener = listen("client", self.host, self.port)
         self.port = listener.getsockname()[1]
-        self._acceptor = Acceptor(listener, lambda _address: Connection(self))
+        self._acceptor = Acceptor(listener, lambda _address: PortConnection(self))
 
     async def stop(self) -> None:
         """Take nothing new, let what is under way be answered within `stop_s`, and close."""
@@ -139,7 +141,7 @@ class ClientPort:
         """Whether a client with that key is let in."""
         return not self._client_keys or client_key in self._client_keys
 
-    def admit(self, connection: Connection, host: str) -> bool:
+    def admit(self, connection: PortConnection, host: str) -> bool:
         """Counts a new connection in; False where there are enough, in all or from that source.
 
         Where there are enough in all, the oldest of those that have not said who they are gives
@@ -163,12 +165,12 @@ class ClientPort:
         """Drops the oldest connection in its handshake; False where all are through it."""
         for connection in self._connections:
             if connection.is_stranger:
-                connection.drop(Dropped.CROWDED_OUT)
+                connection.drop(DropReason.CROWDED_OUT)
                 self.forget(connection)
                 return True
         return False
 
-    def hold_room(self, connection: Connection, size_bytes: int, kept_bytes: int) -> bool:
+    def hold_room(self, connection: PortConnection, size_bytes: int, kept_bytes: int) -> bool:
         """Holds room for large messages; False where the connection has to wait for it.
 
         It then keeps no more than `kept_bytes`.
@@ -177,7 +179,7 @@ class ClientPort:
         on_room = connection.on_room
         return self.room.hold(connection, source, size_bytes, on_room, kept_bytes=kept_bytes)
 
-    def forget(self, connection: Connection) -> None:
+    def forget(self, connection: PortConnection) -> None:
         """The connection is gone."""
         source = self._connections.pop(connection, None)
         if source is None:
@@ -190,19 +192,19 @@ class ClientPort:
         self.room.leave(connection)
         self._has_changed.set()
 
-    def wake(self, connection: Connection) -> None:
+    def wake(self, connection: PortConnection) -> None:
         """The connection has work to do: it gets a turn."""
         self._awake[connection] = None
         self._schedule_turn()
 
-    def flush_soon(self, connection: Connection) -> None:
+    def flush_soon(self, connection: PortConnection) -> None:
         """The connection has answers: they leave with all others that this turn makes ready."""
         self._answering[connection] = None
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
 
-    def guard(self, connection: Connection) -> Guard:
+    def guard(self, connection: PortConnection) -> Guard:
         """Keeps an exception of our own from the loop and the node; it costs the connection."""
         return Guard(partial(_give_up, connection))
 
@@ -249,7 +251,7 @@ class ClientPort:
             with self.guard(connection):
                 connection.look_at_times(now)
         for connection in unread_beyond(self._connections, self.limits.unsent_total_bytes):
-            connection.drop(Dropped.UNREAD)
+            connection.drop(DropReason.UNREAD)
 
     async def _wait_until(self, is_done: Callable[[], bool], timeout_s: float) -> None:
         """Waits for that, looking again whenever answers left or a connection went."""
@@ -263,7 +265,7 @@ class ClientPort:
         return any(connection.is_answering for connection in self._connections)
 
 
-def _give_up(connection: Connection, fault: Exception) -> None:
+def _give_up(connection: PortConnection, fault: Exception) -> None:
     """Ends a connection in whose service something of ours failed, and logs it."""
     _log.error("a client's connection failed by a fault of this node", exc_info=fault)
-    connection.drop(Dropped.NODE_FAULT)
+    connection.drop(DropReason.NODE_FAULT)

@@ -32,7 +32,7 @@ from bitnexus.node.zmq_port.curve import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from bitnexus.node.zmq_port.curve import Keys
+    from bitnexus.node.zmq_port.curve import KeyPair
 
 MAX_METADATA_BYTES: Final = 1024
 """What a client may say of itself in the handshake."""
@@ -65,7 +65,7 @@ _OWN_METADATA: Final = b"\x0bSocket-Type" + len(b"ROUTER").to_bytes(4, "big") + 
 
 
 @unique
-class Fault(StrEnum):
+class ZmtpViolation(StrEnum):
     """Why a connection is dropped: the peer's doing, all of them."""
 
     GREETING = "greeting"
@@ -93,7 +93,7 @@ class Fault(StrEnum):
 class ZmtpError(Exception):
     """The connection must be closed; `fault` says why."""
 
-    def __init__(self, fault: Fault, detail: str = "", *, is_advised: bool = False) -> None:
+    def __init__(self, fault: ZmtpViolation, detail: str = "", *, is_advised: bool = False) -> None:
         super().__init__(f"{fault}: {detail}" if detail else str(fault))
         self.fault = fault
         self.is_advised = is_advised
@@ -115,7 +115,7 @@ class Session:
 
     def __init__(
         self,
-        keys: Keys,
+        keys: KeyPair,
         *,
         allows: Callable[[bytes], bool],
         entropy: Callable[[int], bytes],
@@ -217,15 +217,15 @@ class Session:
     def _take_greeting(self, view: memoryview) -> int:
         """Judges a greeting as far as it is there, so that other protocols are dropped at once."""
         if len(view) and view[0] != GREETING[0]:
-            raise ZmtpError(Fault.GREETING, "no ZMTP signature")
+            raise ZmtpError(ZmtpViolation.GREETING, "no ZMTP signature")
         if len(view) >= _SIGNATURE_BYTES and view[_SIGNATURE_BYTES - 1] != GREETING[9]:
-            raise ZmtpError(Fault.GREETING, "no ZMTP signature")
+            raise ZmtpError(ZmtpViolation.GREETING, "no ZMTP signature")
         if len(view) > _SIGNATURE_BYTES and view[_SIGNATURE_BYTES] < _MAJOR:
-            raise ZmtpError(Fault.GREETING, "older than ZMTP 3")
+            raise ZmtpError(ZmtpViolation.GREETING, "older than ZMTP 3")
         if len(view) < _GREETING_BYTES:
             return 0
         if view[12:32] != _MECHANISM:
-            raise ZmtpError(Fault.MECHANISM)
+            raise ZmtpError(ZmtpViolation.MECHANISM)
         # A peer of a later major version speaks as we do, RFC 23 §3.2, and knows PING.
         self.speaks_ping = view[10] > _MAJOR or view[11] >= _MINOR
         self._state = _State.HELLO
@@ -238,7 +238,9 @@ class Session:
             return 0, 0, 0
         flags = view[start]
         if flags not in {0, _LONG, _COMMAND, _LONG | _COMMAND}:
-            fault = Fault.MULTIPART if flags in {_MORE, _LONG | _MORE} else Fault.FRAME
+            fault = (
+                ZmtpViolation.MULTIPART if flags in {_MORE, _LONG | _MORE} else ZmtpViolation.FRAME
+            )
             raise ZmtpError(fault, f"flags {flags:#04x}")
         if not flags & _LONG:
             header, size = _SHORT_HEADER, view[start + 1]
@@ -247,7 +249,7 @@ class Session:
         else:
             header, size = _LONG_HEADER, int.from_bytes(view[start + 1 : start + 9], "big")
         if size > self._max_frame_bytes():
-            raise ZmtpError(Fault.TOO_LARGE, f"a frame of {size} bytes")
+            raise ZmtpError(ZmtpViolation.TOO_LARGE, f"a frame of {size} bytes")
         return header, size, flags
 
     def _max_frame_bytes(self) -> int:
@@ -266,7 +268,7 @@ class Session:
             # RFC 26 has MESSAGE as a command; libzmq sends it without the flag. Both will do.
             self._take_message(body, messages)
         elif not flags & _COMMAND:
-            raise ZmtpError(Fault.FRAME, "a message before the handshake is done")
+            raise ZmtpError(ZmtpViolation.FRAME, "a message before the handshake is done")
         elif self._state is _State.HELLO:
             self._take_hello(bytes(body))
         else:
@@ -278,7 +280,7 @@ class Session:
         for part in envelope:
             self._queue_inner(_MORE, part)
         self._queue_inner(0, self._advice)
-        raise ZmtpError(Fault.METADATA, "a client is a DEALER", is_advised=True)
+        raise ZmtpError(ZmtpViolation.METADATA, "a client is a DEALER", is_advised=True)
 
     # The handshake
 
@@ -286,7 +288,7 @@ class Session:
         try:
             welcome = self._curve.welcome(body)
         except CurveError as error:
-            raise ZmtpError(Fault.HANDSHAKE, str(error)) from error
+            raise ZmtpError(ZmtpViolation.HANDSHAKE, str(error)) from error
         self._output.append(_frame(_COMMAND, welcome))
         self._state = _State.INITIATE
 
@@ -294,13 +296,13 @@ class Session:
         try:
             client_key, metadata = self._curve.initiation(body)
         except ReplayedError as error:
-            raise ZmtpError(Fault.REPLAYED, str(error)) from error
+            raise ZmtpError(ZmtpViolation.REPLAYED, str(error)) from error
         except CurveError as error:
-            raise ZmtpError(Fault.HANDSHAKE, str(error)) from error
+            raise ZmtpError(ZmtpViolation.HANDSHAKE, str(error)) from error
         if not self._allows(client_key):
             # 400, as a ZAP handler would have it (RFC 27): libzmq tells its user so.
             self._output.append(_frame(_COMMAND, b"\x05ERROR\x03400"))
-            raise ZmtpError(Fault.KEY, client_key.hex())
+            raise ZmtpError(ZmtpViolation.KEY, client_key.hex())
         kind = _properties(metadata).get(_SOCKET_TYPE)
         self._output.append(_frame(_COMMAND, self._curve.ready(_OWN_METADATA)))
         if kind == b"REQ":
@@ -317,16 +319,16 @@ class Session:
         try:
             content = self._curve.opened(body)
         except ReplayedError as error:
-            raise ZmtpError(Fault.REPLAYED, str(error)) from error
+            raise ZmtpError(ZmtpViolation.REPLAYED, str(error)) from error
         except CurveError as error:
-            raise ZmtpError(Fault.FORGED, str(error)) from error
+            raise ZmtpError(ZmtpViolation.FORGED, str(error)) from error
         flags = content[0]
         if flags == 0:
             messages.append(content[1:])
         elif flags == _INNER_COMMAND:
             self._take_command(content[1:])
         else:
-            fault = Fault.MULTIPART if flags == _MORE else Fault.FRAME
+            fault = ZmtpViolation.MULTIPART if flags == _MORE else ZmtpViolation.FRAME
             raise ZmtpError(fault, f"flags {flags:#04x} in a MESSAGE")
 
     def _take_command(self, body: bytes) -> None:
@@ -336,7 +338,7 @@ class Session:
             self.ttl_s = ttl / _TENTHS_PER_S if ttl else None
             self._queue_inner(_INNER_COMMAND, _PONG + body[7:])
         elif not body.startswith(_PONG) or len(body) - len(_PONG) > _MAX_CONTEXT_BYTES:
-            raise ZmtpError(Fault.FRAME, "a command that a DEALER does not send")
+            raise ZmtpError(ZmtpViolation.FRAME, "a command that a DEALER does not send")
 
     def _queue_inner(self, flags: int, content: bytes) -> None:
         self._output.append(_frame(0, self._curve.message(bytes((flags,)) + content)))
@@ -357,7 +359,7 @@ def _properties(metadata: bytes) -> dict[bytes, bytes]:
         value_start = name_end + 4
         value_end = value_start + int.from_bytes(metadata[name_end:value_start], "big")
         if name_end == place + 1 or value_end > len(metadata) or value_start > len(metadata):
-            raise ZmtpError(Fault.METADATA, "a property that does not end")
+            raise ZmtpError(ZmtpViolation.METADATA, "a property that does not end")
         found[metadata[place + 1 : name_end].lower()] = metadata[value_start:value_end]
         place = value_end
     return found

@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 import uvloop
 
-from bitnexus.node.api.events import Event, EventFeed, View
+from bitnexus.node.api.events import Event, EventEncoding, EventFeed
 from bitnexus.node.outcomes import BehindError
 from tests.node.api_fixture import api_stage, problem_of, stage
 from tests.node.event_consumer import Consumer, seal
@@ -197,7 +197,7 @@ def test_small_events_count_with_all_they_take(node):
     feed = EventFeed(node, kept_bytes=2_000_000)
     tracemalloc.start()
     for index in range(20_000):
-        feed._put((index, View.HEADER), Event(b"%0200d" % index))
+        feed._put((index, EventEncoding.HEADER), Event(b"%0200d" % index))
     taken_bytes, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert 1_500_000 < taken_bytes < 2_500_000

@@ -16,7 +16,7 @@ from bitnexus.consensus.block import (
     decode_transaction,
     transaction_ids,
 )
-from bitnexus.node.api import faults
+from bitnexus.node.api import json_scanner
 from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.transaction_decoder import (
     MAX_BATCH_TRANSACTIONS,
@@ -275,14 +275,14 @@ async def test_a_large_batch_does_not_hold_the_loop():
 def test_a_fault_is_looked_for_within_bounds(monkeypatch):
     """A faulty body on the short way must not hold the loop; the refusal still says something."""
     taken = 0
-    take = faults._Scanner._take_value
+    take = json_scanner._Scanner._take_value
 
     def count(scanner, token):
         nonlocal taken
         taken += 1
         take(scanner, token)
 
-    monkeypatch.setattr(faults._Scanner, "_take_value", count)
+    monkeypatch.setattr(json_scanner._Scanner, "_take_value", count)
     status, path, detail = refusal(single(b"[" + b"0," * 8_000 + b"]"))
     assert 0 < taken <= 1_000
     assert (400, "$") == (status, path)

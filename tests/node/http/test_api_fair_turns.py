@@ -7,10 +7,16 @@ import asyncio
 
 import pytest
 
-from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, READING, Bodies
+from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, READING, BodyDecodeLimiter
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES
-from bitnexus.node.limits.counted_turns import Turns
-from bitnexus.node.limits.fair_turns import MOST_STEPS, FairQueue, FairSlots, FairTurns, NoSlotError
+from bitnexus.node.limits.fair_scheduling import (
+    MOST_STEPS,
+    FairQueue,
+    FairScheduler,
+    FairSemaphore,
+    NoSlotError,
+)
+from bitnexus.node.limits.step_limiter import StepLimiter
 
 pytestmark = pytest.mark.asyncio
 TURN_S = 0.005
@@ -48,7 +54,7 @@ def clock():
 
 @pytest.fixture
 def turns(clock):
-    return FairTurns(turn_s=TURN_S, clock=clock)
+    return FairScheduler(turn_s=TURN_S, clock=clock)
 
 
 async def test_lone_work_runs_at_once(turns, clock):
@@ -160,7 +166,7 @@ async def test_state_kept_about_sources_is_bounded():
 
 
 async def test_slots_go_to_sources_in_turn(clock):
-    slots = FairSlots(2, clock=clock)
+    slots = FairSemaphore(2, clock=clock)
     most = 0
     held = 0
 
@@ -183,7 +189,7 @@ async def test_slots_go_to_sources_in_turn(clock):
 
 
 async def test_slot_timeout_is_refused_and_counted():
-    slots = FairSlots(1)
+    slots = FairSemaphore(1)
     async with slots.take("a", timeout_s=10):
         with pytest.raises(NoSlotError):
             async with slots.take("a", timeout_s=0):
@@ -194,7 +200,7 @@ async def test_slot_timeout_is_refused_and_counted():
 
 
 async def test_waiter_cancelled_as_it_gets_a_slot_releases_it():
-    slots = FairSlots(1)
+    slots = FairSemaphore(1)
 
     async def read():
         async with slots.take("a", timeout_s=10):
@@ -216,7 +222,7 @@ async def work(turns, name, done):
 
 async def test_a_burst_is_spread_over_turns_of_the_loop():
     """Ten at once, three in a turn, in the order in which they came."""
-    turns = Turns(per_turn=3)
+    turns = StepLimiter(per_turn=3)
     done = []
     tasks = [asyncio.create_task(work(turns, name, done)) for name in range(10)]
     before, most = 0, 0
@@ -230,7 +236,7 @@ async def test_a_burst_is_spread_over_turns_of_the_loop():
 
 async def test_one_alone_does_not_wait():
     """Nor when it comes again, once the loop has got round."""
-    turns = Turns(per_turn=1)
+    turns = StepLimiter(per_turn=1)
     for _ in range(3):
         taking = turns.take()
         with pytest.raises(StopIteration):
@@ -240,7 +246,7 @@ async def test_one_alone_does_not_wait():
 
 async def test_departed_client_takes_no_counted_turn():
     """The next one has it."""
-    turns = Turns(per_turn=1)
+    turns = StepLimiter(per_turn=1)
     done = []
     tasks = [asyncio.create_task(work(turns, name, done)) for name in range(4)]
     await asyncio.sleep(0)
@@ -277,7 +283,7 @@ async def announced(turns, sizes_bytes):
 
 async def test_queued_bodies_are_announced_to_the_node():
     """As many transactions as such a body held of late; what is being read is no longer."""
-    turns = Bodies()
+    turns = BodyDecodeLimiter()
     assert 0 == await announced(turns, [])
     assert 11 == await announced(turns, [10 * FIRST_GUESS_BYTES, 1])
     for _ in range(100):
@@ -287,12 +293,12 @@ async def test_queued_bodies_are_announced_to_the_node():
 
 async def test_no_body_is_taken_for_more_than_a_batch():
     """However long it is: a client that sends nonsense must not block the others."""
-    assert MAX_BATCH_TRANSACTIONS == await announced(Bodies(), [MAX_BODY_BYTES])
+    assert MAX_BATCH_TRANSACTIONS == await announced(BodyDecodeLimiter(), [MAX_BODY_BYTES])
 
 
 async def test_queued_body_of_a_departed_client_is_withdrawn():
     """What it announced is taken back, and its place is free."""
-    turns, node, gate = Bodies(), Node(), asyncio.Event()
+    turns, node, gate = BodyDecodeLimiter(), Node(), asyncio.Event()
     tasks = [asyncio.create_task(read(turns, node, 1, gate)) for _ in range(READING + 2)]
     await asyncio.sleep(0)
     tasks[READING].cancel()

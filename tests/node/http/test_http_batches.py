@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from bitnexus.node.api.submit import single_replies
-from bitnexus.node.http import work
+from bitnexus.node.http import jobs
 from bitnexus.node.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.http.test_http_connections import Watch
@@ -141,7 +141,7 @@ async def test_a_fault_in_one_answer_is_no_others(stage, monkeypatch):
             raise ZeroDivisionError
         return make(outcomes)
 
-    monkeypatch.setattr("bitnexus.node.http.work.single_replies", fail_once)
+    monkeypatch.setattr("bitnexus.node.http.jobs.single_replies", fail_once)
     assert [500, 201, 201] == statuses(await ask_at_once(stage, *[submit()] * 3))
     assert [ZeroDivisionError] == [type(fault) for fault in stage.faults]
     stage.faults.clear()
@@ -149,8 +149,8 @@ async def test_a_fault_in_one_answer_is_no_others(stage, monkeypatch):
 
 async def test_a_batch_is_bounded(stage, monkeypatch):
     """In requests and in bytes; the next batch has its own turn, and all are answered in order."""
-    monkeypatch.setattr(work, "MAX_REQUESTS", 3)
-    monkeypatch.setattr(work, "MAX_BYTES", 200)
+    monkeypatch.setattr(jobs, "MAX_REQUESTS", 3)
+    monkeypatch.setattr(jobs, "MAX_BYTES", 200)
     requests = [submit(body("alice", number)) for number in range(5)]
     long = submit(body("alice", "long" * 50))
     answers = await ask_at_once(stage, *requests, long, *requests[:2])

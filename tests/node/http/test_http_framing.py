@@ -6,7 +6,7 @@ import tracemalloc
 import pytest
 
 from bitnexus.node.http.connection import MAX_KEPT_BYTES
-from bitnexus.node.http.requests import CHUNKS_PER_STEP, ChunkedBody
+from bitnexus.node.http.parser import CHUNKS_PER_STEP, ChunkedBody
 from tests.node.api_fixture import stage
 from tests.node.http_line import (
     GOOD,

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.limits.fair_turns import TURN_S
+from bitnexus.node.limits.fair_scheduling import TURN_S
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.http_line import submit, until
 

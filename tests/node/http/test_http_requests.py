@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.http.authentication import Authentication
-from bitnexus.node.http.requests import (
+from bitnexus.node.http.parser import (
     MAX_HEAD_BYTES,
     ChunkedBody,
     RequestLine,

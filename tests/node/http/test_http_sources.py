@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.node.config import ConfigError, NodeConfig
 from bitnexus.node.http.server import HttpServer
-from bitnexus.node.http.sources import Sources
+from bitnexus.node.http.sources import SourceResolver
 from tests.node.access_stage import bearer, credentials_in
 from tests.node.fake_ledger import FakeNode
 
@@ -16,7 +16,7 @@ CLIENT = "203.0.113.5"
 
 def source(host, *forwarded, proxies=(PROXY, "10.1.0.0/16", "fd00::/64")):
     fields = [value.encode("latin-1") for value in forwarded]
-    return Sources(proxies).source(host, b",".join(fields))
+    return SourceResolver(proxies).source(host, b",".join(fields))
 
 
 def test_without_trusted_proxies_the_header_says_nothing():
@@ -65,7 +65,7 @@ def test_a_request_through_proxies_alone_comes_from_the_farthest():
 
 
 def test_a_client_with_a_token_is_one_source_wherever_it_is():
-    sources = Sources([PROXY])
+    sources = SourceResolver([PROXY])
     found = {sources.source(host, client="billing") for host in (PROXY, CLIENT)}
     assert {"client billing"} == found
 

@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.http.connection import UNREAD_TIMEOUT_S, Connection
+from bitnexus.node.http.connection import UNREAD_TIMEOUT_S, HttpConnection
 from tests.node.access_stage import CERTIFICATE, bearer, guarded
 from tests.node.http_line import let_pass, until
 
@@ -54,7 +54,7 @@ async def connection_to(server):
     connections = server.connections
     await until(lambda: connections)
     (connection,) = connections
-    assert isinstance(connection, Connection)
+    assert isinstance(connection, HttpConnection)
     return connection
 
 

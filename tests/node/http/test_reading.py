@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 import uvloop
 
-from bitnexus.node.http import reading
-from bitnexus.node.http.connection import Connection
+from bitnexus.node.http import read_limiter
+from bitnexus.node.http.connection import HttpConnection
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.api_fixture import stage
 from tests.node.http.test_http_handshakes import LIVE as ASKED
@@ -28,8 +28,8 @@ CLIENTS = 60
 @pytest.fixture(autouse=True)
 def few(monkeypatch):
     """Let few connections be read from."""
-    monkeypatch.setattr(reading, "AT_WILL", AT_WILL)
-    monkeypatch.setattr(reading, "READ_S", reading.TURN_S / IN_TURN)
+    monkeypatch.setattr(read_limiter, "AT_WILL", AT_WILL)
+    monkeypatch.setattr(read_limiter, "READ_S", read_limiter.TURN_S / IN_TURN)
 
 
 @pytest_asyncio.fixture
@@ -45,13 +45,13 @@ async def lines(stage):
 async def most_in_a_turn(method, work, monkeypatch):
     """How often that method of connections is called in one turn of the loop, until work ends."""
     turn, calls = 0, Counter[int]()
-    called = getattr(Connection, method)
+    called = getattr(HttpConnection, method)
 
     def count(connection, said):
         calls[turn] += 1
         called(connection, said)
 
-    monkeypatch.setattr(Connection, method, count)
+    monkeypatch.setattr(HttpConnection, method, count)
     while not work.done():
         await asyncio.sleep(0)
         turn += 1
@@ -150,7 +150,7 @@ async def test_without_a_descriptor_to_watch_by_all_are_read_at_will(stage, monk
     def refuse():
         raise OSError(errno.EMFILE, "too many open files")
 
-    monkeypatch.setattr(reading.select, "epoll", refuse)
+    monkeypatch.setattr(read_limiter.select, "epoll", refuse)
     lines = [await Line(stage).open() for _ in range(CLIENTS)]
     for line in lines:
         line.writer.write(LIVE)

@@ -4,7 +4,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from bitnexus.node.limits.buffer_limits import LEAST_BYTES_PER_S, RATE_GRACE_S, Room, is_too_slow
+from bitnexus.node.limits.buffer_limits import (
+    LEAST_BYTES_PER_S,
+    RATE_GRACE_S,
+    ByteBudget,
+    is_too_slow,
+)
 from bitnexus.node.limits.connection_limits import ConnectionLimit
 
 X, Y = "192.0.2.1", "192.0.2.2"
@@ -14,7 +19,7 @@ class Stage:
     """A room of 100 bytes, and who was given some of it later than asked for."""
 
     def __init__(self, share_bytes=100):
-        self.room = Room(100, share_bytes=share_bytes)
+        self.room = ByteBudget(100, share_bytes=share_bytes)
         self.given = []
 
     def hold(self, who, source, size_bytes, kept_bytes=0):
@@ -118,7 +123,7 @@ def test_waiter_that_needs_no_more_unblocks_the_next():
 
 def test_request_that_cannot_wait_is_answered_at_once():
     """It holds what it held, and may ask again."""
-    room = Room(100, share_bytes=60)
+    room = ByteBudget(100, share_bytes=60)
     assert room.take("a", X, 50)
     assert not room.take("a", X, 61)
     assert not room.take("b", X, 11)

@@ -14,7 +14,7 @@ from bitnexus.node.api.idempotency_key import read_key
 from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.transaction_decoder import read_submission
 from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.input.rules import settle_doubts
+from bitnexus.node.input.rules import check_deferred_errors
 from bitnexus.node.input.user_names import are_taken, name_fault
 from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.runtime.calls import new_transaction
@@ -171,9 +171,9 @@ def test_a_retry_of_a_recorded_id_gets_past_the_rules(user_id):
     submission = read(user_id, id=str(uuid4()))
     node = FakeNode()
     with pytest.raises(ProblemError, match="user_id"):
-        asyncio.run(settle_doubts(node, submission.doubts, timeout_s=1))
+        asyncio.run(check_deferred_errors(node, submission.doubts, timeout_s=1))
     node.seal(submission.transactions)
-    asyncio.run(settle_doubts(node, submission.doubts, timeout_s=1))
+    asyncio.run(check_deferred_errors(node, submission.doubts, timeout_s=1))
 
 
 @pytest.mark.asyncio

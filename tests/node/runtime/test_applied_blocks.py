@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from bitnexus.node.api.event_position import Position
-from bitnexus.node.api.events import EventFeed, View
+from bitnexus.node.api.event_position import StreamPosition
+from bitnexus.node.api.events import EventEncoding, EventFeed
 from bitnexus.node.runtime.status import AppliedBlocks
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
@@ -59,7 +59,9 @@ async def test_an_applied_block_that_is_not_there_is_a_fault_and_is_not_waited_f
     node = FakeNode()
     node.applied_blocks = applied
     feed = EventFeed(node)
-    stream = feed.open(Position(SAVED + 1), view=View.HEADER, source="", cut=lambda: None)
+    stream = feed.open(
+        StreamPosition(SAVED + 1), view=EventEncoding.HEADER, source="", cut=lambda: None
+    )
     stream.unverified = None
 
     async with asyncio.timeout(5):

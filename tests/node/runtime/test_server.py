@@ -13,7 +13,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
-from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, Bodies
+from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, BodyDecodeLimiter
 from bitnexus.node.config import ConfigError
 from bitnexus.node.files.folder_lock import DataFolderInUseError
 from bitnexus.node.identity import create_identity
@@ -105,7 +105,7 @@ async def test_a_lone_member_of_three_answers_unknown(tmp_path):
 
 @pytest.mark.asyncio
 async def test_the_replica_knows_how_much_is_being_decoded(node):
-    async with Bodies().to_read(node, 600 * FIRST_GUESS_BYTES):
+    async with BodyDecodeLimiter().to_read(node, 600 * FIRST_GUESS_BYTES):
         assert 600 == node._replica._decoding()
     assert 0 == node._replica._decoding()
 

@@ -25,7 +25,7 @@ from bitnexus.node.zmq_port.messages import (
     Taken,
     encode_requests,
 )
-from bitnexus.node.zmq_port.requests import Examination
+from bitnexus.node.zmq_port.validation import BatchValidator
 from tests.node.port_stage import PortStage, RawClient, port_stage
 
 pytestmark = pytest.mark.asyncio
@@ -227,7 +227,7 @@ async def test_a_name_that_could_be_mixed_up_is_for_retries_alone(stage, count):
 async def test_a_batch_is_examined_in_slices():
     """By count and by bytes, at least one at a time, and the fault is found where it is."""
     raws = [new_raw() for _ in range(10)]
-    examination = Examination(submit(1, *raws, b"x", *raws))
+    examination = BatchValidator(submit(1, *raws, b"x", *raws))
     assert (4, 4 * len(raws[0])) == examination.go_on(4, 1_000_000)
     assert (1, len(raws[0])) == examination.go_on(4, 1)
     assert not examination.is_done

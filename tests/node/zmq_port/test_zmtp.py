@@ -5,8 +5,14 @@ from hashlib import sha256
 import pytest
 from nacl.bindings import crypto_box, crypto_scalarmult_base
 
-from bitnexus.node.zmq_port.curve import Keys
-from bitnexus.node.zmq_port.zmtp import GREETING, MAX_METADATA_BYTES, Fault, Session, ZmtpError
+from bitnexus.node.zmq_port.curve import KeyPair
+from bitnexus.node.zmq_port.zmtp import (
+    GREETING,
+    MAX_METADATA_BYTES,
+    Session,
+    ZmtpError,
+    ZmtpViolation,
+)
 from tests.node.curve_client import (
     COMMAND,
     DEALER,
@@ -18,7 +24,7 @@ from tests.node.curve_client import (
     greeting,
 )
 
-SERVER = Keys.of(b"s" * 32)
+SERVER = KeyPair.of(b"s" * 32)
 MAX_MESSAGE = 5_000
 
 
@@ -130,24 +136,24 @@ def test_bytes_come_in_any_portions(size):
 @pytest.mark.parametrize(
     ("data", "fault"),
     [
-        (b"G", Fault.GREETING),
-        (b"GET / HTTP/1.1\r\n", Fault.GREETING),
-        (b"\xff" + bytes(9), Fault.GREETING),
-        (b"\xff" + bytes(8) + b"\x7f\x01", Fault.GREETING),
-        (greeting(major=2), Fault.GREETING),
-        (greeting(mechanism=b"NULL"), Fault.MECHANISM),
-        (greeting(mechanism=b"PLAIN"), Fault.MECHANISM),
-        (greeting(mechanism=b"CURVEX"), Fault.MECHANISM),
-        (greeting() + b"\x04\x05HELLO", Fault.HANDSHAKE),
-        (greeting() + b"\x04\xc9", Fault.TOO_LARGE),
-        (greeting() + frame(bytes(200)), Fault.FRAME),
-        (greeting() + frame(bytes(200), COMMAND), Fault.HANDSHAKE),
-        (greeting() + b"\x08\x00", Fault.FRAME),
-        (greeting() + b"\x05\x00", Fault.FRAME),
-        (greeting() + b"\x80\x00", Fault.FRAME),
-        (greeting() + b"\x01\x00", Fault.MULTIPART),
-        (greeting() + b"\x06" + (201).to_bytes(8, "big"), Fault.TOO_LARGE),
-        (greeting() + b"\x06" + b"\xff" * 8, Fault.TOO_LARGE),
+        (b"G", ZmtpViolation.GREETING),
+        (b"GET / HTTP/1.1\r\n", ZmtpViolation.GREETING),
+        (b"\xff" + bytes(9), ZmtpViolation.GREETING),
+        (b"\xff" + bytes(8) + b"\x7f\x01", ZmtpViolation.GREETING),
+        (greeting(major=2), ZmtpViolation.GREETING),
+        (greeting(mechanism=b"NULL"), ZmtpViolation.MECHANISM),
+        (greeting(mechanism=b"PLAIN"), ZmtpViolation.MECHANISM),
+        (greeting(mechanism=b"CURVEX"), ZmtpViolation.MECHANISM),
+        (greeting() + b"\x04\x05HELLO", ZmtpViolation.HANDSHAKE),
+        (greeting() + b"\x04\xc9", ZmtpViolation.TOO_LARGE),
+        (greeting() + frame(bytes(200)), ZmtpViolation.FRAME),
+        (greeting() + frame(bytes(200), COMMAND), ZmtpViolation.HANDSHAKE),
+        (greeting() + b"\x08\x00", ZmtpViolation.FRAME),
+        (greeting() + b"\x05\x00", ZmtpViolation.FRAME),
+        (greeting() + b"\x80\x00", ZmtpViolation.FRAME),
+        (greeting() + b"\x01\x00", ZmtpViolation.MULTIPART),
+        (greeting() + b"\x06" + (201).to_bytes(8, "big"), ZmtpViolation.TOO_LARGE),
+        (greeting() + b"\x06" + b"\xff" * 8, ZmtpViolation.TOO_LARGE),
     ],
 )
 def test_invalid_greeting_or_hello_is_dropped(data, fault):
@@ -169,20 +175,20 @@ def test_a_client_with_another_server_s_key_is_dropped_at_its_hello():
     """Nothing is answered: it does not know whom it speaks to."""
     session, client = new_session(), CurveClient(crypto_scalarmult_base(b"x" * 32))
     session.take_output()
-    assert Fault.HANDSHAKE == fault_of(session, greeting() + client.hello())
+    assert ZmtpViolation.HANDSHAKE == fault_of(session, greeting() + client.hello())
     assert b"" == session.take_output()
 
 
 def test_a_public_key_of_small_order_is_dropped():
     """Libsodium refuses it; that must not come out as an error of another kind."""
     hello = b"\x05HELLO\x01\x00" + bytes(72) + bytes(32) + bytes(7) + b"\x01" + bytes(80)
-    assert Fault.HANDSHAKE == fault_of(new_session(), greeting() + frame(hello, COMMAND))
+    assert ZmtpViolation.HANDSHAKE == fault_of(new_session(), greeting() + frame(hello, COMMAND))
 
 
 def test_a_hello_of_another_version_of_curve_is_dropped():
     """CurveZMQ 1.0 is the only one there is."""
     hello = CurveClient(SERVER.public).hello().replace(b"HELLO\x01\x00", b"HELLO\x02\x00")
-    assert Fault.HANDSHAKE == fault_of(new_session(), greeting() + hello)
+    assert ZmtpViolation.HANDSHAKE == fault_of(new_session(), greeting() + hello)
 
 
 def test_a_hello_whose_box_holds_something_else_is_dropped():
@@ -190,7 +196,7 @@ def test_a_hello_whose_box_holds_something_else_is_dropped():
     nonce = b"CurveZMQHELLO---" + (1).to_bytes(8, "big")
     box = crypto_box(b"x" * 64, nonce, SERVER.public, b"t" * 32)
     client = CurveClient(SERVER.public, faults={"hello box": box})
-    assert Fault.HANDSHAKE == fault_of(new_session(), greeting() + client.hello())
+    assert ZmtpViolation.HANDSHAKE == fault_of(new_session(), greeting() + client.hello())
 
 
 def welcomed(faults, allowed=None):
@@ -224,7 +230,7 @@ def welcomed(faults, allowed=None):
 def test_an_initiate_that_proves_nothing_is_dropped(faults):
     """Who does not own the key it names, for this connection and this server, is not answered."""
     session, client = welcomed(faults)
-    assert Fault.HANDSHAKE == fault_of(session, client.initiate())
+    assert ZmtpViolation.HANDSHAKE == fault_of(session, client.initiate())
     assert b"" == session.take_output()
 
 
@@ -235,21 +241,21 @@ def test_a_cookie_of_another_connection_is_dropped():
         SERVER, allows=lambda _: True, entropy=lambda size: b"z" * size, max_message_bytes=100
     )
     session.receive(greeting() + CurveClient(SERVER.public).hello())
-    assert Fault.HANDSHAKE == fault_of(session, recorded.initiate())
+    assert ZmtpViolation.HANDSHAKE == fault_of(session, recorded.initiate())
 
 
 def test_an_initiate_with_the_hello_s_nonce_is_dropped():
     """Nonces ascend from the first command on."""
     session, client = welcomed({})
     client.nonce = 0
-    assert Fault.REPLAYED == fault_of(session, client.initiate())
+    assert ZmtpViolation.REPLAYED == fault_of(session, client.initiate())
 
 
 def test_an_initiate_with_too_much_metadata_is_dropped_by_its_header():
     """Before its bytes have come."""
     session, client = welcomed({})
     large = client.initiate(bytes(MAX_METADATA_BYTES + 1))
-    assert Fault.TOO_LARGE == fault_of(session, large[:9])
+    assert ZmtpViolation.TOO_LARGE == fault_of(session, large[:9])
 
 
 @pytest.mark.parametrize(
@@ -268,7 +274,7 @@ def test_an_initiate_with_too_much_metadata_is_dropped_by_its_header():
 def test_a_client_is_a_dealer(metadata):
     """Any other socket type would send what a port does not take; half a property is none."""
     session, client = welcomed({})
-    assert Fault.METADATA == fault_of(session, client.initiate(metadata))
+    assert ZmtpViolation.METADATA == fault_of(session, client.initiate(metadata))
 
 
 def test_the_name_of_a_property_is_in_any_case():
@@ -281,7 +287,7 @@ def test_the_name_of_a_property_is_in_any_case():
 def test_a_key_that_is_not_let_in_is_told_so():
     """RFC 26: ERROR with a reason; 400 is what a ZAP handler says, and libzmq tells its user."""
     session, client = welcomed({}, allowed=crypto_scalarmult_base(b"y" * 32))
-    assert Fault.KEY == fault_of(session, client.initiate())
+    assert ZmtpViolation.KEY == fault_of(session, client.initiate())
     assert [(COMMAND, b"\x05ERROR\x03400")] == frames(session.take_output())
     session, client = welcomed({}, allowed=client.public_key)
     session.receive(client.initiate())
@@ -314,7 +320,7 @@ def test_messages_in_another_order_are_dropped():
     session, client = opened()
     first, second = client.message(b"1"), client.message(b"2")
     session.receive(second)
-    assert Fault.REPLAYED == fault_of(session, first)
+    assert ZmtpViolation.REPLAYED == fault_of(session, first)
 
 
 def test_every_flipped_bit_of_a_message_is_seen():
@@ -325,18 +331,19 @@ def test_every_flipped_bit_of_a_message_is_seen():
         session, client = opened()
         message = bytearray(client.message(b"abc"))
         message[place] ^= 0x10
-        assert fault_of(session, bytes(message)) in {Fault.FORGED, Fault.REPLAYED}
+        assert fault_of(session, bytes(message)) in {ZmtpViolation.FORGED, ZmtpViolation.REPLAYED}
 
 
 @pytest.mark.parametrize("body", [b"", b"\x07MESSAGE", b"\x07MESSAGE" + bytes(24), bytes(40)])
 def test_frame_too_short_for_a_message_is_dropped(body):
     """Also what is no MESSAGE at all."""
     session, _ = opened()
-    assert Fault.FORGED == fault_of(session, frame(body))
+    assert ZmtpViolation.FORGED == fault_of(session, frame(body))
 
 
 @pytest.mark.parametrize(
-    ("inner", "fault"), [(1, Fault.MULTIPART), (3, Fault.FRAME), (4, Fault.FRAME)]
+    ("inner", "fault"),
+    [(1, ZmtpViolation.MULTIPART), (3, ZmtpViolation.FRAME), (4, ZmtpViolation.FRAME)],
 )
 def test_a_message_of_several_parts_is_dropped_at_the_first(inner, fault):
     """It announces another part, which is not waited for."""
@@ -347,14 +354,14 @@ def test_a_message_of_several_parts_is_dropped_at_the_first(inner, fault):
 def test_parts_announced_outside_the_box_are_dropped_too():
     """By the frame's own flag, before the frame has arrived."""
     session, client = opened()
-    assert Fault.MULTIPART == fault_of(session, client.message(b"part", flags=MORE)[:2])
+    assert ZmtpViolation.MULTIPART == fault_of(session, client.message(b"part", flags=MORE)[:2])
 
 
 def test_a_message_beyond_the_limit_is_dropped_by_its_header():
     """Not a byte of it is kept; the largest one is taken."""
     session, client = opened()
     assert [bytes(MAX_MESSAGE)] == session.receive(client.message(bytes(MAX_MESSAGE)))
-    assert Fault.TOO_LARGE == fault_of(session, client.message(bytes(MAX_MESSAGE + 1))[:9])
+    assert ZmtpViolation.TOO_LARGE == fault_of(session, client.message(bytes(MAX_MESSAGE + 1))[:9])
 
 
 # PING and PONG
@@ -394,7 +401,7 @@ def test_a_ping_of_our_own_asks_for_nothing_but_an_answer():
 def test_any_other_command_is_dropped(command):
     """A DEALER has no other; a context has at most 16 bytes."""
     session, client = opened()
-    assert Fault.FRAME == fault_of(session, client.message(command, inner=2))
+    assert ZmtpViolation.FRAME == fault_of(session, client.message(command, inner=2))
 
 
 def test_nothing_is_kept_of_a_dropped_connection():
@@ -402,5 +409,5 @@ def test_nothing_is_kept_of_a_dropped_connection():
     session, client = opened()
     session.receive(client.message(bytes(3_000))[:2_000])
     assert (2_000, 3_042) == (session.buffered_bytes, session.expected_bytes)
-    assert Fault.FORGED == fault_of(session, bytes(5_000))
+    assert ZmtpViolation.FORGED == fault_of(session, bytes(5_000))
     assert 0 == session.buffered_bytes

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bitnexus.node.zmq_port.curve import Keys
+from bitnexus.node.zmq_port.curve import KeyPair
 from bitnexus.node.zmq_port.zmtp import Session, ZmtpError
 from tests.node.curve_client import CurveClient, greeting
 
-SERVER = Keys.of(b"s" * 32)
+SERVER = KeyPair.of(b"s" * 32)
 MAX_MESSAGE = 400
 MAX_FRAME = 1_300
 """The largest frame that any state takes, its header included: an INITIATE."""

@@ -60,7 +60,7 @@ class RequestLine(msgspec.Struct, frozen=True):
     """Whether it is of HTTP/1.0."""
 
 
-class Fields(msgspec.Struct, frozen=True):
+class HeaderFields(msgspec.Struct, frozen=True):
     """What header fields say; their names are in lower case. `body_bytes` is 0 for chunks."""
 
     headers: tuple[tuple[bytes, bytes], ...]
@@ -104,7 +104,7 @@ def parse_line(line: bytes) -> RequestLine:
     return RequestLine(method.decode(), path or b"/", query, authority or None, is_old=is_old)
 
 
-def parse_fields(block: bytes) -> Fields:
+def parse_fields(block: bytes) -> HeaderFields:
     """Read header fields, from the end of the line before them to the empty line, both included.
 
     Raises ProblemError.
@@ -128,7 +128,7 @@ def parse_fields(block: bytes) -> Fields:
     codings = [value for name, value in headers if name == b"transfer-encoding"]
     if codings and codings[-1].rpartition(b",")[2].strip().lower() != b"chunked":
         raise not_http()  # the length of the body is unknown (RFC 9112 §6.3)
-    return Fields(
+    return HeaderFields(
         headers=headers,
         body_bytes=lengths[0] if lengths else 0,
         is_chunked=bool(codings),

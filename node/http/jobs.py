@@ -79,14 +79,14 @@ _waits = lru_cache(iscoroutinefunction)
 """Whether a handler is a coroutine function."""
 
 
-class Caller(Protocol):
+class Requester(Protocol):
     """A connection, as far as its requests are carried out and answered."""
 
     transport: asyncio.Transport
     host: str
     source: str
     is_proxy: bool
-    work: Work | None
+    work: Job | None
 
     def answer(self, reply: Reply) -> None:
         """Answer the request under way."""
@@ -98,7 +98,7 @@ class Caller(Protocol):
         """Answer with what is made meanwhile."""
 
 
-class Owner(Protocol):
+class JobOwner(Protocol):
     """The service, as far as its work uses it."""
 
     api: ApiContext
@@ -110,21 +110,21 @@ class Owner(Protocol):
         """Log a fault of our own."""
 
 
-class Work(ABC):
+class Job(ABC):
     """What some connections wait for."""
 
     stopping: Problem = STOPPING
     """What they hear when the server stops."""
 
-    def __init__(self, service: Owner) -> None:
+    def __init__(self, service: JobOwner) -> None:
         self._service = service
-        self._connections: list[Caller] = []
+        self._connections: list[Requester] = []
 
     @abstractmethod
-    def leave(self, connection: Caller) -> None:
+    def leave(self, connection: Requester) -> None:
         """Take note that one of them has gone without an answer."""
 
-    def answer(self, connections: Sequence[Caller | None], replies: Sequence[Reply]) -> None:
+    def answer(self, connections: Sequence[Requester | None], replies: Sequence[Reply]) -> None:
         """Give each its own answer, if it still waits."""
         for connection, reply in zip(connections, replies, strict=True):
             if connection is not None and connection.work is self:
@@ -134,7 +134,7 @@ class Work(ABC):
         """Give all who wait the same answer."""
         self.answer(self._connections, [reply] * len(self._connections))
 
-    def fail(self, connections: Sequence[Caller | None], fault: Exception) -> None:
+    def fail(self, connections: Sequence[Requester | None], fault: Exception) -> None:
         """Log a fault of our own and answer 500: a request must never stop the node."""
         self._service.report(fault)
         for connection in connections:
@@ -142,10 +142,10 @@ class Work(ABC):
                 connection.answer_fault(problem_reply(INTERNAL))
 
 
-class Batch(Work):
+class BatchJob(Job):
     """Requests of one kind that arrived in one turn; each is told by some bytes."""
 
-    def __init__(self, service: Owner, query: Query) -> None:
+    def __init__(self, service: JobOwner, query: Query) -> None:
         """All of them have this query."""
         super().__init__(service)
         self._query = query
@@ -157,7 +157,7 @@ class Batch(Work):
         """Whether the next one must join another."""
         return len(self._items) >= MAX_REQUESTS or self._size_bytes >= MAX_BYTES
 
-    def join(self, connection: Caller, item: bytes) -> None:
+    def join(self, connection: Requester, item: bytes) -> None:
         """Take one more, before it begins."""
         self._connections.append(connection)
         self._items.append(item)
@@ -168,21 +168,21 @@ class Batch(Work):
     def begin(self) -> None:
         """Carry out what is asked for, or start to; nobody joins any more."""
 
-    def leave(self, connection: Caller) -> None:
+    def leave(self, connection: Requester) -> None:
         """Forget it, and what it asked for: others may wait for long."""
         slot = self._connections.index(connection)
         del self._connections[slot], self._items[slot]
 
 
-class SubmitBatch(Batch):
+class SubmitBatch(BatchJob):
     """Bodies that want to be answered alike: one call to the node."""
 
     stopping = STOPPING_SUBMIT
 
-    def __init__(self, service: Owner, query: Query) -> None:
+    def __init__(self, service: JobOwner, query: Query) -> None:
         super().__init__(service, query)
         self._call: Submission | None = None
-        self._callers: list[Caller | None] = []
+        self._callers: list[Requester | None] = []
         """By the slots of the call; None for who has heard, or has gone: others may wait long."""
 
     def begin(self) -> None:
@@ -211,7 +211,7 @@ class SubmitBatch(Batch):
             except HANDLED_ERRORS as error:
                 self.answer_all(error_reply(error))
 
-    def leave(self, connection: Caller) -> None:
+    def leave(self, connection: Requester) -> None:
         """Offer its transaction no longer, or not at all."""
         if self._call is None:
             super().leave(connection)
@@ -222,12 +222,12 @@ class SubmitBatch(Batch):
 
     def _part_from_others(self) -> list[bytes]:
         """Carry out what is not plain, be it a list or at fault, by itself; return the others."""
-        stay: list[Caller] = []
+        stay: list[Requester] = []
         transactions: list[bytes] = []
         for connection, body in zip(self._connections, self._items, strict=True):
             plain = read_plain_singles([body], new_transaction_ids)
             if plain is None:
-                single = Single(
+                single = SingleJob(
                     self._service, connection, connection.source, stopping=self.stopping
                 )
                 asked = Asked({}, self._query, body, source=connection.source)
@@ -247,7 +247,7 @@ class SubmitBatch(Batch):
             self.answer(connections, single_replies(outcomes))
 
 
-class ReceiptBatch(Batch):
+class ReceiptBatch(BatchJob):
     """Ids of transactions, asked for with the same query: one barrier, and one look-up."""
 
     _task: asyncio.Task[None] | None = None
@@ -257,7 +257,7 @@ class ReceiptBatch(Batch):
         if self._connections:
             self._task = asyncio.get_running_loop().create_task(self._read())
 
-    def leave(self, connection: Caller) -> None:
+    def leave(self, connection: Requester) -> None:
         """Read no longer once nobody waits."""
         super().leave(connection)
         if not self._connections and self._task is not None:
@@ -279,21 +279,21 @@ class ReceiptBatch(Batch):
                 if connection.work is not self:
                     continue
                 if status is None:
-                    single = Single(self._service, connection, connection.source)
+                    single = SingleJob(self._service, connection, connection.source)
                     single.start(partial(answer_receipt, node, transaction_id))
                 else:
                     connection.answer(receipt_reply(status))
 
 
-class Single(Work):
+class SingleJob(Job):
     """What one connection waits for by itself, beginning with its turn on the loop."""
 
     _task: asyncio.Task[None] | None = None
 
     def __init__(
         self,
-        service: Owner,
-        connection: Caller,
+        service: JobOwner,
+        connection: Requester,
         source: str,
         *,
         stopping: Problem = STOPPING,
@@ -324,7 +324,7 @@ class Single(Work):
         begin = partial(self._start_task, answer)
         self._service.api.fair.run(self._source, begin, more_s=FIRST_STEP_S)
 
-    def leave(self, connection: Caller) -> None:
+    def leave(self, connection: Requester) -> None:
         """Go on only with a change of the cluster, which may be half made."""
         self._connections.remove(connection)
         if self._task is not None and self.stopping is not STOPPING_CHANGE:
@@ -360,18 +360,18 @@ class Single(Work):
                         await self._connections[0].answer_stream(reply)
 
 
-class Batches:
+class Batcher:
     """Gathers the requests of one turn of the loop, and begins what a turn has time for."""
 
-    def __init__(self, service: Owner) -> None:
+    def __init__(self, service: JobOwner) -> None:
         self._service = service
-        self._waiting: deque[tuple[int, Batch]] = deque()
+        self._waiting: deque[tuple[int, BatchJob]] = deque()
         """Those that have not begun, in their order, with the ids of their queries."""
-        self._joinable: dict[int, Batch] = {}
+        self._joinable: dict[int, BatchJob] = {}
         """The last of each query that has not begun."""
         self._is_due = False
 
-    def join(self, kind: type[Batch], connection: Caller, query: Query, item: bytes) -> None:
+    def join(self, kind: type[BatchJob], connection: Requester, query: Query, item: bytes) -> None:
         """Let a connection wait together with those that ask for the same, told by their query."""
         batch = self._joinable.get(id(query))
         if batch is None or batch.is_full:

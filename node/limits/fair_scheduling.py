@@ -28,7 +28,7 @@ A piece of work cannot be interrupted: keep each below a millisecond or two, and
 longer. Who runs little is not slowed down: the first of a turn runs at once, and costs two calls.
 
 Limits. `run` and `take` refuse nobody: a connection that waits should not be read from, so that
-each has one piece of work waiting at most. `FairSlots.take` raises NoSlotError after `timeout_s`;
+each has one piece of work waiting at most. `FairSemaphore.take` raises NoSlotError on timeout;
 answer it with 503 and Retry-After. `waiting` and `refused` are there to be shown as metrics. All of
 it belongs to the loop that runs it, and is not to be used by other threads. Knows no server.
 """
@@ -138,7 +138,7 @@ class FairQueue(Generic[Item]):
         self._most_sources = max(_KEPT_SOURCES, 2 * len(self._sources))
 
 
-class FairTurns:
+class FairScheduler:
     """Work on the event loop: some milliseconds in each turn, the sources by the time they used."""
 
     def __init__(
@@ -235,7 +235,7 @@ class FairTurns:
         self._step_s = max(used_s, _FADING * self._step_s, self._turn_s / MOST_STEPS)
 
 
-class FairSlots:
+class FairSemaphore:
     """Work that goes on beside the loop: so much at a time, the sources by the time they used."""
 
     def __init__(self, limit: int, *, clock: Callable[[], float] = time.perf_counter) -> None:

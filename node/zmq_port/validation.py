@@ -1,9 +1,8 @@
-"""Decodes requests of the client port, and validates them as strictly as those over HTTP.
+"""Decodes client port requests, and validates them as strictly as HTTP requests.
 
-A transaction comes as its canonical bytes, so nothing is encoded anew: `check_transaction` refuses
-what `encode_transaction` would not have made. A batch is examined in slices, since the largest
-would hold the loop. Who breaks a rule for new transactions alone is a `Doubt`, since a retry of a
-recorded one may. Relies on the problems of the HTTP API, which are those of this port too.
+Transactions arrive as canonical bytes and are not re-encoded. `check_transaction` rejects any bytes
+that `encode_transaction` would not produce. A batch is validated in slices, so that it does not
+block the event loop. Errors use the problem types of the HTTP API.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from bitnexus.node.api.problems import (
     fault_error,
 )
 from bitnexus.node.api.transaction_decoder import check_batch, without_repeats
-from bitnexus.node.input.rules import Doubt, settle_doubts
+from bitnexus.node.input.rules import DeferredError, check_deferred_errors
 from bitnexus.node.input.user_names import are_taken, name_fault
 from bitnexus.node.outcomes import Receipt, TransactionState
 from bitnexus.node.zmq_port.messages import (
@@ -48,13 +47,13 @@ if TYPE_CHECKING:
 _BATCH: Final = "$.transactions"
 
 
-class Examination:
+class BatchValidator:
     """One batch on its way to the node."""
 
     def __init__(self, request: Submit) -> None:
         self.problem: Problem | None = None
         """Why nothing of it is recorded, once that is known."""
-        self.doubts: list[Doubt] = []
+        self.doubts: list[DeferredError] = []
         """What must be settled before anything of it is recorded."""
         self._transactions = request.transactions
         self._next = 0
@@ -100,13 +99,13 @@ def are_quickly_taken(transactions: Sequence[bytes]) -> bool:
     return user_ids is not None and are_taken(user_ids)
 
 
-def name_doubt(raw: bytes, place: str = "$") -> Doubt | None:
+def name_doubt(raw: bytes, place: str = "$") -> DeferredError | None:
     """Why a transaction without a problem is refused for its user's name, if it is new."""
     fault = name_fault(decode_transaction(raw).user_id)
     if fault is None:
         return None
     error = fault_error(ProblemKind.INVALID_CONTENT, f"{place}.user_id", fault)
-    return Doubt(transaction_id(raw), error)
+    return DeferredError(transaction_id(raw), error)
 
 
 def transaction_problem(raw: bytes, place: str = "$") -> Problem | None:
@@ -124,18 +123,18 @@ def transaction_problem(raw: bytes, place: str = "$") -> Problem | None:
     return None
 
 
-class Doubtful(NamedTuple):
+class DeferredRequest(NamedTuple):
     """A request without a problem that is recorded only if what is in doubt is recorded already."""
 
     request: Submit
-    doubts: list[Doubt]
+    doubts: list[DeferredError]
 
 
-async def find_refusal(node: Node, doubtful: Doubtful) -> Problem | None:
+async def find_refusal(node: Node, doubtful: DeferredRequest) -> Problem | None:
     """Why such a request is refused; None where it is a retry."""
     try:
         timeout_s = doubtful.request.timeout_ms / 1_000
-        await settle_doubts(node, doubtful.doubts, timeout_s=timeout_s)
+        await check_deferred_errors(node, doubtful.doubts, timeout_s=timeout_s)
     except HANDLED_ERRORS as error:
         return error_problem(error)
     return None

@@ -44,7 +44,7 @@ _NO_TEXT: Final = "holds text that does not end, or a character or escape JSON f
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class JsonViolation:
     """What is wrong, and where. `is_syntax` means the text is not JSON at all."""
 
     path: str
@@ -52,13 +52,13 @@ class Finding:
     is_syntax: bool
 
 
-class _FaultFoundError(Exception):
-    def __init__(self, finding: Finding | None) -> None:
+class _ViolationError(Exception):
+    def __init__(self, finding: JsonViolation | None) -> None:
         super().__init__()
         self.finding = finding
 
 
-def find_fault(text: bytes, *, path: str = "$", depth_around: int = 1) -> Finding | None:
+def find_violation(text: bytes, *, path: str = "$", depth_around: int = 1) -> JsonViolation | None:
     """Return the first fault in a JSON text, or None where there is none or it is too far in.
 
     `path` is the place of the text itself; `depth_around` is how many containers may be open
@@ -70,7 +70,7 @@ def find_fault(text: bytes, *, path: str = "$", depth_around: int = 1) -> Findin
     scanner = _Scanner(text.decode("utf-8", "surrogateescape"), path, depth_around)
     try:
         scanner.run()
-    except _FaultFoundError as found:
+    except _ViolationError as found:
         return found.finding
     return None
 
@@ -110,7 +110,7 @@ class _Scanner:
 
     def _match(self) -> re.Match[str]:
         if not self._left:
-            raise _FaultFoundError(None)
+            raise _ViolationError(None)
         self._left -= 1
         token = _TOKEN.match(self._text, self._place)
         if token is None:
@@ -202,7 +202,7 @@ class _Scanner:
         ):
             raise self._fault("must be from -2^63 to 2^64-1", is_syntax=False)
 
-    def _not_json(self) -> _FaultFoundError:
+    def _not_json(self) -> _ViolationError:
         """The error for what is no token: NaN, a comment, a control character in text."""
         found = _NOT_JSON.match(self._text, self._place)
         assert found is not None
@@ -210,5 +210,5 @@ class _Scanner:
             return self._fault(_NO_TEXT)
         return self._fault(f"{found['found']!a} is not JSON")
 
-    def _fault(self, detail: str, *, is_syntax: bool = True) -> _FaultFoundError:
-        return _FaultFoundError(Finding("".join(self._path), detail, is_syntax))
+    def _fault(self, detail: str, *, is_syntax: bool = True) -> _ViolationError:
+        return _ViolationError(JsonViolation("".join(self._path), detail, is_syntax))

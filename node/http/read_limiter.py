@@ -17,10 +17,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from bitnexus.node.limits.fair_turns import TURN_S
+from bitnexus.node.limits.fair_scheduling import TURN_S
 
 if TYPE_CHECKING:
-    from bitnexus.node.limits.fair_turns import FairTurns
+    from bitnexus.node.limits.fair_scheduling import FairScheduler
 
 AT_WILL: Final = 256
 """Connections that the loop reads from at will: at worst from all of them in one turn."""
@@ -41,10 +41,10 @@ class Readable(Protocol):
     gone: asyncio.Future[None]
 
 
-class Reading:
+class ReadLimiter:
     """Reads from the connections of one server."""
 
-    def __init__(self, fair: FairTurns) -> None:
+    def __init__(self, fair: FairScheduler) -> None:
         self._fair = fair
         self._at_will: OrderedDict[Readable, None] = OrderedDict()
         """Who was heard the longest ago comes first."""

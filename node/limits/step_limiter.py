@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 
 
-class Turns:
+class StepLimiter:
     """So many steps in each turn of the loop; first come, first served.
 
     It counts where `fair_turns` measures: for a thousand streams that takes half the time.
