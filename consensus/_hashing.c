@@ -1,11 +1,10 @@
-/* SHA-256 of many messages side by side: the leaves and inner nodes of Merkle trees (RFC 6962).
+/* Multi-buffer SHA-256 for the leaves and inner nodes of Merkle trees (RFC 6962).
  *
- * OpenSSL hashes one message at a time, and what surrounds a call costs more than the hashing of
- * 90 bytes. Here each lane of a vector register holds another message, 4, 8 or 16 at once; a lane
- * whose message ends takes the next. Where the processor has instructions for SHA-256 they are
- * used instead. `consensus/compiled.py` calls this by ctypes, so it needs no headers of Python and is
- * one file for all its versions; where it is missing the same is done in Python, and tests hold each
- * way through this file to that. Relies on the vector types of GCC and Clang.
+ * OpenSSL hashes one message per call, and the call overhead exceeds the cost of hashing 90 bytes.
+ * Here each SIMD lane hashes a different message, 4, 8 or 16 at a time, and a finished lane takes
+ * the next message. If the CPU has SHA extensions, they are used instead. `consensus/compiled.py`
+ * loads this code through ctypes, so it needs no Python headers and works with every Python version.
+ * Tests compare each implementation with the Python fallback. Requires GCC or Clang vector types.
  */
 
 #include <stddef.h>
@@ -23,7 +22,7 @@
 
 enum { WORDS = 8, DIGEST = 4 * WORDS, BLOCK = 64, LANES = 16 };
 
-/* Word by word, and in each row lane by lane. */
+/* The hash states of all lanes, indexed by word and then by lane. */
 typedef struct {
     uint32_t words[WORDS][LANES] __attribute__((aligned(64)));
 } State;
@@ -58,7 +57,7 @@ static inline void store_big(uint8_t *to, uint32_t word)
     memcpy(to, &word, sizeof word);
 }
 
-/* FIPS 180-4 section 6.2.2, with its names, for as many messages as a vector has lanes. */
+/* The compression function of FIPS 180-4 section 6.2.2, with its variable names, for all lanes. */
 #define ROTATE(x, n) (((x) >> (n)) | ((x) << (32 - (n))))
 #define DEFINE_COMPRESS(name, lanes, features)                                                     \
     typedef uint32_t name##_vector __attribute__((vector_size(4 * (lanes))));                      \
@@ -99,7 +98,7 @@ DEFINE_COMPRESS(compress_4, 4, "sse2")
 DEFINE_COMPRESS(compress_8, 8, "avx2")
 DEFINE_COMPRESS(compress_16, 16, "avx512f,avx512bw")
 
-/* One message by the processor's own instructions, which keep the state as ABEF and CDGH. */
+/* Compress one block with the SHA extensions, which hold the state as ABEF and CDGH. */
 FOR_CPU("sha,sse4.1,ssse3") static void compress_1(State *state, const uint8_t *const blocks[LANES])
 {
     const __m128i swap = _mm_set_epi64x(0x0c0d0e0f08090a0b, 0x0405060700010203);
@@ -134,10 +133,10 @@ FOR_CPU("sha,sse4.1,ssse3") static void compress_1(State *state, const uint8_t *
 typedef struct {
     int lanes;
     Compress compress;
-} Way;
+} Implementation;
 
-/* Each quicker than the one before it. */
-static const Way WAYS[] = {
+/* The implementations, from slowest to fastest. */
+static const Implementation IMPLEMENTATIONS[] = {
     {4, compress_4},
 #if defined(__x86_64__)
     {8, compress_8},
@@ -145,9 +144,10 @@ static const Way WAYS[] = {
     {1, compress_1},
 #endif
 };
-static const Way *way = &WAYS[0];
+enum { IMPLEMENTATION_COUNT = sizeof IMPLEMENTATIONS / sizeof *IMPLEMENTATIONS };
+static const Implementation *selected = &IMPLEMENTATIONS[0];
 
-static int has_way(int number)
+static int is_supported(int number)
 {
 #if defined(__x86_64__)
     unsigned a, b = 0, c, d;
@@ -180,7 +180,7 @@ typedef struct {
 
 static const uint8_t *next_block(Lane *lane, int prefix)
 {
-    /* A prefix shifts the message by a byte: block n begins at byte 64 n - 1 of what was given. */
+    /* A prefix shifts the message by one byte, so block n starts at input byte 64 n - 1. */
     const size_t shift = prefix != NO_PREFIX;
     const size_t start = lane->next_block++ * BLOCK, size = lane->message.size;
     if (start >= shift && start - shift + BLOCK <= size)
@@ -203,12 +203,12 @@ static const uint8_t *next_block(Lane *lane, int prefix)
     return lane->made;
 }
 
-/* Hash `prefix` and each message; digest n goes to byte 32 n of `digests`. */
+/* Hash `prefix` followed by each message. Digest n is written at byte 32 n of `digests`. */
 static void hash_all(const Message *messages, size_t count, int prefix, uint8_t *digests)
 {
     const size_t shift = prefix != NO_PREFIX;
     static const uint8_t idle[BLOCK];
-    const int lanes = way->lanes;
+    const int lanes = selected->lanes;
     State state;
     Lane lane[LANES];
     const uint8_t *blocks[LANES];
@@ -230,7 +230,7 @@ static void hash_all(const Message *messages, size_t count, int prefix, uint8_t 
             }
             blocks[i] = next_block(&lane[i], prefix);
         }
-        way->compress(&state, blocks);
+        selected->compress(&state, blocks);
         for (int i = 0; i < lanes; i++) {
             if (lane[i].next_block != lane[i].block_count || lane[i].number == count)
                 continue;
@@ -243,31 +243,31 @@ static void hash_all(const Message *messages, size_t count, int prefix, uint8_t 
     }
 }
 
-/* Turn leaf hashes into their root, which ends up first; an odd last node is promoted as it is. */
+/* Reduce leaf hashes to their root, stored in the first slot. An odd last node is promoted. */
 static void root_in_place(uint8_t *hashes, size_t count, Message *messages)
 {
     for (; count > 1; count = (count + 1) / 2) {
         const size_t pairs = count / 2;
         for (size_t i = 0; i < pairs; i++)
             messages[i] = (Message){hashes + 2 * i * DIGEST, 2 * DIGEST};
-        /* All are of one length, so none is read after its place was written over. */
+        /* All messages have the same length, so each is read before its slot is overwritten. */
         hash_all(messages, pairs, NODE, hashes);
         if (count & 1)
             memmove(hashes + pairs * DIGEST, hashes + (count - 1) * DIGEST, DIGEST);
     }
 }
 
-/* Hash by one of the ways, for tests and benchmarks; 0 where this processor does not have it. */
+/* Select an implementation, also for tests and benchmarks. Returns 0 if the CPU lacks it. */
 int ledger_choose_way(int number)
 {
-    if (number < 0 || number >= (int)(sizeof WAYS / sizeof *WAYS) || !has_way(number))
+    if (number < 0 || number >= IMPLEMENTATION_COUNT || !is_supported(number))
         return 0;
-    way = &WAYS[number];
+    selected = &IMPLEMENTATIONS[number];
     return 1;
 }
 
-/* The leaf hash of each message, of those that follow each other in `bytes`, and for `wants_root`
- * the root over them in the place of the first; 0 where there is no memory. */
+/* Compute the leaf hash of each message concatenated in `bytes`. With `wants_root`, the first slot
+ * of `hashes` receives the Merkle root. Returns 0 if out of memory. */
 int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count, int wants_root,
                        uint8_t *hashes)
 {
@@ -285,7 +285,7 @@ int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count
     return 1;
 }
 
-/* The hash of each slice of `bytes`, which `borders` tell; 0 where there is no memory. */
+/* Hash each slice of `bytes` given by start and end in `borders`. Returns 0 if out of memory. */
 int ledger_hash_slices(const uint8_t *bytes, const uint32_t (*borders)[2], size_t count,
                        uint8_t *hashes)
 {
@@ -299,8 +299,8 @@ int ledger_hash_slices(const uint8_t *bytes, const uint32_t (*borders)[2], size_
     return 1;
 }
 
-__attribute__((constructor)) static void choose_quickest(void)
+__attribute__((constructor)) static void choose_fastest(void)
 {
-    for (int number = 0; number < (int)(sizeof WAYS / sizeof *WAYS); number++)
+    for (int number = 0; number < IMPLEMENTATION_COUNT; number++)
         ledger_choose_way(number);
 }

@@ -1,10 +1,10 @@
-/* Canonical transactions by the hundred, checked without an object of Python for any part of them.
+/* Validates and parses batches of canonical transactions without creating Python objects.
  *
- * A canonical transaction is msgpack `[id, user_id, kind, payload]` in the one encoding that
- * `consensus/transaction.py` describes. `consensus/fast_codec.py` calls this by ctypes, and does the
- * same with msgspec where it is missing. Whatever is not found plain here is checked there again, so
- * a `yes` must be right, and a `no` may be wrong. Nothing is read beyond the end that was given.
- * For `storage/index/`, the transactions of blocks are read where they stand in their bodies.
+ * A canonical transaction is msgpack `[id, user_id, kind, payload]` in the encoding described in
+ * `consensus/transaction.py`. `consensus/fast_codec.py` calls this code through ctypes and falls back
+ * to msgspec. Python rechecks every rejected transaction, so a false rejection is harmless, but a
+ * false acceptance is a bug. No function reads beyond the given size. For `storage/index/`,
+ * transactions are parsed in place within their block bodies.
  */
 
 #include <stddef.h>
@@ -27,7 +27,7 @@ static size_t left(const Reader *reader)
     return (size_t)(reader->end - reader->at);
 }
 
-/* A big-endian number of 1, 2, 4 or 8 bytes, which needs that many: it is `least` or more. */
+/* Read a big-endian number of 1, 2, 4 or 8 bytes. A value below `least` is not canonical. */
 static int read_number(Reader *reader, size_t size, uint64_t least, uint64_t *number)
 {
     if (left(reader) < size)
@@ -38,7 +38,7 @@ static int read_number(Reader *reader, size_t size, uint64_t least, uint64_t *nu
     return *number >= least;
 }
 
-/* UTF-8 as RFC 3629 has it, without NUL. */
+/* Return true for valid UTF-8 (RFC 3629) without NUL. */
 static int is_text(const uint8_t *at, const uint8_t *end)
 {
     while (at < end) {
@@ -50,7 +50,7 @@ static int is_text(const uint8_t *at, const uint8_t *end)
         const int following = first < 0xe0 ? 1 : first < 0xf0 ? 2 : 3;
         if (end - at < following)
             return 0;
-        /* Neither a longer form than needed, nor half a surrogate pair, nor beyond U+10FFFF. */
+        /* Reject overlong forms, surrogates and code points above U+10FFFF. */
         const uint8_t least = first == 0xe0 ? 0xa0 : first == 0xf0 ? 0x90 : 0x80;
         const uint8_t most = first == 0xed ? 0x9f : first == 0xf4 ? 0x8f : 0xbf;
         if (*at < least || *at > most)
@@ -88,7 +88,7 @@ static int compare(const Text *one, const Text *other)
     return difference ? difference : (one->size > other->size) - (one->size < other->size);
 }
 
-/* A value of a payload, with so many levels of containers in it at most. */
+/* Validate and skip a payload value with at most `depth` levels of nested containers. */
 static int read_value(Reader *reader, int depth)
 {
     uint64_t number, count;
@@ -101,9 +101,9 @@ static int read_value(Reader *reader, int depth)
         return read_text(reader, &text);
     reader->at++;
     if (mark < 0x80 || mark >= 0xe0 || mark == 0xc0 || mark == 0xc2 || mark == 0xc3)
-        return 1; /* small whole numbers, null, false, true */
+        return 1; /* fixint, null, false, true */
     switch (mark) {
-    case 0xcb: /* a float that is finite */
+    case 0xcb: /* a float, which must be finite */
         return read_number(reader, 8, 0, &number) && (number >> 52 & 0x7ff) != 0x7ff;
     case 0xcc:
         return read_number(reader, 1, 1 << 7, &number);
@@ -128,7 +128,7 @@ static int read_value(Reader *reader, int depth)
             return 0;
         break;
     default:
-        if (mark >= 0xa0) /* bytes, extensions, 32-bit floats, more than a transaction can hold */
+        if (mark >= 0xa0) /* bin, ext, float 32, or a 32-bit length, which exceeds the size limit */
             return 0;
         is_map = mark < 0x90;
         count = mark & 0x0f;
@@ -154,7 +154,7 @@ static int is_reserved(const Text *kind)
     return !compare(kind, &reserved[0]) || !compare(kind, &reserved[1]);
 }
 
-/* The beginning of a canonical transaction: its id, which stands at a fixed place, user and kind. */
+/* Skip the id of a canonical transaction and read its user and kind. */
 static int read_head(Reader *reader, Text *user, Text *kind)
 {
     static const uint8_t head[] = {0x94, 0xc4, ID};
@@ -165,8 +165,8 @@ static int read_head(Reader *reader, Text *user, Text *kind)
            read_text(reader, kind) && kind->size && kind->size <= MAX_KIND;
 }
 
-/* How many of the transactions that follow each other in `bytes` are canonical and of no reserved
- * kind, up to the first that is not. `borders` gets where the user's id of each begins and ends. */
+/* Count the leading transactions in `bytes` that are canonical and have no reserved kind.
+ * `borders` receives the start and end offset of each user id. */
 size_t ledger_find_users(const uint8_t *bytes, const uint32_t *sizes, size_t count,
                          uint32_t (*borders)[2])
 {
@@ -184,7 +184,7 @@ size_t ledger_find_users(const uint8_t *bytes, const uint32_t *sizes, size_t cou
     return count;
 }
 
-/* CRC-32 as zlib has it, by half a byte at a time. */
+/* zlib-compatible CRC-32, computed four bits at a time. */
 static uint32_t crc32_of(const Text *text)
 {
     static const uint32_t table[16] = {
@@ -200,7 +200,7 @@ static uint32_t crc32_of(const Text *text)
     return ~sum;
 }
 
-/* How many transactions a block's body says that it has: it is an array of them. */
+/* Read the transaction count from the array header of a block body. */
 static int read_count(Reader *body, uint64_t *count)
 {
     if (!read_number(body, 1, 0x90, count))
@@ -211,7 +211,7 @@ static int read_count(Reader *body, uint64_t *count)
     return *count < 16;
 }
 
-/* The next transaction of a body, where it stands as `bin` with a length of 1, 2 or 4 bytes. */
+/* Read the next transaction of a body, encoded as `bin` with a length of 1, 2 or 4 bytes. */
 static int read_transaction(Reader *body, Reader *transaction)
 {
     uint64_t mark, size;
@@ -223,13 +223,13 @@ static int read_transaction(Reader *body, Reader *transaction)
     return 1;
 }
 
-/* Where each transaction of a body begins, with its length before it, and where the last one ends.
- * Returns whether the body is `count` transactions and nothing else. */
+/* Store the offset of each transaction's length prefix, followed by the size of the body.
+ * Returns true if the body consists of exactly `count` transactions. */
 int ledger_find_starts(const uint8_t *bytes, size_t size, size_t count, uint32_t *starts)
 {
     Reader body = {bytes, bytes + size}, transaction;
-    uint64_t told;
-    if (!read_count(&body, &told) || told != count)
+    uint64_t declared;
+    if (!read_count(&body, &declared) || declared != count)
         return 0;
     for (size_t i = 0; i < count; i++) {
         starts[i] = (uint32_t)(body.at - bytes);
@@ -240,8 +240,8 @@ int ledger_find_starts(const uint8_t *bytes, size_t size, size_t count, uint32_t
     return !left(&body);
 }
 
-/* The beginnings of the transactions of bodies that follow each other: the id of each, the borders
- * of its user's id, and the sum of its kind. Returns whether they are `count` canonical ones. */
+/* Extract the id, the user id's offsets and the kind's CRC-32 from each transaction in concatenated
+ * bodies. Returns true if there are exactly `count` transactions with canonical leading fields. */
 int ledger_read_heads(const uint8_t *bytes, size_t size, size_t count, uint8_t (*ids)[ID],
                       uint32_t (*borders)[2], uint32_t *kinds)
 {

@@ -1,9 +1,8 @@
-"""How a follower checks the leader's appends, and what they may change in its log.
+"""The follower's side of AppendEntries: verifies the leader's blocks and updates the log.
 
-Every block is verified before it enters the log. The follower truncates its log only for a block
-that is proven to be the leader's and to contradict its own. If two chains contradict each other
-where Raft allows no difference, it raises `ContradictionError`. Relies on `consensus.log` and the
-rules of blocks.
+Every block is verified before it enters the log. The follower truncates its log only for a verified
+block that conflicts with a local block. A difference that Raft's safety properties rule out raises
+`ContradictionError`.
 """
 
 from __future__ import annotations
@@ -23,24 +22,22 @@ if TYPE_CHECKING:
 
 
 class ContradictionError(Exception):
-    """The leader's chain and ours differ where no run of Raft lets them: corruption, or a lie."""
+    """Two logs differ in a way that Raft rules out, due to corruption or a malicious node."""
 
 
 class AppendHandler:
-    """Takes the appends of the leader of the present term into a log."""
+    """Applies the current leader's `Append` messages to a log."""
 
     def __init__(self, log: Log, cluster_id: bytes, *, dropped: Counter[str]) -> None:
-        """What is refused counts in `dropped`, by the rule that it breaks."""
+        """Rejected blocks are counted in `dropped`, by the rule that they violate."""
         self._log = log
         self._cluster_id = cluster_id
         self._dropped = dropped
 
     def take(self, append: Append) -> AppendReply | AppendRejection:
-        """Takes what is new and valid; the reply holds once the log is saved that far.
+        """Append the new valid blocks and return the reply, to be sent once they are saved.
 
-        Raises:
-            ContradictionError: the chains contradict each other; the log stays as it was before
-                the block that does.
+        Raises ContradictionError at a contradicting block. Earlier blocks stay appended.
         """
         previous = append.previous_index
         if previous <= self._log.last_index and (
@@ -52,13 +49,10 @@ class AppendHandler:
         return self._rejection(append)
 
     def take_committed(self, first: int, blocks: Sequence[bytes]) -> int:
-        """Takes blocks from `first` on that another member holds as committed.
+        """Append committed blocks fetched from another member, starting at index `first`.
 
-        Returns the index through which our log equals that member's; nothing is taken where that
-        cannot be told, since blocks before `first` are not known to be committed here.
-
-        Raises:
-            ContradictionError: as in `take`.
+        Return the index up to which both logs match. Append nothing if the blocks before `first`
+        are not known to be committed locally. Raises ContradictionError.
         """
         log = self._log
         if not 0 < first <= log.commit_index + 1:
@@ -75,7 +69,7 @@ class AppendHandler:
         return max(index, log.commit_index)
 
     def _rejection(self, append: Append) -> AppendRejection:
-        """Says from where the leader should go on."""
+        """Build a rejection with a hint from which the leader should retry."""
         hint = self._log.last_at_or_below_term(append.previous_index, append.previous_term)
         return AppendRejection(
             term=append.term,
@@ -85,7 +79,7 @@ class AppendHandler:
         )
 
     def _take_blocks(self, append: Append) -> int:
-        """The index through which our log equals the leader's once its blocks are taken."""
+        """Append the message's blocks and return the index up to which the logs match."""
         index = append.previous_index
         for raw in append.blocks:
             try:
@@ -98,14 +92,11 @@ class AppendHandler:
         return index
 
     def _take_block(self, block: Block, index: int, leader_term: int) -> bool:
-        """Takes the leader's block for `index`; False for one of a term to come.
+        """Append the leader's block at `index`. Return False if its term is in the future.
 
         "If an existing entry conflicts with a new one (same index but different terms), delete the
-        existing entry and all that follow it" (paper, figure 2), and only then.
-
-        Raises:
-            InvalidBlockError: it breaks a rule of the chain.
-            ContradictionError: it would take the place of a block that must stay.
+        existing entry and all that follow it" (paper, figure 2), and only then. Raises
+        InvalidBlockError, or ContradictionError if the local block must not be replaced.
         """
         if block.term > leader_term:
             self._dropped["block of a future term"] += 1
@@ -114,7 +105,7 @@ class AppendHandler:
         return True
 
     def _enter(self, block: Block, index: int) -> None:
-        """The block stands at `index` from now on, if it may; what contradicts it gives way."""
+        """Verify `block` and store it at `index`, truncating any conflicting blocks."""
         log = self._log
         if index <= log.last_index and log.hash_at(index) == block.hash:
             return
@@ -128,7 +119,7 @@ class AppendHandler:
         log.append(block, tip)
 
     def _check_may_differ(self, index: int, term: int) -> None:
-        """Our block at `index` differs from the leader's, which is of `term`: is that lawful?"""
+        """Raise ContradictionError unless a block of `term` may replace local block `index`."""
         if index <= self._log.commit_index:
             raise ContradictionError(f"the leader's block {index} differs from the committed one")
         if self._log.term_at(index) == term:

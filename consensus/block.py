@@ -1,8 +1,6 @@
-"""Headers and blocks: the bytes that are hashed, and the rules they must obey.
+"""Blocks and headers: their canonical msgpack encoding, sealing and validation rules.
 
-Both are canonical msgpack, made once and by one function each. The names of `consensus.transaction`
-can be imported from here as well. Relies on that module, `consensus.merkle`, msgspec, and PyNaCl
-for Ed25519.
+This module also re-exports the names of `consensus.transaction`.
 """
 
 from __future__ import annotations
@@ -86,12 +84,12 @@ SIGNATURE_BYTES = 64
 
 MAX_BLOCK_TRANSACTIONS = 2_000
 MAX_BLOCK_BYTES = 1 << 20
-"""The most bytes of a block's body: its transactions with their length prefixes."""
+"""Maximum size of a block's body, which is its transactions with their length prefixes."""
 MAX_TIMESTAMP_US = 253_402_300_799_999_999
-"""The last microsecond of the year 9999, where RFC 3339 ends."""
+"""The last microsecond of the year 9999, the latest time that RFC 3339 can represent."""
 
 RESERVED_KINDS = frozenset({"genesis", "membership"})
-"""Kinds that only the cluster itself records; the API refuses them."""
+"""Transaction kinds that only the cluster records. The API rejects them."""
 
 # A frame adds a header of at most 225 bytes, a signature and a few length prefixes to the body.
 _MAX_ENCODED_BYTES = MAX_BLOCK_BYTES + 512
@@ -99,7 +97,7 @@ _MAX_ENCODED_BYTES = MAX_BLOCK_BYTES + 512
 
 @unique
 class Rule(StrEnum):
-    """The rules a block can break."""
+    """The validation rules for a block."""
 
     ENCODING = "encoding"
     VERSION = "version"
@@ -118,7 +116,7 @@ class Rule(StrEnum):
 
 
 class InvalidBlockError(ValueError):
-    """A block that breaks `rule`; `detail` says how."""
+    """A block violates `rule`. `detail` describes the violation."""
 
     def __init__(self, rule: Rule, detail: str) -> None:
         super().__init__(f"{rule}: {detail}")
@@ -132,7 +130,7 @@ _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Header(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What a block's hash covers. `timestamp_us` counts microseconds since 1970 in UTC."""
+    """The fields that a block's hash covers. `timestamp_us` is Unix time in microseconds."""
 
     version: _Unsigned
     cluster_id: _Hash
@@ -149,10 +147,10 @@ class Header(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """A sealed list of transactions.
+    """A signed header and its list of transactions.
 
-    Made only by `block_from_parts` and `assemble_block`, so what is decoded and what is encoded
-    agree. Two blocks are equal when their bytes are.
+    Only `block_from_parts` and `assemble_block` create blocks, so the decoded fields always match
+    the encoded bytes. Two blocks are equal if their bytes are equal.
     """
 
     header: Header
@@ -162,30 +160,30 @@ class Block:
     body: bytes
     transactions: tuple[bytes, ...]
     index: int
-    """The block's place in the chain, as its header has it."""
+    """The block's position in the chain, copied from the header."""
     term: int
-    """The term of the leader that sealed it, as its header has it."""
+    """The term of the leader that sealed the block, copied from the header."""
     size_bytes: int
-    """The bytes of header, signature and body."""
+    """The total size of the header, signature and body."""
 
     @property
     def previous_hash(self) -> bytes:
-        """The hash of the block before it."""
+        """The hash of the parent block."""
         return self.header.previous_hash
 
     @property
     def timestamp_us(self) -> int:
-        """When it was sealed, by the leader's clock, in microseconds since 1970 in UTC."""
+        """The sealing time by the leader's clock, as Unix time in microseconds."""
         return self.header.timestamp_us
 
     def encode(self) -> bytes:
-        """Return the bytes that travel: msgpack `[header_bytes, signature, body]`."""
+        """Return the wire encoding: msgpack `[header_bytes, signature, body]`."""
         return ENCODER.encode((self.header_bytes, self.signature, self.body))
 
 
 @dataclass(frozen=True, slots=True)
 class Tip:
-    """What the next block is checked against. `history` covers blocks 0 to `index`."""
+    """The chain state needed to verify the next block. `history` covers blocks 0 to `index`."""
 
     index: int
     term: int
@@ -194,20 +192,20 @@ class Tip:
     history: CompactRange
 
     def __post_init__(self) -> None:
-        """Assert that the history ends at the tip."""
         assert self.history.size == self.index + 1
 
 
-# Built once: a decoder compiles its type when it is made.
+# Created once, because a decoder compiles its type on construction.
 _HEADER_DECODER = msgspec.msgpack.Decoder(Header)
 _BODY_DECODER = msgspec.msgpack.Decoder(tuple[bytes, ...])
 _FRAME_DECODER = msgspec.msgpack.Decoder(tuple[bytes, _Signature, bytes])
 
 
 def decode_block(raw: bytes) -> Block:
-    """Decode the bytes of `Block.encode`; raises InvalidBlockError with rule ENCODING or SIZE."""
+    """Decode the output of `Block.encode`. Raises InvalidBlockError (ENCODING or SIZE)."""
     if len(raw) > _MAX_ENCODED_BYTES:
-        raise InvalidBlockError(Rule.SIZE, f"{len(raw)} bytes; at most {_MAX_ENCODED_BYTES}")
+        detail = f"the block has {len(raw)} bytes; the limit is {_MAX_ENCODED_BYTES}"
+        raise InvalidBlockError(Rule.SIZE, detail)
     try:
         header_bytes, signature, body = _FRAME_DECODER.decode(raw)
     except DECODE_ERRORS as error:
@@ -219,25 +217,25 @@ def decode_block(raw: bytes) -> Block:
 
 
 def block_from_parts(header_bytes: bytes, signature: bytes, body: bytes) -> Block:
-    """Decode the three parts of a block as they travel and are stored.
+    """Decode a block from its header bytes, signature and body.
 
-    Header and body must be in their canonical encoding, so that equal blocks are equal bytes on
-    every member. Whether header and body belong together is for `check_content` to say. Raises
-    InvalidBlockError with rule ENCODING or SIZE.
+    The header and body must be canonically encoded, so that equal blocks have equal bytes on every
+    member. `check_content` verifies that the body matches the header. Raises InvalidBlockError
+    (ENCODING or SIZE).
     """
     if len(body) > MAX_BLOCK_BYTES:
-        raise InvalidBlockError(
-            Rule.SIZE, f"a body of {len(body)} bytes; at most {MAX_BLOCK_BYTES}"
-        )
+        detail = f"the body has {len(body)} bytes; the limit is {MAX_BLOCK_BYTES}"
+        raise InvalidBlockError(Rule.SIZE, detail)
     if len(signature) != SIGNATURE_BYTES:
-        raise InvalidBlockError(Rule.ENCODING, f"a signature of {len(signature)} bytes")
+        detail = f"the signature has {len(signature)} bytes, not {SIGNATURE_BYTES}"
+        raise InvalidBlockError(Rule.ENCODING, detail)
     try:
         header = _HEADER_DECODER.decode(header_bytes)
         transactions = _BODY_DECODER.decode(body)
     except DECODE_ERRORS as error:
         raise InvalidBlockError(Rule.ENCODING, str(error)) from None
     if len(transactions) > MAX_BLOCK_TRANSACTIONS:
-        detail = f"{len(transactions)} transactions; at most {MAX_BLOCK_TRANSACTIONS}"
+        detail = f"{len(transactions)} transactions exceed the limit of {MAX_BLOCK_TRANSACTIONS}"
         raise InvalidBlockError(Rule.SIZE, detail)
     if ENCODER.encode(header) != header_bytes:
         raise InvalidBlockError(Rule.ENCODING, "the header is not in its canonical encoding")
@@ -247,7 +245,7 @@ def block_from_parts(header_bytes: bytes, signature: bytes, body: bytes) -> Bloc
 
 
 def assemble_block(header: Header, signature: bytes, transactions: Sequence[bytes]) -> Block:
-    """Make a block of this node's own from its header, which must already describe its content."""
+    """Build a locally created block. `header` must already match `transactions`."""
     body = ENCODER.encode(transactions)
     assert len(transactions) <= MAX_BLOCK_TRANSACTIONS
     assert len(body) <= MAX_BLOCK_BYTES
@@ -269,7 +267,7 @@ def _block(
         signature,
         body,
         transactions,
-        # What follows is in the others, and asked for most.
+        # Derived values, cached because they are read most often.
         header.index,
         header.term,
         len(header_bytes) + len(signature) + len(body),
@@ -277,7 +275,7 @@ def _block(
 
 
 def tip_after(parent: Tip | None, block: Block) -> Tip:
-    """Return the tip of the chain once `block` follows `parent`; None stands before genesis."""
+    """Return the tip after appending `block` to `parent`, which is None for genesis."""
     history = CompactRange.EMPTY if parent is None else parent.history
     assert history.size == block.index
     return Tip(
@@ -290,7 +288,7 @@ def tip_after(parent: Tip | None, block: Block) -> Tip:
 
 
 class Sealer:
-    """Makes blocks in the name of one member, with its signing key."""
+    """Creates and signs blocks with one member's key."""
 
     def __init__(self, signing_key: SigningKey, cluster_id: bytes, random: Random) -> None:
         self.public_key = bytes(signing_key.verify_key)
@@ -299,10 +297,10 @@ class Sealer:
         self._random = random
 
     def seal(self, parent: Tip, *, term: int, transactions: Sequence[bytes], wall_us: int) -> Block:
-        """Make the block that follows `parent`; `wall_us` is the clock's microseconds since 1970.
+        """Create and sign the block that follows `parent`. `wall_us` is Unix time in µs.
 
-        The transactions must be in their canonical bytes and within a block's limits, or an
-        assertion fails. The timestamp never falls below the parent's, whatever the clock does.
+        The transactions must be canonically encoded and fit within a block's limits. The timestamp
+        is never lower than the parent's timestamp, even if the clock goes backwards.
         """
         assert term >= parent.term
         header = Header(
@@ -316,7 +314,7 @@ class Sealer:
             history_root=parent.history.root(),
             timestamp_us=max(wall_us, parent.timestamp_us),
             sealer=self.public_key,
-            # Fresh for each seal, so that no two seals ever share a hash.
+            # A random nonce ensures that no two sealed blocks share a hash.
             nonce=self._random.getrandbits(64),
         )
         block_hash = sha256(ENCODER.encode(header)).digest()
@@ -327,11 +325,11 @@ class Sealer:
 def verify_block(
     parent: Tip, block: Block, *, cluster_id: bytes, sealers: Collection[bytes]
 ) -> Tip:
-    """Check every rule a follower checks before it saves `block` after `parent`.
+    """Verify that `block` may follow `parent`, and return the new tip.
 
-    `sealers` holds the public keys of the members that may have sealed it. The cheap rules come
-    first and the signature last. Returns the new tip; raises InvalidBlockError with the first
-    rule that is broken. Transactions are not decoded: they were when a member accepted them.
+    `sealers` holds the public keys of the members that may have sealed the block. Cheap checks run
+    first and the signature check last. Raises InvalidBlockError for the first violated rule.
+    Transactions are not decoded, because the member that accepted them validated them.
     """
     check_links(parent, block, cluster_id=cluster_id, sealers=sealers)
     check_content(block)
@@ -342,32 +340,29 @@ def verify_block(
 def check_links(
     parent: Tip, block: Block, *, cluster_id: bytes, sealers: Collection[bytes]
 ) -> None:
-    """Check the rules that need the blocks before this one; raises InvalidBlockError."""
+    """Check the rules that depend on earlier blocks. Raises InvalidBlockError."""
     _check_place(parent, block, cluster_id)
     if block.header.sealer not in sealers:
         raise InvalidBlockError(Rule.SEALER, f"{block.header.sealer.hex()} is not a member")
     if block.header.history_root != parent.history.root():
-        raise InvalidBlockError(Rule.HISTORY_ROOT, "not the root over the blocks before it")
+        raise InvalidBlockError(Rule.HISTORY_ROOT, "does not match the preceding blocks")
 
 
 def check_content(block: Block) -> None:
-    """Check that body and header belong together; raises InvalidBlockError.
-
-    The rules are COUNT and TRANSACTIONS_ROOT.
-    """
+    """Check the body against the header's count and Merkle root. Raises InvalidBlockError."""
     if block.header.transaction_count != len(block.transactions):
-        detail = f"{len(block.transactions)}, not {block.header.transaction_count}"
+        detail = f"{len(block.transactions)} transactions, not {block.header.transaction_count}"
         raise InvalidBlockError(Rule.COUNT, detail)
     if block.header.transactions_root != transactions_root(block.transactions):
-        raise InvalidBlockError(Rule.TRANSACTIONS_ROOT, "not the root over the transactions")
+        raise InvalidBlockError(Rule.TRANSACTIONS_ROOT, "does not match the transactions")
 
 
 def check_signature(block: Block) -> None:
-    """Check that whom the header names as its sealer has signed it; raises InvalidBlockError."""
+    """Verify the signature with the sealer's key from the header. Raises InvalidBlockError."""
     try:
         VerifyKey(block.header.sealer).verify(block.hash, block.signature)
     except BadSignatureError:
-        detail = f"not made by {block.header.sealer.hex()} over this block"
+        detail = f"the block is not signed by its sealer {block.header.sealer.hex()}"
         raise InvalidBlockError(Rule.SIGNATURE, detail) from None
 
 

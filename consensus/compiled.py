@@ -1,9 +1,8 @@
-"""The compiled part: hashes many messages at once, and checks or reads many transactions.
+"""ctypes bindings for the optional C library, which hashes, validates and parses in bulk.
 
-It is built with the package where there is a C compiler. Each function has a twin in Python that
-says the same, in `consensus.hashing`, `consensus.fast_codec` and `storage.index`, and is used
-where the compiled part is missing. Other threads run while it works. Relies on ctypes, so that
-one file serves all versions of Python.
+The library is built with the package if a C compiler is available. Each function has an equivalent
+Python fallback in `consensus.hashing`, `consensus.fast_codec` or `storage.index`. Calls release the
+GIL. With ctypes, one build works for every Python version.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _NUMBER_BYTES: Final = 4
 
 
 def _load() -> ctypes.CDLL | None:
-    """Load the compiled part, if it was built."""
+    """Load the C library, or return None if it is missing or unusable."""
     spec = find_spec(f"{__package__}._compiled")
     if spec is None or spec.origin is None:
         return None
@@ -35,33 +34,33 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_find_starts.argtypes = (*bodies, ctypes.c_char_p)
         library.ledger_read_heads.argtypes = (*bodies, *(ctypes.c_char_p,) * 3)
         library.ledger_hash_slices.argtypes = (*messages, ctypes.c_char_p)
-    except (OSError, AttributeError):  # built for another system, or from other sources
+    except (OSError, AttributeError):  # built for another platform or from other sources
         return None
     library.ledger_find_users.restype = ctypes.c_size_t
     return library
 
 
 LIBRARY: Final = _load()
-"""None where it is missing."""
+"""The C library, or None if it is not available."""
 
 
 class Users(NamedTuple):
-    """The users of some transactions."""
+    """The locations of the user ids in a batch of transactions."""
 
     joined: bytes
-    """The transactions, or the bodies with them, behind each other."""
+    """The concatenated transactions or block bodies."""
     borders: bytes
-    """Two numbers for each: where its user's id begins in there, and where it ends."""
+    """The start and end offset of each user id in `joined`, as native u32 pairs."""
 
     def names(self) -> list[str]:
-        """Return the user's id of each."""
+        """Return the user id of each transaction."""
         joined, borders = self.joined, array("I", self.borders)
         pairs = zip(borders[::2], borders[1::2], strict=True)
         return [joined[start:end].decode() for start, end in pairs]
 
 
 class Heads(NamedTuple):
-    """The beginnings of some transactions, each part of all of them behind each other."""
+    """The leading fields of a batch of transactions, each field concatenated over the batch."""
 
     ids: bytes
     user_hashes: bytes
@@ -72,7 +71,7 @@ class Heads(NamedTuple):
 
 
 def hash_leaves(library: ctypes.CDLL, leaves: Sequence[bytes], *, wants_root: bool) -> bytes:
-    """Return the hashes of the leaves of a Merkle tree; the root in the place of the first."""
+    """Return the concatenated leaf hashes. With `wants_root`, the first hash is the root."""
     hashes = ctypes.create_string_buffer(_HASH_BYTES * len(leaves))
     joined, sizes = b"".join(leaves), array("I", map(len, leaves)).tobytes()
     if not library.ledger_hash_leaves(joined, sizes, len(leaves), wants_root, hashes):
@@ -81,7 +80,7 @@ def hash_leaves(library: ctypes.CDLL, leaves: Sequence[bytes], *, wants_root: bo
 
 
 def find_users(library: ctypes.CDLL, transactions: Sequence[bytes]) -> Users | None:
-    """Find the users of transactions that are canonical and of no reserved kind, or None."""
+    """Locate the user ids. Return None if a transaction is invalid or has a reserved kind."""
     joined, sizes = b"".join(transactions), array("I", map(len, transactions)).tobytes()
     borders = ctypes.create_string_buffer(2 * len(sizes))
     count = library.ledger_find_users(joined, sizes, len(transactions), borders)
@@ -89,14 +88,14 @@ def find_users(library: ctypes.CDLL, transactions: Sequence[bytes]) -> Users | N
 
 
 def find_starts(library: ctypes.CDLL, body: bytes, count: int) -> Sequence[int] | None:
-    """Find where a body's transactions begin, and where it ends; None unless it has `count`."""
+    """Return each transaction's offset and the body's size, or None unless it has `count`."""
     starts = ctypes.create_string_buffer(_NUMBER_BYTES * (count + 1))
     is_found = library.ledger_find_starts(body, len(body), count, starts)
     return array("I", starts.raw) if is_found else None
 
 
 def read_heads(library: ctypes.CDLL, bodies: Sequence[bytes], count: int) -> Heads | None:
-    """Read the transactions' beginnings in bodies; None unless they are `count` canonical ones."""
+    """Read the leading fields of `count` transactions in `bodies`, or return None if malformed."""
     joined = b"".join(bodies)
     ids = ctypes.create_string_buffer(_ID_BYTES * count)
     borders, kinds = (ctypes.create_string_buffer(each * _NUMBER_BYTES * count) for each in (2, 1))

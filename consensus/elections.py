@@ -1,11 +1,10 @@
-"""Rules of elections that need no state: which terms are believed, which requests are disruptive.
+"""Stateless election rules: which terms are plausible and which requests are disruptive.
 
-A member campaigns, votes and changes its role in `consensus.raft`.
+Campaigning, voting and role changes are in `consensus.raft`.
 """
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.messages import PreVoteRequest, VoteRequest
@@ -14,32 +13,25 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import RaftMessage
 
 LEARNER_TIMEOUT_FACTOR: Final = 10
-"""After so many of the longest election timeouts without a leader a learner asks for votes."""
+"""A learner campaigns after this many maximum election timeouts without a leader."""
 FAR_TERM: Final = 3 << 61
-"""No term beyond is believed unless so many elections may have led to it from ours.
+"""Above this value, a term is accepted only within `MAX_TERMS_AHEAD` of it or the local term.
 
-Terms spread and never fall. By a single message whoever lies, or has a rotten bit in memory, would
-bring them to the greatest number there is, after which nobody is elected any more. Below this one
-there is room, and a member that is far ahead must be followed, or it would be lost.
+Terms spread and never decrease. One malicious or corrupt message could otherwise raise the term to
+the maximum integer and prevent all further elections. Lower terms leave enough headroom and are
+always accepted, because a member that is far ahead could otherwise never rejoin.
 """
 MAX_TERMS_AHEAD: Final = 1 << 20
-"""A week of elections without a pause."""
+"""About one week of continuous elections."""
 
 
-def later_term(ours: int, told: int) -> int:
-    """The later of two terms; ours where the one that was told of is out of reach."""
-    return told if ours < told <= max(ours, FAR_TERM) + MAX_TERMS_AHEAD else ours
+def later_term(ours: int, received: int) -> int:
+    """Return the later of two terms, or `ours` if `received` is implausibly high."""
+    return received if ours < received <= max(ours, FAR_TERM) + MAX_TERMS_AHEAD else ours
 
 
-def disturbs(message: RaftMessage) -> bool:
-    """Whether a message asks for an election that a living leader has not asked for itself."""
+def is_disruptive(message: RaftMessage) -> bool:
+    """Return True for a vote or pre-vote request that is not part of a leadership transfer."""
     if isinstance(message, VoteRequest):
         return not message.transfer
     return isinstance(message, PreVoteRequest)
-
-
-def __getattr__(name: str) -> object:
-    """`Elector` is a former name of `Raft`."""
-    if name == "Elector":
-        return import_module("bitnexus.consensus.raft").Raft
-    raise AttributeError(name)

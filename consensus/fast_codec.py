@@ -1,10 +1,9 @@
-"""Encodes and checks hundreds of transactions in a few calls of C, instead of many for each.
+"""A fast path that encodes and validates batches of transactions in a few calls into C.
 
-The compiled part checks nearly all transactions as strictly as `check_transaction` does. Without it
-a typed decoder checks those that are plain: short names, and a payload nested a few levels deep at
-most. `check_transaction` itself checks the others one by one, and says what is wrong with them. So
-True from here means that transactions are valid, and False does not mean that they are invalid.
-Relies on msgspec, and on `consensus.payload` for the one canonical encoder.
+The C library validates nearly all transactions as strictly as `check_transaction`. Without it, a
+typed decoder validates *plain* transactions, which have short names and a shallow payload. Success
+here proves that the transactions are valid, but failure is inconclusive. The caller then runs
+`check_transaction` on each transaction, which also reports the error.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 _DEPTH: Final = 4
-"""Deeper payloads are not plain. The decoder's type doubles with each level."""
+"""Maximum nesting depth of a plain payload. The decoder's type doubles with each level."""
 assert _DEPTH <= MAX_PAYLOAD_DEPTH
 _MAX_CHARACTER_BYTES: Final = 4
 _LARGEST: Final = 1.7976931348623157e308
@@ -40,7 +39,7 @@ _LENGTH_BYTES: Final = 4
 _Scalar = None | bool | int | Annotated[float, Meta(ge=-_LARGEST, le=_LARGEST)] | str
 
 
-def _nested(depth: int) -> Any:  # noqa: ANN401 - the type is made here, for msgspec to read
+def _nested(depth: int) -> Any:  # noqa: ANN401 - builds a type at runtime for msgspec
     if depth == 0:
         return _Scalar
     inner = _nested(depth - 1)
@@ -48,7 +47,7 @@ def _nested(depth: int) -> Any:  # noqa: ANN401 - the type is made here, for msg
 
 
 PlainPayload: Any = _nested(_DEPTH)
-"""A payload that is not deep; no number in it is infinite, and bytes have no place in it."""
+"""The type of a shallow payload without non-finite numbers or bytes."""
 PlainUserId = Annotated[
     str, Meta(min_length=1, max_length=MAX_USER_ID_BYTES // _MAX_CHARACTER_BYTES)
 ]
@@ -56,7 +55,7 @@ PlainKind = Annotated[str, Meta(min_length=1, max_length=MAX_KIND_BYTES // _MAX_
 
 
 class _Plain(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A whole transaction, decoded."""
+    """A fully decoded plain transaction."""
 
     id: Annotated[bytes, Meta(min_length=TRANSACTION_ID_BYTES, max_length=TRANSACTION_ID_BYTES)]
     user_id: PlainUserId
@@ -69,9 +68,9 @@ _JSON_ENCODER: Final = msgspec.json.Encoder()
 
 
 def are_plain(transactions: Sequence[bytes]) -> bool:
-    """Whether all of them would pass `check_transaction` and none is of a reserved kind.
+    """Return True if all transactions are valid and none has a reserved kind.
 
-    False says nothing.
+    False is inconclusive.
     """
     if LIBRARY is None:
         return plain_user_ids_in_python(transactions) is not None
@@ -79,7 +78,7 @@ def are_plain(transactions: Sequence[bytes]) -> bool:
 
 
 def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:
-    """Return the user of each transaction where `are_plain` holds of them, else None."""
+    """Return the user id of each transaction if they pass `are_plain`, otherwise None."""
     if LIBRARY is None:
         return plain_user_ids_in_python(transactions)
     users = find_users(LIBRARY, transactions)
@@ -87,10 +86,10 @@ def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:
 
 
 def plain_user_ids_in_python(transactions: Sequence[bytes]) -> list[str] | None:
-    """Return what `plain_user_ids` does, and None for some more.
+    """Implement `plain_user_ids` without the C library, returning None in more cases.
 
-    Encoded anew all together they must be the same bytes: that refuses what a decoder forgives, in
-    each of them, and one that is none within what seems to be two.
+    Each decoded transaction must re-encode to its input bytes. This rejects non-canonical
+    encodings, and inputs that only parse across the boundary between two transactions.
     """
     if max(map(len, transactions), default=0) > MAX_TRANSACTION_BYTES:
         return None
@@ -103,7 +102,7 @@ def plain_user_ids_in_python(transactions: Sequence[bytes]) -> list[str] | None:
         return None
     if encoded != list(transactions):
         return None
-    # Text with the escape itself in it is taken for a NUL as well.
+    # Text that contains a literal "\u0000" also matches, and takes the slow path.
     has_nul = _NUL_ESCAPE in _JSON_ENCODER.encode(decoded)
     if has_nul or not RESERVED_KINDS.isdisjoint([one.kind for one in decoded]):
         return None
@@ -111,10 +110,10 @@ def plain_user_ids_in_python(transactions: Sequence[bytes]) -> list[str] | None:
 
 
 def encode_plain(fields: Iterable[tuple[bytes, str, str, object]]) -> list[bytes] | None:
-    """Return the canonical bytes of `(id, user_id, kind, payload)`, each of them plain by its type.
+    """Encode `(id, user_id, kind, payload)` tuples that already have the plain types.
 
-    None where one is not plain after all: it is too large, or a number in it is. What holds a NUL,
-    and what is of a reserved kind, the caller has kept out.
+    Return None if a transaction or an integer in it is too large. The caller must have excluded NUL
+    characters and reserved kinds.
     """
     try:
         encoded = list(map(ENCODER.encode, fields))

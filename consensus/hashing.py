@@ -1,9 +1,8 @@
-"""SHA-256 of many messages at once: the leaves of a Merkle tree (RFC 6962), and their root.
+"""Bulk SHA-256 for the leaves and the root of a Merkle tree (RFC 6962).
 
-`hashlib` takes messages one by one, and Python's part of each call costs more than hashing the
-90 bytes of a small transaction. `_hashing.c` hashes up to 16 side by side. Where the compiled part
-is missing, or for a few messages, the same is done here in Python. Relies on `hashlib`, and on
-`consensus.compiled`.
+`hashlib` hashes one message per call, and the call overhead exceeds the cost of hashing a 90-byte
+transaction. `_hashing.c` hashes up to 16 messages in parallel. The Python functions here handle
+small inputs and systems without the C library.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 
 HASH_BYTES: Final = 32
 FEW: Final = 4
-"""So many messages are hashed sooner in Python than handed over."""
+"""Below this many messages, Python is faster than a call into the C library."""
 
 # RFC 6962 section 2.1: leaves and inner nodes are hashed with different first bytes, so that
 # an inner node can never be passed off as a leaf.
@@ -35,20 +34,20 @@ def leaf_hashes(leaves: Sequence[bytes]) -> list[bytes]:
 
 
 def root_of(leaves: Sequence[bytes]) -> bytes:
-    """Return the Merkle tree hash over the contents of one leaf or more."""
+    """Return the Merkle tree hash of one or more unhashed leaves."""
     if LIBRARY is None or len(leaves) < FEW:
         return root_in_python(leaf_hashes_in_python(leaves))
     return hash_leaves(LIBRARY, leaves, wants_root=True)[:HASH_BYTES]
 
 
 def leaf_hashes_in_python(leaves: Sequence[bytes]) -> list[bytes]:
-    """Return what `leaf_hashes` does."""
+    """Return the hash of each leaf, without the C library."""
     sha, prefix = sha256, LEAF_PREFIX
     return [sha(prefix + leaf).digest() for leaf in leaves]
 
 
 def root_in_python(hashes: Sequence[bytes]) -> bytes:
-    """Return the Merkle tree hash over one leaf hash or more."""
+    """Return the Merkle tree hash of one or more leaf hashes."""
     level = hashes
     while len(level) > 1:
         level = parents_of(level)
@@ -56,10 +55,10 @@ def root_in_python(hashes: Sequence[bytes]) -> bytes:
 
 
 def parents_of(level: Sequence[bytes]) -> list[bytes]:
-    """Hash a level of a tree pairwise; an odd last node is promoted as it is."""
+    """Hash one tree level pairwise. An odd last node is promoted unchanged."""
     sha, prefix = sha256, NODE_PREFIX
     nodes = iter(level)
-    # zip draws from one iterator twice; an odd last node is drawn and dropped, then appended.
+    # zip reads the same iterator twice and drops an odd last node, which is appended below.
     parents = [
         sha(prefix + left + right).digest() for left, right in zip(nodes, nodes, strict=False)
     ]

@@ -1,7 +1,7 @@
-"""Checks Raft's invariants in every state of a member, over every step, and between members.
+"""Asserts Raft's invariants for one state, for one step, and across members.
 
-Tests and simulations call these functions after every event; each names the property it guards
-(paper, figure 3, and dissertation §3.6 for the proofs). Relies on the public state of `Raft` alone.
+Tests and simulations call these functions after every event. Each assertion names the property that
+it checks (paper, figure 3; proofs in dissertation §3.6).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The part of a member's state that a step may only change in lawful ways."""
+    """The fields of a member's state that `check_step` compares before and after a step."""
 
     term: int
     vote: MemberId | None
@@ -33,7 +33,7 @@ class Snapshot:
 
     @classmethod
     def of(cls, raft: Raft) -> Snapshot:
-        """The state of `raft` now."""
+        """Capture the current state of `raft`."""
         log = raft.log
         return cls(
             term=raft.term,
@@ -47,29 +47,31 @@ class Snapshot:
 
 
 def check_state(raft: Raft) -> None:
-    """Asserts what holds in every single state."""
+    """Assert the invariants that hold in every state of a member."""
     log = raft.log
     assert log.applied_index <= log.commit_index, "only committed blocks are applied"
     assert log.applied_index <= log.saved_index, "only saved blocks are applied"
     assert log.commit_index <= log.last_index, "only blocks of the log are committed"
     assert log.saved_index <= log.last_index, "only blocks of the log are saved"
     assert log.last_term <= raft.term, "no block is from a future term"
-    assert (raft.leadership is not None) == (raft.role is Role.LEADER), "only leaders lead"
+    assert (raft.leadership is not None) == (raft.role is Role.LEADER), (
+        "only leaders have leader state"
+    )
     if raft.leadership is not None:
-        assert raft.leader == raft.member, "a leader knows that it leads"
+        assert raft.leader == raft.member, "a leader records itself as the leader"
         assert raft.vote == raft.member, "a leader voted for itself"
         for progress in raft.leadership.followers.values():
-            assert progress.match_index < progress.next_index, "what matches is not sent again"
-            assert progress.match_index <= log.last_index, "none matches beyond the leader's log"
+            assert progress.match_index < progress.next_index, "matched blocks are not sent again"
+            assert progress.match_index <= log.last_index, "match_index is within the leader's log"
 
 
 def check_step(before: Snapshot, after: Snapshot) -> None:
-    """Asserts what no step may do, whatever came in."""
-    assert before.term <= after.term, "terms never fall (paper §5.1)"
-    assert before.commit_index <= after.commit_index, "commit never falls"
-    assert before.applied_index <= after.applied_index, "applied never falls"
+    """Assert the invariants that hold across every step, for any input."""
+    assert before.term <= after.term, "terms never decrease (paper §5.1)"
+    assert before.commit_index <= after.commit_index, "the commit index never decreases"
+    assert before.applied_index <= after.applied_index, "the applied index never decreases"
     if before.term == after.term:
-        assert before.vote in {None, after.vote}, "one vote a term (paper §5.2)"
+        assert before.vote in {None, after.vote}, "one vote per term (paper §5.2)"
         if before.role is Role.LEADER and after.role is Role.LEADER:
             assert before.last_index <= after.last_index, "Leader Append-Only (paper §5.3)"
             if before.last_index == after.last_index:
@@ -79,9 +81,9 @@ def check_step(before: Snapshot, after: Snapshot) -> None:
 
 
 def check_cluster(members: Iterable[Raft], leaders: dict[int, MemberId]) -> None:
-    """Asserts Election Safety, Log Matching, Leader Completeness and State Machine Safety.
+    """Assert Election Safety, Log Matching, Leader Completeness and State Machine Safety.
 
-    `leaders` remembers who led each term; it is the caller's, and grows.
+    `leaders` maps each term to its leader. The caller keeps it between calls, and it is updated.
     """
     running = list(members)
     for raft in running:
@@ -93,7 +95,7 @@ def check_cluster(members: Iterable[Raft], leaders: dict[int, MemberId]) -> None
 
 
 def _check_pair(one: Raft, other: Raft) -> None:
-    """Equal hashes at one index mean equal logs up to there, so only what differs is walked."""
+    """Compare two logs. Equal hashes imply equal prefixes, so only the tails are walked."""
     committed = min(one.log.commit_index, other.log.commit_index)
     assert one.log.hash_at(committed) == other.log.hash_at(committed), "State Machine Safety"
     index = min(one.log.last_index, other.log.last_index)
@@ -105,7 +107,7 @@ def _check_pair(one: Raft, other: Raft) -> None:
 
 
 def _check_leader_completeness(leader: Raft, other: Raft) -> None:
-    """What was committed by a term's end is in the logs of the leaders of all higher terms."""
+    """Assert that a leader has all blocks committed by a member in its term or an earlier term."""
     if leader.role is not Role.LEADER or leader.term < other.term:
         return
     committed = other.log.commit_index

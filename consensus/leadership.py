@@ -1,8 +1,7 @@
-"""The state that a member has only while it leads: followers' progress, heartbeats, pending reads.
+"""Leader-only state: follower progress, heartbeats, leadership transfer and pending reads.
 
-A member makes it when it becomes leader and throws it away when it steps down, so that nothing from
-one term can leak into the next. Pure: time comes in, messages come out. Relies on the log for the
-blocks to send, and on `quorum` for what a majority has reached.
+A member creates this state when it becomes leader and discards it when it steps down, so that
+nothing leaks from one term into the next.
 """
 
 from __future__ import annotations
@@ -38,17 +37,17 @@ if TYPE_CHECKING:
     FollowerMessage = AppendReply | AppendRejection | HeartbeatReply | ReadRequest
 
 MAX_APPEND_BYTES: Final = 2 << 20
-"""Blocks of one append, in bytes, so that a frame stays well below the peers' 4 MiB."""
+"""Maximum size of the blocks in one append, well below the 4 MiB limit of a peer frame."""
 
 NO_REPLY: Final = 0
-"""The round of a heartbeat that only spreads the commit index."""
+"""The round number of a heartbeat that only announces the commit index and needs no reply."""
 
 _NEVER_US: Final = -(1 << 62)
 
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Times of the core, in microseconds."""
+    """Raft's timing parameters, in microseconds."""
 
     heartbeat_us: int = 50_000
     election_min_us: int = 300_000
@@ -56,18 +55,18 @@ class RaftConfig:
 
     @property
     def idle_heartbeat_us(self) -> int:
-        """Between heartbeats while no block is under way; three fit into an election timeout."""
+        """The heartbeat interval while idle. At least three fit into an election timeout."""
         return min(2 * self.heartbeat_us, self.election_min_us // 3)
 
     def __post_init__(self) -> None:
-        """Refuses times under which a healthy leader would be deposed."""
-        assert self.heartbeat_us > 0, "a heartbeat takes time"
-        assert 3 * self.heartbeat_us <= self.election_min_us, "three heartbeats in an election"
-        assert self.election_min_us < self.election_max_us, "election timeouts are spread"
+        """Reject timings under which a healthy leader would be deposed."""
+        assert self.heartbeat_us > 0, "the heartbeat interval must be positive"
+        assert 3 * self.heartbeat_us <= self.election_min_us, "three heartbeats must fit a timeout"
+        assert self.election_min_us < self.election_max_us, "election timeouts need a range"
 
 
 class Reader(NamedTuple):
-    """Who asked for a read: this member where `source` is None, else a follower."""
+    """A pending read. `source` is the requesting follower, or None for a local read."""
 
     source: MemberId | None
     token: int
@@ -82,7 +81,7 @@ class ReadRound(NamedTuple):
 
 
 class Transfer:
-    """The leadership is on its way to `target`, or stays here once `deadline_us` has passed."""
+    """A leadership transfer to `target`, which is abandoned at `deadline_us`."""
 
     __slots__ = ("deadline_us", "is_asked", "target")
 
@@ -98,7 +97,7 @@ class Leadership:
     def __init__(
         self, *, term: int, member: MemberId, log: Log, config: RaftConfig, now_us: int
     ) -> None:
-        """Starts with every follower probed just behind the log's end (paper, figure 2)."""
+        """Start by probing every follower at the end of the log (paper, figure 2)."""
         self._term = term
         self._member = member
         self._log = log
@@ -108,18 +107,18 @@ class Leadership:
         self._rounds: dict[MemberId, Round] = {}
         self._round = 0
         self.next_heartbeat_us = now_us
-        """When the next heartbeat is due, and with it all else that time alone brings."""
+        """When the next heartbeat is due. The leader's periodic checks run at the same time."""
         self._waiting: list[Reader] = []
         self._read_round: ReadRound | None = None
         self.confirmed_reads: list[ConfirmedRead] = []
         self.transfer: Transfer | None = None
-        self._majority_heard_us = _NEVER_US
-        """A majority was heard from then or later; looked at anew where that is long ago."""
+        self._majority_contact_us = _NEVER_US
+        """Cached time of the last contact with a majority, recomputed when it gets too old."""
         self.note_members(now_us)
 
     def note_members(self, now_us: int) -> None:
-        """Follow the latest membership: new members are sent to, those that left are not."""
-        self._majority_heard_us = _NEVER_US
+        """Start replicating to new members and stop replicating to removed members."""
+        self._majority_contact_us = _NEVER_US
         membership = self._log.roster.latest
         for gone in self.followers.keys() - membership.keys:
             del self.followers[gone]
@@ -135,24 +134,24 @@ class Leadership:
             self._rounds[member] = Round(self._log.last_index, now_us)
 
     def in_contact(self, *, now_us: int, within_us: int) -> bool:
-        """Whether a majority, this member included, was heard from within that time.
+        """Return True if a majority, including this member, responded within `within_us`.
 
-        A new leader, or a new member, has that long until it must have been heard.
+        A new leader or a new member gets a grace period of the same length.
         """
-        if now_us - self._majority_heard_us >= within_us:  # they may have been heard since
-            self._majority_heard_us = majority_index(
+        if now_us - self._majority_contact_us >= within_us:  # the cached time may be stale
+            self._majority_contact_us = majority_index(
                 [
                     now_us if voter == self._member else self.followers[voter].last_heard_us
                     for voter in self._log.roster.latest.voters
                 ]
             )
-        return now_us - self._majority_heard_us < within_us
+        return now_us - self._majority_contact_us < within_us
 
     def next_commit_index(self) -> int:
-        """The commit index that the followers' progress allows.
+        """Return the commit index that the followers' progress allows.
 
         "Only log entries from the leader's current term are committed by counting replicas; … then
-        all prior entries are committed indirectly" (paper §5.4.2, figure 8). A leader that is no
+        all prior entries are committed indirectly" (paper §5.4.2, figure 8). A leader that is not a
         voter "does not include itself in majorities" (dissertation §4.2.2).
         """
         candidate = majority_index(
@@ -168,20 +167,20 @@ class Leadership:
         return self._log.commit_index
 
     def successor(self, now_us: int) -> MemberId | None:
-        """The voter to transfer to: in contact, with the longest log, the quickest first.
+        """Return the best responsive voter for a leadership transfer, or None.
 
-        One whose disk is full comes after all others.
+        Prefer a disk that is not full, then the longest log, then the shortest round trip.
         """
         voters = self._log.roster.latest.voters
         able = [
             (not progress.is_disk_full, progress.match_index, -progress.round_trip_us, member)
             for member, progress in self.followers.items()
-            if member in voters and self._may_succeed(progress, now_us)
+            if member in voters and self._is_transfer_candidate(progress, now_us)
         ]
         return max(able)[-1] if able else None
 
-    def majority_has_room(self, now_us: int) -> bool:
-        """Whether a majority in contact, this member included, has room for users' blocks."""
+    def majority_has_space(self, now_us: int) -> bool:
+        """Return True if a responsive majority, including this member, has free disk space."""
         if not any(follower.is_disk_full for follower in self.followers.values()):
             return True
         return self._is_majority(
@@ -192,75 +191,77 @@ class Leadership:
             ),
         )
 
-    def transfer_to_room(self, now_us: int) -> None:
-        """Begins to transfer the leadership to a voter whose disk has room, if one can lead."""
+    def transfer_to_voter_with_space(self, now_us: int) -> None:
+        """Start a leadership transfer to an eligible voter with free disk space, if any."""
         target = self.successor(now_us)
         if target is not None and self.followers[target].is_disk_full is False:
             self.transfer_leadership(target, now_us)
 
     def plan(self, change: Change, now_us: int) -> None:
-        """Check that `change` may be sealed now.
+        """Raise ChangeError unless `change` may be sealed now.
 
-        None before a commit in the own term: else two leaders in turn might each make a change
-        that the other does not know, and count different majorities (Ongaro, "bug in single-server
-        membership changes", raft-dev, 2015). One at a time (dissertation §4.1).
-
-        Raises:
-            ChangeError: it may not.
+        Only one change may be in progress (dissertation §4.1). The leader must first commit a block
+        in its own term. Otherwise two successive leaders could make different changes and count
+        disjoint majorities (Ongaro, "bug in single-server membership changes", raft-dev, 2015).
         """
         log = self._log
         if self.transfer is not None:
-            raise ChangeError(ChangeRefusal.TRANSFER_UNDER_WAY, "the leadership is being handed on")
+            detail = "a leadership transfer is in progress"
+            raise ChangeError(ChangeRefusal.TRANSFER_UNDER_WAY, detail)
         if log.term_at(log.commit_index) != self._term:
             detail = "the leader has not committed a block of its own term yet"
             raise ChangeError(ChangeRefusal.NO_COMMIT_IN_TERM, detail)
         if log.roster.latest_index > log.commit_index:
-            detail = f"block {log.roster.latest_index} changes the members and is not committed yet"
+            detail = (
+                f"the membership change in block {log.roster.latest_index} is not committed yet"
+            )
             raise ChangeError(ChangeRefusal.CHANGE_UNDER_WAY, detail)
         log.roster.plan(change)
         if change.kind is ChangeKind.RECOVER:
-            raise ChangeError(ChangeRefusal.INVALID, "a cluster with a leader has its quorum")
-        if change.kind is ChangeKind.PROMOTE and not self._is_near(change.member, now_us):
+            detail = "forced recovery is not allowed while the cluster has a leader"
+            raise ChangeError(ChangeRefusal.INVALID, detail)
+        if change.kind is ChangeKind.PROMOTE and not self._is_caught_up(change.member, now_us):
             detail = f"{change.member.name} is still too far behind to vote"
             raise ChangeError(ChangeRefusal.NOT_CAUGHT_UP, detail)
         after = log.roster.latest.after(change)
-        if not self._answers(after, now_us):
-            detail = "too few of the voters that would be left are in contact"
+        if not self._has_responsive_majority(after, now_us):
+            detail = "too few voters would be reachable to form a quorum after this change"
             raise ChangeError(ChangeRefusal.NO_QUORUM, detail)
 
     def transfer_leadership(self, target: MemberId | None, now_us: int) -> MemberId:
-        """See `Raft.transfer_leadership`."""
+        """Start a leadership transfer and return its target. Raises ChangeError."""
         target = target or self.successor(now_us)
         if target is None:
-            raise ChangeError(ChangeRefusal.NO_QUORUM, "no other voter is in contact")
+            raise ChangeError(ChangeRefusal.NO_QUORUM, "no other voter is reachable")
         if target == self._member or target not in self._log.roster.latest.voters:
-            raise ChangeError(ChangeRefusal.INVALID, "the next leader is to be another voter")
+            raise ChangeError(ChangeRefusal.INVALID, "the transfer target must be another voter")
         if self.transfer is not None:
-            detail = "the leadership is being handed on already"
+            detail = "a leadership transfer is already in progress"
             raise ChangeError(ChangeRefusal.TRANSFER_UNDER_WAY, detail)
-        if not self._may_succeed(self.followers[target], now_us):
-            detail = "the next leader is out of contact, or too far behind"
+        if not self._is_transfer_candidate(self.followers[target], now_us):
+            detail = "the transfer target is unreachable or too far behind"
             raise ChangeError(ChangeRefusal.NOT_CAUGHT_UP, detail)
         self.transfer = Transfer(target, now_us + self._config.election_max_us)
         return target
 
     def promotion(self, now_us: int) -> Change | None:
-        """The promotion of a learner that is due and may be made now, if there is one."""
+        """Return the change that promotes a caught-up learner, if it may be made now."""
         if not self._rounds:
             return None
         for member in self._log.roster.latest.members:
-            heard = self.followers.get(member.public_key)
-            if heard is None or now_us - heard.last_heard_us >= self._config.election_min_us:
+            progress = self.followers.get(member.public_key)
+            if progress is None or now_us - progress.last_heard_us >= self._config.election_min_us:
                 continue
-            if self._is_near(member, now_us) and self._may_promote(member, now_us):
+            if self._is_caught_up(member, now_us) and self._may_promote(member, now_us):
                 return Change(ChangeKind.PROMOTE, member)
         return None
 
     def is_overtaken(self, saving_us: int) -> bool:
-        """Whether a voter has saved more of this log than this member, whose save takes so long.
+        """Return True if a faster voter has saved more of the log than this leader.
 
-        It must be quicker as a rule as well: where all disks are slow, one after another would be
-        the last to save, and each change of leader would make it worse.
+        The voter's usual round trip must be at most half of `saving_us`, the duration of the
+        leader's current save. If all disks are slow, leadership would otherwise rotate and add more
+        delay.
         """
         voters = self._log.roster.latest.voters
         return any(
@@ -270,8 +271,8 @@ class Leadership:
         )
 
     def step(self, source: MemberId, message: FollowerMessage, now_us: int) -> None:
-        """Takes what one of the followers tells or asks."""
-        self.followers[source].has_answered = True
+        """Handle one message from a follower."""
+        self.followers[source].has_responded = True
         match message:
             case AppendReply():
                 self._on_append_reply(source, message, now_us)
@@ -285,7 +286,7 @@ class Leadership:
                 assert_never(message)
 
     def _on_append_reply(self, source: MemberId, reply: AppendReply, now_us: int) -> None:
-        """A follower holds everything through the reply's match index."""
+        """Record that the follower's log matches up to the reply's match index."""
         progress = self.followers[source]
         progress.last_heard_us = now_us
         if reply.match_index <= self._log.last_index:
@@ -299,28 +300,28 @@ class Leadership:
             )
 
     def _on_append_rejection(self, source: MemberId, reply: AppendRejection, now_us: int) -> None:
-        """A follower's log differs: probe at the last place where both could agree.
+        """Probe a diverged follower at the last index at which both logs could match.
 
-        The hint skips all of the follower's blocks of a higher term; our own last block at or below
-        the hinted term skips all of ours (paper §5.3: "one AppendEntries RPC … for each term").
+        The hint skips the follower's blocks of higher terms, and the local lookup skips the
+        leader's blocks of higher terms (paper §5.3: "one AppendEntries RPC … for each term").
         """
         progress = self.followers[source]
         progress.last_heard_us = now_us
         agree = self._log.last_at_or_below_term(reply.hint_index, reply.hint_term)
         progress.rejected(previous_index=reply.previous_index, retry_from=agree + 1)
-        self._leave_to_fetch(progress)
+        self._fetch_if_behind(progress)
 
     def _on_heartbeat_reply(self, source: MemberId, reply: HeartbeatReply, now_us: int) -> None:
-        """A follower still follows; what it lost on the way is noticed here."""
+        """Record contact with a follower, and retransmit if an append appears to be lost."""
         progress = self.followers[source]
         progress.last_heard_us = now_us
         progress.is_disk_full = reply.is_disk_full
         progress.echoed_round = max(progress.echoed_round, min(reply.round, self._round))
         is_near = reply.last_index + 1 >= self._log.window_start
-        # One whose disk stands still would hold in memory whatever it is sent.
+        # A follower with a stalled disk would buffer all further blocks in memory.
         saves = reply.last_index - reply.saved_index < WINDOW_BLOCKS
         if progress.fetching and is_near and saves:
-            progress.come_near(min(reply.last_index, self._log.last_index) + 1)
+            progress.stop_fetching(min(reply.last_index, self._log.last_index) + 1)
         timeout_us = 2 * self._config.heartbeat_us
         lost = progress.looks_lost(
             follower_last=reply.last_index,
@@ -332,16 +333,16 @@ class Leadership:
             progress.retry(timeout_us=timeout_us)
 
     def read(self, reader: Reader) -> None:
-        """Takes a read, to be confirmed by a round that begins after this call."""
+        """Queue a read, to be confirmed by a heartbeat round that starts after this call."""
         self._waiting.append(reader)
 
     def lost_readers(self) -> tuple[Reader, ...]:
-        """The reads that were not confirmed, for when this leadership ends."""
+        """Return the unconfirmed reads, which fail when this leader steps down."""
         in_round = self._read_round.readers if self._read_round else ()
         return (*in_round, *self._waiting)
 
     def messages(self, now_us: int) -> list[Outgoing]:
-        """Everything that should leave now: confirmed reads, appends, heartbeats, commit news."""
+        """Return the messages to send now: read replies, appends, heartbeats and TimeoutNow."""
         out = self._confirm_reads()
         new_round = self._start_read_round()
         if new_round:
@@ -350,7 +351,7 @@ class Leadership:
         for member, progress in self.followers.items():
             if not self._due(progress):
                 continue
-            self._leave_to_fetch(progress)
+            self._fetch_if_behind(progress)
             while progress.has_room and self._due(progress):
                 out.append(Outgoing(member, self._append_for(progress, now_us)))
                 self._told_commit[member] = self._log.commit_index
@@ -363,24 +364,24 @@ class Leadership:
                 self._round += 1
             out += [Outgoing(m, self._heartbeat(m, self._round, now_us)) for m in self.followers]
         else:
-            out += self._commit_news(appended, now_us)
+            out += self._commit_updates(appended, now_us)
         return out + self._ask_successor(is_due=is_due)
 
     @property
     def awaits_followers(self) -> bool:
-        """Whether they have been sent all blocks, and nobody waits for a read or to succeed."""
+        """True if all blocks have been sent and no read or leadership transfer is pending."""
         if self._read_round is not None or self._waiting or self.transfer is not None:
             return False
         return not any(map(self._due, self.followers.values()))
 
     def _pause_us(self) -> int:
-        """From one heartbeat to the next; its replies show what was lost of blocks under way."""
+        """Return the heartbeat interval. It is shorter under load, to detect lost appends."""
         log = self._log
         is_idle = log.commit_index == log.saved_index == log.last_index and self.transfer is None
         return self._config.idle_heartbeat_us if is_idle else self._config.heartbeat_us
 
     def _ask_successor(self, *, is_due: bool) -> list[Outgoing]:
-        """Tells the successor to campaign once it has all, and again with each heartbeat."""
+        """Send TimeoutNow once the transfer target has caught up, and with each later heartbeat."""
         transfer = self.transfer
         if transfer is None or (transfer.is_asked and not is_due):
             return []
@@ -389,29 +390,29 @@ class Leadership:
         transfer.is_asked = True
         return [Outgoing(transfer.target, TimeoutNow(self._term))]
 
-    def _is_majority(self, membership: Membership, says_yes: Callable[[Progress], bool]) -> bool:
-        """Whether this member, if it votes, and the followers that say yes are a majority."""
+    def _is_majority(self, membership: Membership, predicate: Callable[[Progress], bool]) -> bool:
+        """Return True if this member, if it votes, and the matching followers are a majority."""
         agreed = sum(
-            voter == self._member or (voter in self.followers and says_yes(self.followers[voter]))
+            voter == self._member or (voter in self.followers and predicate(self.followers[voter]))
             for voter in membership.voters
         )
         return agreed >= majority_of(len(membership.voters))
 
-    def _answers(self, membership: Membership, now_us: int) -> bool:
-        """Whether a majority of those voters has answered this very leader, and of late."""
+    def _has_responsive_majority(self, membership: Membership, now_us: int) -> bool:
+        """Return True if a majority of `membership` has recently responded to this leader."""
         within_us = self._config.election_max_us
         return self._is_majority(
             membership,
-            lambda follower: follower.has_answered and now_us - follower.last_heard_us < within_us,
+            lambda follower: follower.has_responded and now_us - follower.last_heard_us < within_us,
         )
 
-    def _may_succeed(self, progress: Progress, now_us: int) -> bool:
-        """Whether that follower lives, as far as can be told, and needs nothing but the last."""
-        is_heard = now_us - progress.last_heard_us < self._config.election_min_us
-        return is_heard and progress.has_answered and not progress.fetching
+    def _is_transfer_candidate(self, progress: Progress, now_us: int) -> bool:
+        """Return True if a follower has responded recently and is not far behind."""
+        is_recent = now_us - progress.last_heard_us < self._config.election_min_us
+        return is_recent and progress.has_responded and not progress.fetching
 
-    def _is_near(self, member: Member, now_us: int) -> bool:
-        """Whether a learner has come near enough to vote."""
+    def _is_caught_up(self, member: Member, now_us: int) -> bool:
+        """Return True if a learner has caught up enough to vote."""
         learning = self._rounds.get(member.public_key)
         return learning is not None and learning.is_near(
             self.followers[member.public_key].match_index,
@@ -426,10 +427,10 @@ class Leadership:
             return False
         return True
 
-    def _leave_to_fetch(self, progress: Progress) -> None:
-        """Leaves a follower to fetch its next blocks if they are not in memory any more."""
+    def _fetch_if_behind(self, progress: Progress) -> None:
+        """Switch a follower to fetching if its next blocks are no longer in the leader's memory."""
         if not progress.fetching and progress.next_index < self._log.window_start:
-            progress.leave_to_fetch()
+            progress.start_fetching()
 
     def _due(self, progress: Progress) -> bool:
         return progress.probing or progress.next_index <= self._log.last_index
@@ -455,10 +456,10 @@ class Leadership:
         )
 
     def _heartbeat(self, member: MemberId, contact_round: int, now_us: int) -> Heartbeat:
-        """A heartbeat names no commit index beyond what the follower is known to hold.
+        """Build a heartbeat whose commit index does not exceed the follower's match index.
 
-        Who is not heard from may hear this all the same, and lack the very block that says where
-        the leader is to be reached since it moved: it may fetch that from others.
+        A silent follower is also asked to fetch. It may receive heartbeats but lack the block with
+        the leader's new address, and it can fetch that block from other members.
         """
         progress = self.followers[member]
         known = min(self._log.commit_index, progress.match_index)
@@ -467,8 +468,8 @@ class Leadership:
         fetch_through = self._log.commit_index if progress.fetching or is_silent else 0
         return Heartbeat(self._term, known, contact_round, fetch_through)
 
-    def _commit_news(self, appended: set[MemberId], now_us: int) -> list[Outgoing]:
-        """Tells followers of a new commit at once, so that their clients need not wait."""
+    def _commit_updates(self, appended: set[MemberId], now_us: int) -> list[Outgoing]:
+        """Announce a new commit index immediately, so that followers' clients need not wait."""
         news = []
         for member, progress in self.followers.items():
             known = min(self._log.commit_index, progress.match_index)
@@ -477,7 +478,7 @@ class Leadership:
         return news
 
     def _start_read_round(self) -> bool:
-        """One round serves all reads that wait; none before a commit in the own term.
+        """Start one heartbeat round for all queued reads. Return True if a round was started.
 
         "If the leader has not yet marked an entry from its current term committed, it waits until
         it has done so" (dissertation §6.4).

@@ -1,8 +1,8 @@
 """Decides when a learner has caught up enough to vote (dissertation §4.2.1).
 
-The leader replicates to it in rounds. Each round sends all that the log held when it began; "if the
-last round lasts less than an election timeout, then the leader adds the new server to the cluster".
-Relies on nothing; time comes in as microseconds.
+The leader replicates to the learner in rounds. Each round sends the blocks that the log held when
+the round began, and "if the last round lasts less than an election timeout, then the leader adds
+the new server to the cluster".
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Round:
-    """The round that one learner is in, and how its last one went."""
+    """A learner's current catch-up round, and whether its previous round was short."""
 
     target_index: int
     began_us: int
@@ -21,11 +21,11 @@ class Round:
     def acknowledged(
         self, match_index: int, *, last_index: int, now_us: int, within_us: int
     ) -> None:
-        """The learner holds everything through `match_index`; the log ends at `last_index`.
+        """Record an acknowledgement, and start the next round if it completes the current round.
 
-        A round that ended within `within_us` leaves so little to send that a vote of the learner
-        would not hold the others up. Where it leaves nothing, the next one is over at once: no
-        acknowledgement would come to end it while the cluster is idle.
+        After a round shorter than `within_us`, so little remains that the learner would not delay
+        commits as a voter. A round that leaves nothing to send also counts as short, because an
+        idle cluster would produce no acknowledgement to end the next round.
         """
         if match_index < self.target_index:
             return
@@ -34,6 +34,6 @@ class Round:
         self.began_us = now_us
 
     def is_near(self, match_index: int, *, now_us: int, within_us: int) -> bool:
-        """Whether the last round was short, and the present one has not become a long one."""
+        """Return True if the previous round was short and the current round is not overdue."""
         is_on_time = match_index >= self.target_index or now_us - self.began_us < within_us
         return self.was_short and is_on_time

@@ -1,11 +1,11 @@
-"""The log of one member: its chain of blocks as the core sees it.
+"""A member's Raft log: the durable chain plus the blocks that are not saved yet.
 
-The durable chain lies behind `ChainView`; the log adds the blocks that are not saved yet and keeps
-a window of recent ones in memory, so that replication rarely reads the disk. Terms are kept as runs
-(one for each leader), which makes skipping whole terms a binary search.
+The log reads the durable chain through `ChainView` and keeps a window of recent blocks in memory,
+so that replication rarely reads the disk. It stores the first index of each term, so skipping a
+whole term is a binary search.
 
-Invariants: `applied <= min(commit, saved)`, `commit <= last`, `saved <= last`; blocks at or below
-`commit_index` are never truncated; blocks above it are all in memory.
+Invariants: `applied <= min(commit, saved)`, `commit <= last` and `saved <= last`. Blocks at or
+below `commit_index` are never truncated, and all blocks above it are in memory.
 """
 
 from __future__ import annotations
@@ -29,33 +29,33 @@ WINDOW_BYTES: Final = 16 << 20
 
 
 class ChainView(Protocol):
-    """What the log reads of the durable chain."""
+    """The read-only view of the durable chain that the log needs."""
 
     @property
     def last_index(self) -> int:
-        """The highest index that is saved."""
+        """The index of the last saved block."""
 
     def term_starts(self) -> list[tuple[int, int]]:
-        """(first index, term) of each run of equal terms, ascending."""
+        """Return (first index, term) for each term in ascending order."""
 
     def change_indexes(self) -> list[int]:
-        """The saved blocks that change the membership, ascending."""
+        """Return the indexes of the saved membership-change blocks in ascending order."""
 
     def tip(self, index: int) -> Tip:
-        """The tip after the saved block at `index`."""
+        """Return the chain's tip as of the saved block at `index`."""
 
     def expected_hash(self, index: int) -> bytes | None:
-        """The hash that the saved block at `index` must have; None where nothing sound tells."""
+        """Return the hash that saved block `index` must have, or None if it is unknown."""
 
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Saved blocks from `first`, verified; at least one where it exists."""
+        """Return consecutive verified blocks from `first`, at least one if `first` exists."""
 
 
 class Log:
-    """Blocks 0 … `last_index`, of which those through `saved_index` are durable here."""
+    """Blocks 0 to `last_index`, which are locally durable up to `saved_index`."""
 
     def __init__(self, chain: ChainView, *, commit_index: int, applied_index: int) -> None:
-        """Takes up the durable chain; `commit_index` is what was known before a restart."""
+        """`commit_index` is the commit index that was known before the restart."""
         self._chain = chain
         self._term_starts = list(chain.term_starts())
         self._recent: dict[int, Block] = {}
@@ -76,34 +76,34 @@ class Log:
 
     @property
     def window_start(self) -> int:
-        """The first block in memory; all after it, and all that is not committed, are there too."""
+        """The index of the first block in memory. All later blocks are in memory too."""
         return self.last_index + 1 - len(self._recent)
 
     def has_unsaved(self, through: int) -> bool:
-        """Whether a save of the blocks through that one has something to write."""
+        """Return True if a truncation or any block up to `through` still needs to be saved."""
         return self._save_cursor < through or self._truncate_from is not None
 
     def term_at(self, index: int) -> int:
-        """The term of the block at `index`, which must exist."""
+        """Return the term of the block at `index`, which must exist."""
         assert 0 <= index <= self.last_index, f"no block at {index}"
         run = bisect_right(self._term_starts, index, key=itemgetter(0)) - 1
         return self._term_starts[run][1]
 
     def tip_at(self, index: int) -> Tip:
-        """The tip after the block at `index`, which must exist."""
+        """Return the tip as of the block at `index`, which must exist."""
         assert 0 <= index <= self.last_index, f"no block at {index}"
         if index == self.last_index:
             return self.last_tip
         return self._tips.get(index) or self._chain.tip(index)
 
     def hash_at(self, index: int) -> bytes:
-        """The hash of the block at `index`, which must exist."""
+        """Return the hash of the block at `index`, which must exist."""
         return self.tip_at(index).hash
 
     def expected_hash(self, index: int) -> bytes | None:
-        """The hash of the block at `index`, whose copy on the disk may be damaged.
+        """Return the hash that block `index` must have, even if its copy on disk is damaged.
 
-        None where nothing that can be trusted tells it, or there is no such block.
+        Return None if the block does not exist or its hash cannot be determined.
         """
         if not 0 <= index <= self.last_index:
             return None
@@ -111,7 +111,7 @@ class Log:
         return self._chain.expected_hash(index) if known is None else known.hash
 
     def last_at_or_below_term(self, index: int, term: int) -> int:
-        """The highest index not above `index` whose term is not above `term`."""
+        """Return the highest index up to `index` whose term is at most `term`."""
         index = min(index, self.last_index)
         run = bisect_right(self._term_starts, term, key=itemgetter(1))
         if run == len(self._term_starts):
@@ -119,10 +119,10 @@ class Log:
         return min(index, self._term_starts[run][0] - 1)
 
     def append(self, block: Block, tip: Tip) -> None:
-        """Takes a sealed or verified block as the new last one."""
+        """Append a block that was sealed locally or verified."""
         assert block.index == self.last_index + 1, "blocks are contiguous"
-        assert tip.hash == block.hash, "the tip is the block's own"
-        assert block.term >= self.last_term, "terms never fall"
+        assert tip.hash == block.hash, "the tip must belong to the block"
+        assert block.term >= self.last_term, "terms never decrease"
         if block.term > self.last_term:
             self._term_starts.append((block.index, block.term))
         self._remember(block, tip)
@@ -130,7 +130,7 @@ class Log:
         self._end_at(tip)
 
     def truncate_from(self, index: int) -> None:
-        """Forgets the uncommitted blocks from `index` on; the next save forgets them durably."""
+        """Remove the uncommitted blocks from `index` onward. The next save makes this durable."""
         assert self.commit_index < index, "a committed block is never truncated"
         assert index <= self.last_index, f"no block at {index}"
         tip = self.tip_at(index - 1)
@@ -143,50 +143,53 @@ class Log:
         self._end_at(tip)
         if index <= self._save_cursor:
             self._save_cursor = index - 1
-            self._truncate_from = index  # below any earlier one: the cursor stands behind that
+            self._truncate_from = index  # below any pending truncation, as the cursor shows
         self.saved_index = min(self.saved_index, index - 1)
 
     @property
-    def last_of_cluster(self) -> int:
-        """The last block of the cluster that no save has begun with; 0 for none."""
+    def last_unsaved_internal_index(self) -> int:
+        """The index of the last unsaved block without user transactions, or 0 if there is none.
+
+        Blocks in the save in flight are not counted.
+        """
         unsaved = range(self.last_index, self._save_cursor, -1)
         return next((index for index in unsaved if is_of_cluster(self._recent[index])), 0)
 
     def take_save(self, through: int) -> tuple[int | None, tuple[Block, ...]]:
-        """What the next save must do: from where to truncate first, and the blocks to append."""
+        """Return the next save's truncation index and its blocks up to `through`."""
         truncate_from, self._truncate_from = self._truncate_from, None
         blocks = tuple(self._recent[index] for index in range(self._save_cursor + 1, through + 1))
         self._save_cursor += len(blocks)
         return truncate_from, blocks
 
-    def take_back(self) -> None:
-        """The save last taken was refused: the disk holds what it held before.
+    def cancel_save(self) -> None:
+        """Undo `take_save` after a save was refused and wrote nothing.
 
-        `saved_index` is the end of what disk and log have in common, whatever came meanwhile.
+        `saved_index` marks the common prefix of the disk and the log, even after a truncation.
         """
         self._save_cursor = self.saved_index
         is_longer = self._chain.last_index > self.saved_index
         self._truncate_from = self.saved_index + 1 if is_longer else None
 
     def mark_saved(self, blocks: Sequence[Block]) -> None:
-        """A save of `blocks` is durable; those truncated meanwhile do not count."""
+        """Record that `blocks` are durable, ignoring blocks that were truncated in the meantime."""
         for block in reversed(blocks):
             if block.index <= self._save_cursor and self._holds(block):
                 self.saved_index = max(self.saved_index, block.index)
                 return
 
     def commit_to(self, index: int) -> None:
-        """The blocks through `index` are committed."""
-        assert self.commit_index <= index <= self.last_index, "commit never falls nor runs ahead"
+        """Advance the commit index to `index`."""
+        assert self.commit_index <= index <= self.last_index, "commit only advances within the log"
         self.commit_index = index
 
     @property
     def has_committed(self) -> bool:
-        """Whether there is something for `take_committed`."""
+        """True if `take_committed` would return blocks."""
         return min(self.commit_index, self.saved_index) > self.applied_index
 
     def take_committed(self, max_bytes: int) -> tuple[Block, ...]:
-        """The next committed and saved blocks to apply, about `max_bytes` at most, in order."""
+        """Return about `max_bytes` of the next committed, saved blocks, and mark them applied."""
         through = min(self.commit_index, self.saved_index)
         count = through - self.applied_index
         if count <= 0:
@@ -197,16 +200,16 @@ class Log:
         return tuple(blocks)
 
     def recent_block(self, index: int) -> Block | None:
-        """The block at `index` if it is in memory."""
+        """Return the block at `index` if it is in memory, otherwise None."""
         return self._recent.get(index)
 
     def block(self, index: int) -> Block:
-        """The block at `index`, which must exist."""
+        """Return the block at `index`, which must exist."""
         assert 0 <= index <= self.last_index, f"no block at {index}"
         return self.blocks_from(index, max_blocks=1, max_bytes=0)[0]
 
     def blocks_from(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Blocks from `first`, at least one where it exists, else within both limits."""
+        """Return consecutive blocks from `first` within the limits, at least one if it exists."""
         if first not in self._recent:
             saved = self.saved_index - first + 1
             if saved <= 0:
@@ -224,7 +227,7 @@ class Log:
 
     def _end_at(self, tip: Tip) -> None:
         self.last_tip = tip
-        self.last_index = tip.index  # the highest, saved or not
+        self.last_index = tip.index  # includes unsaved blocks
         self.last_term = tip.term
 
     def _saved(self, index: int) -> Block:
@@ -241,7 +244,7 @@ class Log:
         return held is not None and held.hash == block.hash
 
     def _trim(self) -> None:
-        """Drops applied blocks beyond the window, oldest first; dicts keep the order of entry."""
+        """Evict the oldest applied blocks while the in-memory window exceeds its limits."""
         while self._recent and (
             len(self._recent) > WINDOW_BLOCKS or self._recent_bytes > WINDOW_BYTES
         ):
@@ -249,10 +252,10 @@ class Log:
             if oldest >= self.applied_index:
                 return
             self._recent_bytes -= self._recent.pop(oldest).size_bytes
-            # The tip before the window stays: an append that starts with the window names it.
+            # Keep the tip just before the window, because an append from there refers to it.
             self._tips.pop(oldest - 1, None)
 
 
 def extend(log: Log, block: Block) -> None:
-    """Appends a block of our own sealing, whose tip is computed rather than verified."""
+    """Append a locally sealed block without verifying it."""
     log.append(block, tip_after(log.last_tip, block))

@@ -1,9 +1,8 @@
-"""The Merkle trees of RFC 6962 and RFC 9162: roots, proofs, and the compact range.
+"""The Merkle trees of RFC 6962 and RFC 9162: roots, proofs and the compact range.
 
-Both trees of the ledger are built here: the one over a block's transactions and the one over the
-chain's history. Everything is a pure function of hashes; `consensus.hashing` makes many at once.
-A node without a sibling is promoted to the next level as it is, never duplicated: duplicating
-would let two different lists share a root (the flaw of CVE-2012-2459).
+The ledger has one tree over each block's transactions and one over the chain's history. A node
+without a sibling is promoted unchanged to the next level. Duplicating it would let two different
+lists share a root (CVE-2012-2459).
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 
 def root_of_leaves(hashes: Sequence[bytes]) -> bytes:
-    """Return the Merkle tree hash over leaves that are already hashed; `EMPTY_ROOT` for none."""
+    """Return the Merkle tree hash of leaf hashes, or `EMPTY_ROOT` for an empty list."""
     return root_in_python(hashes) if hashes else EMPTY_ROOT
 
 
@@ -44,10 +43,10 @@ def transactions_root(transactions: Sequence[bytes]) -> bytes:
 def inclusion_proof(hashes: Sequence[bytes], position: int) -> tuple[bytes, ...]:
     """Return the audit path, lowest first, of the leaf at `position` (RFC 9162 section 2.1.3.1).
 
-    Raises IndexError where there is no leaf at that position.
+    Raises IndexError if `position` is out of range.
     """
     if not 0 <= position < len(hashes):
-        message = f"no leaf {position} in a tree of {len(hashes)}"
+        message = f"no leaf {position} in a tree of {len(hashes)} leaves"
         raise IndexError(message)
     path: list[bytes] = []
     level = hashes
@@ -63,9 +62,9 @@ def inclusion_proof(hashes: Sequence[bytes], position: int) -> tuple[bytes, ...]
 def verify_inclusion(
     *, leaf: bytes, position: int, size: int, proof: Sequence[bytes], root: bytes
 ) -> bool:
-    """Tell whether `proof` places the leaf hash `leaf` at `position` of the tree of `size` leaves.
+    """Return True if `proof` places the leaf hash `leaf` at `position` in a tree of `size`.
 
-    The algorithm is that of RFC 9162 section 2.1.3.2, with its names in the comments.
+    This is the algorithm of RFC 9162 section 2.1.3.2. The comments give the RFC's variable names.
     """
     if not 0 <= position < size:
         return False
@@ -76,7 +75,7 @@ def verify_inclusion(
             return False
         if node & 1 or node == last:
             result = node_hash(sibling, result)
-            # A promoted node has no sibling at its own level: go up to where it has one.
+            # A promoted node has no sibling at its own level, so ascend until it has one.
             while not node & 1 and node:
                 node, last = node >> 1, last >> 1
         else:
@@ -88,11 +87,11 @@ def verify_inclusion(
 def consistency_proof(hashes: Sequence[bytes], old_size: int) -> tuple[bytes, ...]:
     """Return the proof that the first `old_size` leaves are unchanged (RFC 9162 section 2.1.4.1).
 
-    The proof is empty for an old tree without leaves and for two trees of the same size. Raises
-    IndexError where the old tree would be larger than the new one, or smaller than nothing.
+    The proof is empty if the old tree is empty or both trees have the same size. Raises IndexError
+    if `old_size` is negative or exceeds the number of leaves.
     """
     if not 0 <= old_size <= len(hashes):
-        message = f"no tree of {old_size} leaves in one of {len(hashes)}"
+        message = f"old size {old_size} is out of range for a tree of {len(hashes)} leaves"
         raise IndexError(message)
     if old_size in {0, len(hashes)}:
         return ()
@@ -102,10 +101,10 @@ def consistency_proof(hashes: Sequence[bytes], old_size: int) -> tuple[bytes, ..
 def verify_consistency(
     *, old_size: int, new_size: int, old_root: bytes, new_root: bytes, proof: Sequence[bytes]
 ) -> bool:
-    """Tell whether `proof` shows the new tree to be the old one with leaves appended.
+    """Return True if `proof` shows that the old tree is a prefix of the new tree.
 
-    The algorithm is that of RFC 9162 section 2.1.4.2, with its names in the comments. The empty
-    tree, which the RFC leaves out, is a prefix of every tree and needs no proof.
+    This is the algorithm of RFC 9162 section 2.1.4.2. The comments give the RFC's variable names.
+    The empty tree, which the RFC omits, is a prefix of every tree and needs no proof.
     """
     if not 0 <= old_size <= new_size:
         return False
@@ -139,9 +138,9 @@ def verify_consistency(
 
 @dataclass(frozen=True, slots=True)
 class CompactRange:
-    """A tree that only grows, kept as the roots of its complete subtrees: O(log n) hashes.
+    """An append-only Merkle tree, stored as the O(log n) roots of its complete subtrees.
 
-    `peaks` holds one root for each bit that is set in `size`, the largest subtree first.
+    `peaks` holds one root for each set bit of `size`, the largest subtree first.
     """
 
     size: int
@@ -150,7 +149,6 @@ class CompactRange:
     EMPTY: ClassVar[Self]
 
     def __post_init__(self) -> None:
-        """Assert that the peaks are as many as the size calls for."""
         assert self.size >= 0
         assert len(self.peaks) == self.size.bit_count()
 
@@ -178,7 +176,7 @@ CompactRange.EMPTY = CompactRange(0, ())
 
 
 def _subproof(hashes: Sequence[bytes], old_size: int, *, old_is_known: bool) -> list[bytes]:
-    """SUBPROOF of RFC 9162 section 2.1.4.1; `old_is_known` is its flag b."""
+    """Compute SUBPROOF of RFC 9162 section 2.1.4.1. `old_is_known` is its flag b."""
     size = len(hashes)
     if old_size == size:
         return [] if old_is_known else [root_of_leaves(hashes)]

@@ -1,15 +1,13 @@
-"""The remote calls between members, one frozen struct for each, and their codec.
+"""The messages between members, one frozen struct per RPC, and their codec.
 
-A message never names its sender: the transport knows it from the authenticated key. Blocks travel
-as the bytes that were sealed, so that what is hashed is never encoded twice. Relies on msgspec
-alone; the fields follow figure 2 of the Raft paper (Ongaro and Ousterhout 2014) and §6.4 and §9.6
-of the dissertation (Ongaro 2014).
+A message has no sender field, because the transport authenticates the sender's key. Blocks are sent
+as their sealed bytes, so hashed data is never re-encoded. The fields follow figure 2 of the Raft
+paper (Ongaro and Ousterhout 2014) and §6.4 and §9.6 of the dissertation (Ongaro 2014).
 
-While a cluster is upgraded its members speak two versions, so a message only ever grows. A new
-field comes last and has a default, which stands for what a member means that does not send it yet;
-and a member that does not know it ignores it, as it drops a message of a new kind, so nothing may
-rest on either being read. Messages have no version, for each member would have to write the oldest
-one that is left in the cluster.
+Two releases communicate during a rolling upgrade, so fields may only be appended. A new field needs
+a default that describes a member that does not send it. Older members ignore unknown fields and
+drop unknown messages, so correctness must not depend on either being read. Messages have no version
+number, because every member would have to send the oldest version in the cluster.
 """
 
 from __future__ import annotations
@@ -21,18 +19,18 @@ import msgspec
 MemberId = bytes
 """A member's Ed25519 public key, 32 bytes."""
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-"""One bit below what msgpack can carry, so that a number taken from a peer can be counted up."""
+"""A 63-bit integer, so that a value from a peer can be incremented without overflowing msgpack."""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """Base of all messages: immutable, one msgpack array each, tagged by its class name.
+    """Base class of all messages. Each is an immutable msgpack array tagged with its class name.
 
-    Elements beyond the known fields are skipped, and nothing is made of them.
+    Decoding ignores array elements beyond the known fields.
     """
 
 
 class PreVoteRequest(Message, frozen=True):
-    """Asks whether a vote would be given in `term`, without starting it (dissertation §9.6)."""
+    """Asks whether the receiver would vote in `term`, without starting it (dissertation §9.6)."""
 
     term: Number
     last_index: Number
@@ -40,18 +38,18 @@ class PreVoteRequest(Message, frozen=True):
 
 
 class PreVoteReply(Message, frozen=True):
-    """Answers a pre-vote. `term` is the proposed one if granted, else the voter's own."""
+    """The reply to a pre-vote. `term` is the proposed term if granted, else the voter's term."""
 
     term: Number
     granted: bool
 
 
 class VoteRequest(Message, frozen=True):
-    """Asks for a vote in `term` (paper §5.2, §5.4.1).
+    """Requests a vote in `term` (paper §5.2, §5.4.1).
 
-    `transfer` says that the leader itself asked for this election (dissertation §4.2.3), so that
-    those who hear from the leader vote all the same. `wall_us` is what the candidate's wall clock
-    shows, in microseconds since 1970; 0 does not tell.
+    `transfer` marks an election that the leader requested (dissertation §4.2.3), in which members
+    vote even though the leader is alive. `wall_us` is the candidate's Unix time in microseconds, or
+    0 if unknown.
     """
 
     term: Number
@@ -62,9 +60,9 @@ class VoteRequest(Message, frozen=True):
 
 
 class VoteReply(Message, frozen=True):
-    """Answers a vote request; leaves only once the vote is durable.
+    """The reply to a vote request, sent only after the vote is durable.
 
-    `wall_us` is what the voter's wall clock shows, in microseconds since 1970.
+    `wall_us` is the voter's Unix time in microseconds.
     """
 
     term: Number
@@ -73,9 +71,9 @@ class VoteReply(Message, frozen=True):
 
 
 class Append(Message, frozen=True):
-    """Blocks that follow `previous_*`, or none as a probe (paper §5.3).
+    """AppendEntries: the encoded blocks after `previous_index`, or none as a probe (paper §5.3).
 
-    `previous_hash` makes Log Matching a check of content. `blocks` are encoded blocks.
+    With `previous_hash`, the Log Matching check compares content and not only terms.
     """
 
     term: Number
@@ -87,17 +85,17 @@ class Append(Message, frozen=True):
 
 
 class AppendReply(Message, frozen=True):
-    """The follower's log equals the leader's through `match_index`, durably."""
+    """Confirms that the follower's durable log matches the leader's log up to `match_index`."""
 
     term: Number
     match_index: Number
 
 
 class AppendRejection(Message, frozen=True):
-    """The follower has no block with the previous hash at `previous_index`.
+    """Reports that the follower has no block with `previous_hash` at `previous_index`.
 
-    `hint_index` and `hint_term` are its own last block at or before `previous_index` whose term is
-    not above the leader's previous term: the leader skips whole terms by it (paper §5.3, end).
+    `hint_index` and `hint_term` identify the follower's last block up to `previous_index` whose
+    term is at most `previous_term`. They let the leader skip whole terms (paper §5.3, end).
     """
 
     term: Number
@@ -107,12 +105,12 @@ class AppendRejection(Message, frozen=True):
 
 
 class Heartbeat(Message, frozen=True):
-    """Holds the leadership and spreads the commit index, never beyond what the follower matched.
+    """Asserts leadership and carries the commit index, capped at the follower's match index.
 
-    `round` numbers the leader's rounds of contact: a majority's echo proves that the leader was
-    still the leader when the round began (ReadIndex, dissertation §6.4). Round 0 wants no reply.
-    `fetch_through` is 0, or the index of a committed block to a follower that is too far behind to
-    be sent blocks: it fetches them, from whichever member it likes.
+    `round` numbers the heartbeat rounds. An echo from a majority proves that the sender was still
+    the leader when the round began (ReadIndex, dissertation §6.4). Round 0 needs no reply. A
+    nonzero `fetch_through` asks a follower that is too far behind for appends to fetch the
+    committed blocks up to that index from any member.
     """
 
     term: Number
@@ -122,12 +120,11 @@ class Heartbeat(Message, frozen=True):
 
 
 class HeartbeatReply(Message, frozen=True):
-    """Echoes a heartbeat's `round`, and tells how far the follower is.
+    """Echoes a heartbeat's `round` and reports the follower's log position.
 
-    `last_index` and `saved_index` let the leader notice a lost append and a lost acknowledgement;
-    neither says that the logs match. `is_disk_full` says that its disk has no room for users'
-    blocks: it cannot lead in this state, and acknowledges none of them. `wall_us` is as in
-    `VoteReply`.
+    `last_index` and `saved_index` let the leader detect a lost append or acknowledgement, but do
+    not imply that the logs match. `is_disk_full` means that the follower has no space for user
+    blocks, so it cannot lead or acknowledge them. `wall_us` is its Unix time in microseconds.
     """
 
     term: Number
@@ -139,13 +136,13 @@ class HeartbeatReply(Message, frozen=True):
 
 
 class TimeoutNow(Message, frozen=True):
-    """The leader transfers its leadership: campaign at once (dissertation §3.10)."""
+    """Asks the target of a leadership transfer to campaign immediately (dissertation §3.10)."""
 
     term: Number
 
 
 class ReadRequest(Message, frozen=True):
-    """A follower asks the leader for a read index; `token` is the follower's own name for it."""
+    """A follower's request for a read index. The follower chooses `token` to match the reply."""
 
     term: Number
     token: Number
@@ -167,9 +164,9 @@ class BlocksRequest(Message, frozen=True):
 
 
 class BlocksReply(Message, frozen=True):
-    """Committed blocks from `first`, encoded: as many as were asked for, or fit, or are there.
+    """Encoded committed blocks from `first`, limited by the request, by size and by availability.
 
-    `commit_index` is how far the sender could go on; `term` is the one it knows that in.
+    `commit_index` is the sender's commit index as of its term `term`.
     """
 
     term: Number
@@ -179,9 +176,9 @@ class BlocksReply(Message, frozen=True):
 
 
 class RepairRequest(Message, frozen=True):
-    """Asks any member for the one block at `index` that has this hash, committed or not.
+    """Asks any member for the block with this index and hash, to replace a damaged copy.
 
-    The asker's copy is damaged. It is answered by a `BlocksReply` with that block, or with none.
+    The block need not be committed. The response is a `BlocksReply` with that block or no block.
     """
 
     index: Number
@@ -189,9 +186,9 @@ class RepairRequest(Message, frozen=True):
 
 
 class Forward(Message, frozen=True):
-    """Transactions of a follower's clients, as canonical bytes, for the leader to seal.
+    """Canonically encoded transactions that a follower forwards to the leader for sealing.
 
-    `number` is the follower's own, for the refusal; it never comes twice in one life of a member.
+    `number` identifies the message in a `ForwardRefusal` and is unique until the follower restarts.
     """
 
     number: Number
@@ -199,9 +196,9 @@ class Forward(Message, frozen=True):
 
 
 class ForwardRefusal(Message, frozen=True):
-    """The leader's queue had no room for these of the forward `number`; it did not take them.
+    """Lists the transactions of `Forward` `number` that did not fit into the leader's queue.
 
-    `is_disk_full` says that it takes none at all, since disks are full.
+    `is_disk_full` means that the leader accepts no transactions because disks are full.
     """
 
     number: Number
@@ -249,19 +246,19 @@ _decoder: Final = msgspec.msgpack.Decoder(AnyMessage)
 
 
 class InvalidMessageError(ValueError):
-    """Bytes from a peer that are no message which this version knows."""
+    """A peer's bytes do not decode as a message that this release supports."""
 
 
 def encode_message(message: AnyMessage) -> bytes:
-    """The message's bytes for the wire."""
+    """Return the wire encoding of a message."""
     return _encoder.encode(message)
 
 
 def decode_message(raw: bytes) -> AnyMessage:
-    """The message in `raw`.
+    """Decode a message from its wire encoding.
 
-    Raises:
-        InvalidMessageError: unknown message, wrong type, missing field, number out of range.
+    Raises InvalidMessageError for an unknown tag, a wrong type, a missing field or a number out of
+    range.
     """
     try:
         message: AnyMessage = _decoder.decode(raw)

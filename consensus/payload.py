@@ -1,9 +1,9 @@
-"""What a transaction's payload may hold, and the check of it that most payloads pass cheaply.
+"""Encodes and validates transaction payloads, with a fast path for common payloads.
 
-A payload is what JSON can say and PostgreSQL can keep: maps with text keys, lists, text without
-NUL, integers of 64 bits, finite floats, true, false and null, nested at most 32 deep. Both ways in
-are here: Python values to be encoded, and bytes from elsewhere to be checked. Relies on msgspec.
-The JSON of a request or a batch is decoded in `node.api.transaction_decoder`.
+A payload is a value that both JSON and PostgreSQL can represent: maps with string keys, lists,
+strings without NUL, 64-bit integers, finite floats, true, false and null, nested at most 32 levels
+deep. This module handles Python values and untrusted encoded bytes. The JSON of a request is
+decoded in `node.api.transaction_decoder`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MIN_INTEGER = -(1 << 63)
 _MAX_INTEGER = (1 << 64) - 1
 _MAX_SHOWN_KEY = 40
 _MAX_PLAIN_EXPONENT = 40
-"""Of Decimals: beyond it zeros would be most of the text, and could be millions."""
+"""Decimals with a larger exponent keep it, because the plain form could have millions of zeros."""
 
 ENCODER = msgspec.msgpack.Encoder(order="sorted")
 """The one canonical encoder: msgspec sorts map keys by their UTF-8 bytes, in ascending order."""
@@ -38,10 +38,10 @@ _ENCODE_ERRORS = (TypeError, OverflowError, UnicodeEncodeError, RecursionError)
 
 
 class InvalidTransactionError(PicklableError, ValueError):
-    """A transaction that cannot be recorded.
+    """A transaction is invalid and cannot be recorded.
 
-    `field` is the path of what is wrong, such as `user_id` or `payload.items[3]`, and
-    `transaction` where the bytes as a whole are; `detail` says what is wrong with it.
+    `field` is the path of the error, such as `user_id` or `payload.items[3]`, or `transaction` for
+    the encoding as a whole. `detail` describes the error.
     """
 
     def __init__(self, field: str, detail: str) -> None:
@@ -51,34 +51,33 @@ class InvalidTransactionError(PicklableError, ValueError):
 
 
 def encode_payload(payload: object) -> bytes:
-    """Encode a payload that will be read back exactly as it was given.
+    """Encode a payload, checking that it decodes to the same value.
 
-    A Decimal is recorded as text, since no number of msgpack or JSON has its digits: `1000`, not
-    `1E+3`.
-    Raises InvalidTransactionError with the path of a fault.
+    A Decimal is stored as a string (`1000`, not `1E+3`), because no msgpack or JSON number
+    preserves its digits. Raises InvalidTransactionError with the path of the invalid value.
     """
     try:
         encoded = ENCODER.encode(payload)
         decoded = _DECODER.decode(encoded)
         is_same = decoded == payload
     except (*_ENCODE_ERRORS, *DECODE_ERRORS) as error:
-        raise _find_fault(payload) or InvalidTransactionError("payload", str(error)) from None
+        raise _find_error(payload) or InvalidTransactionError("payload", str(error)) from None
     if not is_same:
         with_texts = _decimals_as_text(payload)
         if with_texts is not payload:
             return encode_payload(with_texts)
-        fault = _find_fault(payload)
-        raise fault or InvalidTransactionError("payload", "would not be read back as it was given")
-    _refuse_faults(encoded, decoded)
+        fault = _find_error(payload)
+        raise fault or InvalidTransactionError("payload", "would be changed by encoding")
+    _check_values(encoded, decoded)
     return encoded
 
 
 def _decimals_as_text(value: object, depth: int = 0) -> object:
-    """Return the value with finite Decimals as text, or the value itself where it holds none."""
+    """Return `value` with finite Decimals as strings, or the same object if it has none."""
     if isinstance(value, Decimal):
         return _plain_text(value) if value.is_finite() else value
     if depth > MAX_PAYLOAD_DEPTH:
-        return value  # it will be refused
+        return value  # rejected later as too deep
     if type(value) is dict:
         members = {key: _decimals_as_text(item, depth + 1) for key, item in value.items()}
         return members if any(map(is_not, members.values(), value.values())) else value
@@ -89,14 +88,14 @@ def _decimals_as_text(value: object, depth: int = 0) -> object:
 
 
 def _plain_text(value: Decimal) -> str:
-    """Return the digits without an exponent, which readers of amounts do not take."""
+    """Format a Decimal without an exponent, because amount parsers reject exponents."""
     return f"{value:f}" if abs(value.adjusted()) <= _MAX_PLAIN_EXPONENT else str(value)
 
 
 def check_payload(encoded: bytes) -> None:
-    """Check the bytes of a payload from elsewhere against all that `encode_payload` promises.
+    """Validate an untrusted encoded payload against the rules of `encode_payload`.
 
-    Raises InvalidTransactionError with the path of a fault.
+    Raises InvalidTransactionError with the path of the invalid value.
     """
     try:
         decoded = _DECODER.decode(encoded)
@@ -105,16 +104,16 @@ def check_payload(encoded: bytes) -> None:
     try:
         canonical = ENCODER.encode(decoded)
     except _ENCODE_ERRORS as error:
-        raise _find_fault(decoded) or InvalidTransactionError("payload", str(error)) from None
+        raise _find_error(decoded) or InvalidTransactionError("payload", str(error)) from None
     if canonical != encoded:
         detail = "is not in its canonical encoding (order of keys, duplicate keys, long forms)"
         raise InvalidTransactionError("payload", detail)
-    _refuse_faults(encoded, decoded)
+    _check_values(encoded, decoded)
 
 
-def text_fault(text: str) -> str | None:
-    """Say what is wrong with a piece of text, if anything is."""
-    # PostgreSQL can hold a NUL neither in text nor in jsonb.
+def text_error(text: str) -> str | None:
+    """Return the reason why `text` is invalid, or None if it is valid."""
+    # PostgreSQL cannot store NUL in text or jsonb.
     if "\x00" in text:
         return "must not contain a NUL character"
     if not text.isascii():
@@ -127,28 +126,27 @@ def text_fault(text: str) -> str | None:
 
 # fixmap and fixarray, array 16 and 32, map 16 and 32
 _CONTAINER_MARKS = bytes([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
-# bin 8 to ext 32, fixext 1 to 16, and how a float 64 that is infinite or no number goes on
+# bin 8 to ext 32, fixext 1 to 16, and the first byte of an infinite or NaN float 64
 _SUSPECT_MARKS = bytes([*range(0xC4, 0xCA), *range(0xD4, 0xD9), 0x7F, 0xFF])
 _NUL = b"\x00"
 _HARMLESS = bytes(set(range(256)) - {*_CONTAINER_MARKS, *_SUSPECT_MARKS, *_NUL})
 
 
-def _refuse_faults(encoded: bytes, decoded: object) -> None:
-    """Raise InvalidTransactionError where a canonical payload holds what no payload may hold.
+def _check_values(encoded: bytes, decoded: object) -> None:
+    """Raise InvalidTransactionError if a canonical payload contains a forbidden value.
 
-    Each fault needs certain bytes in the encoding, which most payloads lack: more than 32 marks of
-    containers, the marks of bin and ext, the exponent of an infinite float, NUL. The same bytes
-    also occur in text and numbers, so they prove nothing. Then JSON tells: it can say what a
-    payload may hold and nothing else. Only a payload that has a fault is walked, to name it: for
-    64 KiB of small containers that takes ten times as long as all else.
+    Every violation needs certain bytes that most payloads lack: more than 32 container markers, a
+    bin or ext marker, the exponent of a non-finite float, or NUL. These bytes also occur in valid
+    strings and numbers, so a match is rechecked with a JSON round trip. Only if that fails is the
+    payload walked to find the path, which is ten times slower for 64 KiB of small containers.
     """
     marks = encoded.translate(None, _HARMLESS)
     others = marks.translate(None, _CONTAINER_MARKS)
     if len(marks) - len(others) <= MAX_PAYLOAD_DEPTH and not others:
         return
-    if _is_sound_json(decoded, has_suspects=bool(others.strip(_NUL))):
+    if _is_valid_json(decoded, has_suspects=bool(others.strip(_NUL))):
         return
-    fault = _find_fault(decoded)
+    fault = _find_error(decoded)
     if fault is not None:
         raise fault
 
@@ -159,14 +157,14 @@ _NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 _SQUARE = bytes.maketrans(b"{}", b"[]")
 
 
-def _is_sound_json(decoded: object, *, has_suspects: bool) -> bool:
-    """Whether JSON brings a payload back as it is, with no NUL in it and not too deep.
+def _is_valid_json(decoded: object, *, has_suspects: bool) -> bool:
+    """Return True if a payload survives a JSON round trip, has no NUL and is not too deep.
 
-    False may also mean that only a walk can tell, as for text that holds a NUL's escape.
+    False is inconclusive, for example for a string that contains the escape sequence of NUL.
     """
     try:
         text = msgspec.json.encode(decoded)
-        # Bytes come back as text, and what is no number as null.
+        # JSON turns bytes into strings and non-finite floats into null.
         if has_suspects and msgspec.json.decode(text) != decoded:
             return False
     except (*_ENCODE_ERRORS, *DECODE_ERRORS):
@@ -179,29 +177,29 @@ def _is_sound_json(decoded: object, *, has_suspects: bool) -> bool:
     return not brackets
 
 
-# Where a value stands in a payload: the place of its container, and its key or position there.
+# A path within a payload: the container's path, and the key or index in that container.
 _Place: TypeAlias = "tuple[_Place, object] | None"
 
 
-def _find_fault(payload: object) -> InvalidTransactionError | None:
-    """Walk a payload and return what no payload may hold, if there is any."""
+def _find_error(payload: object) -> InvalidTransactionError | None:
+    """Walk a payload and return the error for a forbidden value, or None if it is valid."""
     pending: list[tuple[object, _Place, int]] = [(payload, None, 1)]
     while pending:
         value, place, depth = pending.pop()
         items: Iterable[tuple[object, object]]
         if isinstance(value, dict):
-            fault, items = _keys_fault(value), value.items()
+            fault, items = _keys_error(value), value.items()
         elif isinstance(value, list):
             fault, items = None, enumerate(value)
         else:
-            fault, items, depth = _scalar_fault(value), (), 0
+            fault, items, depth = _scalar_error(value), (), 0
         if fault is not None:
             return InvalidTransactionError(_show(place), fault)
         if depth > MAX_PAYLOAD_DEPTH:
-            # The full path would be as deep as what it complains of.
+            # The full path would be too long to be useful.
             detail = f"is nested deeper than {MAX_PAYLOAD_DEPTH}"
             return InvalidTransactionError("payload", detail)
-        # Most of what a large payload holds is told to be sound right here, without a call.
+        # Skip common valid scalars inline, to avoid a function call for each.
         pending += [
             (item, (place, key), depth + 1)
             for key, item in items
@@ -211,21 +209,21 @@ def _find_fault(payload: object) -> InvalidTransactionError | None:
     return None
 
 
-def _keys_fault(value: dict[object, object]) -> str | None:
-    """Say what is wrong with the keys of a map, if anything is."""
+def _keys_error(value: dict[object, object]) -> str | None:
+    """Return the reason why a map's keys are invalid, or None."""
     for key in value:
         if not isinstance(key, str):
-            return f"has a key that is not text but {type(key).__name__}"
-        fault = text_fault(key)
+            return f"has a key of type {type(key).__name__}; keys must be text"
+        fault = text_error(key)
         if fault is not None:
             return f"has a key that {fault}"
     return None
 
 
-def _scalar_fault(value: object) -> str | None:
-    """Say what is wrong with a value that is no container, if anything is."""
+def _scalar_error(value: object) -> str | None:
+    """Return the reason why a scalar value is invalid, or None."""
     if isinstance(value, str):
-        return text_fault(value)
+        return text_error(value)
     if isinstance(value, int):
         is_small = _MIN_INTEGER <= value <= _MAX_INTEGER
         return None if is_small else "must be from -2^63 to 2^64-1"
@@ -237,7 +235,7 @@ def _scalar_fault(value: object) -> str | None:
 
 
 def _show(place: _Place) -> str:
-    """Write a place as `payload.items[3]`; keys that are no plain words are quoted."""
+    """Format a path such as `payload.items[3]`, quoting keys that are not identifiers."""
     steps: list[str] = []
     while place is not None:
         place, key = place

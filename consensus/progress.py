@@ -1,10 +1,9 @@
-"""Tracks, for the leader, how far a follower's log reaches and which appends are in flight.
+"""The leader's record of each follower's log position and in-flight appends.
 
-A follower is *probed* with one append at a time until one fits, then *replicated to*: the leader
-sends appends before earlier ones are answered, within the window of `MAX_INFLIGHT_BLOCKS` and
-`MAX_INFLIGHT_BYTES` (dissertation §10.2.2). A follower that needs blocks which the leader no longer
-has in memory *fetches* them, from any member, and is probed again when it has come near. Relies on
-nothing; time comes in as microseconds.
+The leader *probes* a follower with one append at a time until one matches. It then *replicates* by
+pipelining appends, up to `MAX_INFLIGHT_BLOCKS` and `MAX_INFLIGHT_BYTES` (dissertation §10.2.2). A
+follower that needs blocks which are no longer in the leader's memory *fetches* them from any
+member, and is probed again when it has nearly caught up.
 """
 
 from __future__ import annotations
@@ -16,9 +15,9 @@ from typing import Final, NamedTuple
 MAX_INFLIGHT_BLOCKS: Final = 16
 MAX_INFLIGHT_BYTES: Final = 8 << 20
 MAX_TIMEOUT_US: Final = 2_000_000
-"""The longest wait for an acknowledgement before what was sent is taken for lost.
+"""Upper bound on the retransmission timeout.
 
-A link below some 30 Mbit/s takes longer for all that may be in flight: part of it is sent twice.
+Below about 30 Mbit/s, a full window takes longer than this, so part of it is sent twice.
 """
 
 
@@ -33,17 +32,17 @@ class Inflight(NamedTuple):
 
 @dataclass(slots=True)
 class Progress:
-    """The leader's knowledge of one follower in this term.
+    """The leader's replication state for one follower in the current term.
 
-    Invariant: `match_index < next_index`; what is in flight ends at `next_index - 1`.
+    Invariants: `match_index < next_index`, and the in-flight appends end at `next_index - 1`.
     """
 
     next_index: int
     last_heard_us: int
-    """When it last answered; until it first does, when this leader began to send to it."""
-    has_answered: bool = False
+    """The time of the last response, or initially the time when replication started."""
+    has_responded: bool = False
     is_disk_full: bool | None = None
-    """Whether its disk has no room for users' blocks; None until it says so to this leader."""
+    """True if the follower's disk is full. None until its first report to this leader."""
     match_index: int = 0
     echoed_round: int = 0
     probing: bool = True
@@ -53,11 +52,11 @@ class Progress:
     inflight_blocks: int = 0
     inflight_bytes: int = 0
     round_trip_us: int = 0
-    """A decaying maximum of the times from sending to acknowledgement; it doubles with a loss."""
+    """A decaying maximum of the acknowledgement latency. It doubles after a loss."""
 
     @property
     def has_room(self) -> bool:
-        """Whether another append may be sent now."""
+        """True if another append may be sent now."""
         if self.fetching:
             return False
         if self.probing:
@@ -68,11 +67,11 @@ class Progress:
 
     @property
     def room_blocks(self) -> int:
-        """How many blocks the next append may hold."""
+        """The maximum number of blocks in the next append."""
         return MAX_INFLIGHT_BLOCKS - self.inflight_blocks
 
     def sent(self, *, last_index: int, blocks: int, size_bytes: int, now_us: int) -> None:
-        """An append that ends at `last_index` left."""
+        """Record that an append ending at `last_index` was sent."""
         if self.probing:
             self.probe_sent_us = now_us
             return
@@ -83,7 +82,7 @@ class Progress:
         self.inflight_bytes += size_bytes
 
     def acknowledged(self, match_index: int, now_us: int) -> None:
-        """The follower holds everything through `match_index`."""
+        """Record that the follower's log matches up to `match_index`."""
         while self.inflight and self.inflight[0].last_index <= match_index:
             done = self.inflight.popleft()
             self.inflight_blocks -= done.blocks
@@ -97,10 +96,9 @@ class Progress:
             self.probe_sent_us = None
 
     def rejected(self, *, previous_index: int, retry_from: int) -> None:
-        """The follower lacks `previous_index`: go on probing from `retry_from`.
+        """Handle a rejection at `previous_index` by probing from `retry_from`.
 
-        Nothing happens for a rejection that is out of date: of an index known to match, or of
-        another probe than the one that is out.
+        A stale rejection is ignored: one for an index that already matches, or for an older probe.
         """
         if previous_index <= self.match_index or self.fetching:
             return
@@ -108,19 +106,19 @@ class Progress:
             return
         self.probe_from(max(self.match_index + 1, retry_from))
 
-    def leave_to_fetch(self) -> None:
-        """The blocks it needs next are not in memory: it is sent none until it has come near."""
+    def start_fetching(self) -> None:
+        """Stop sending appends while the follower fetches blocks that are no longer in memory."""
         self.probe_from(self.next_index)
         self.fetching = True
 
-    def come_near(self, next_index: int) -> None:
-        """Its log reaches blocks that are in memory: probe there."""
+    def stop_fetching(self, next_index: int) -> None:
+        """Resume probing at `next_index`, because the follower has reached the in-memory blocks."""
         self.fetching = False
         self.probe_from(max(next_index, self.match_index + 1))
 
     def probe_from(self, next_index: int) -> None:
-        """Forgets what is in flight and probes at `next_index`."""
-        assert next_index > self.match_index, "what matches is never sent again"
+        """Discard the in-flight appends and probe at `next_index`."""
+        assert next_index > self.match_index, "matched blocks are never sent again"
         self.probing = True
         self.probe_sent_us = None
         self.next_index = next_index
@@ -131,12 +129,12 @@ class Progress:
     def looks_lost(
         self, *, follower_last: int, follower_saved: int, now_us: int, timeout_us: int
     ) -> bool:
-        """Whether an append or its acknowledgement must be taken for lost: a new probe is due.
+        """Return True if an append or its acknowledgement has timed out and must be resent.
 
-        What the follower holds and has not saved is only slow: it is not sent again. What it has
-        saved it did acknowledge. The oldest append that is neither tells: later ones may have left
-        after the follower spoke. The timeout is at least `timeout_us` and twice the slowest round
-        trip of late: on a thin link what is still on its way must not be sent once more.
+        An append that the follower has received but not saved is only slow and is not resent. The
+        oldest other in-flight append decides, because later appends may have been sent after the
+        follower's report. The timeout is at least `timeout_us` and twice the recent worst round
+        trip, so that data in transit on a slow link is not sent again.
         """
         timeout_us = min(max(timeout_us, 2 * self.round_trip_us), MAX_TIMEOUT_US)
         if self.fetching:
@@ -149,10 +147,10 @@ class Progress:
         return False
 
     def retry(self, *, timeout_us: int) -> None:
-        """Sends again: a lost probe as it was, else from behind what is known to match.
+        """Retransmit the lost probe, or probe again from just after the match index.
 
-        The round trip is taken for twice as long, for it may have been slow rather than lost, and
-        shrinks again with acknowledgements (as TCP's timer does, RFC 6298 §5.5).
+        The round-trip estimate doubles, because the append may have been slow rather than lost.
+        Acknowledgements shrink it again, like TCP's retransmission timer (RFC 6298 §5.5).
         """
         slower_us = max(timeout_us, 2 * self.round_trip_us)
         self.round_trip_us = min(slower_us, MAX_TIMEOUT_US // 2)

@@ -1,16 +1,16 @@
-"""Raft for one member: messages, time and proposals in, `Ready` out; nothing else happens here.
+"""The Raft state machine of one member. It takes messages, time and proposals, and returns `Ready`.
 
-Theory of operation. A member is in one `Role`; `step` takes a peer's message, first settles terms
-(`_accept_term`), then hands it to one small handler. Roles change only through `_become_*`. The
-caller works in rounds: feed `tick`, `step`, `propose`, `read`; then take `ready()`: send its
-messages, start its save, apply what is committed; when the save is durable, call `saved`, and take
-`ready()` again. At most one save is under way; what comes meanwhile joins the next one.
+Theory of operation. A member has one `Role`, which changes only through the `_become_*` methods.
+`step` first compares a message's term (`_accept_term`) and then dispatches it to one handler. The
+caller runs a loop. It calls `tick`, `step`, `propose` and `read`, and then `ready()`. It sends the
+returned messages, starts the save and applies the committed blocks. When the save is durable, it
+calls `saved` and `ready()` again. At most one save is in flight, and later changes join the next.
 
     FOLLOWER ──timeout──▶ PRE_CANDIDATE ──majority──▶ CANDIDATE ──majority──▶ LEADER
         ▲                      │                          │                     │
         └──────────────── higher term, or a leader of this term ◀───────────────┘ lost its quorum
 
-What only a leader knows is in `consensus.leadership`, and a follower checks blocks in
+Leader-only state is in `consensus.leadership`, and followers verify blocks in
 `consensus.append_entries`. Sources: Ongaro and Ousterhout, "In Search of an Understandable
 Consensus Algorithm" (2014), cited as *paper*; Ongaro, "Consensus: Bridging Theory and Practice"
 (2014), cited as *dissertation*.
@@ -25,7 +25,7 @@ from bitnexus.consensus.append_entries import AppendHandler, ContradictionError
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
 from bitnexus.consensus.clocks import Clocks
 from bitnexus.consensus.election_timer import ElectionTimer
-from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR, disturbs, later_term
+from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR, is_disruptive, later_term
 from bitnexus.consensus.leadership import NO_REPLY, Leadership, Reader
 from bitnexus.consensus.log import Log, extend
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, change_transaction
@@ -44,7 +44,7 @@ from bitnexus.consensus.messages import (
     VoteRequest,
 )
 from bitnexus.consensus.quorum import Poll
-from bitnexus.consensus.reads import AskedReads
+from bitnexus.consensus.reads import ForwardedReads
 from bitnexus.consensus.ready import ConfirmedRead, Outgoing, Ready, Role
 from bitnexus.consensus.send_after_save import SendAfterSave
 
@@ -60,11 +60,11 @@ if TYPE_CHECKING:
     from bitnexus.consensus.ready import HardState, Save
 
 MAX_APPLY_BYTES: Final = 1 << 20
-"""Committed blocks handed out by one `ready`, so that catching up comes in slices."""
+"""Limit on the committed blocks returned by one `ready`, so that catch-up is applied in batches."""
 
 
 class Raft:
-    """The consensus state of one member. See the module's text for how it is driven."""
+    """The consensus state of one member. The module docstring explains how to drive it."""
 
     def __init__(
         self,
@@ -78,11 +78,10 @@ class Raft:
         applied_index: int,
         random: Random,
     ) -> None:
-        """Takes up where the durable state left off, as a follower of its last term.
+        """Resume from the durable state, as a follower in the saved term.
 
-        `applied_index` is how far the caller has applied; `ready` goes on from the next block.
-        `random` must not repeat itself from one start to the next. Who the members are is in the
-        chain; `member` need not be one of them, yet or any longer.
+        `ready` returns committed blocks from `applied_index + 1`. `random` must produce a different
+        sequence at every start. The membership comes from the chain and need not include `member`.
         """
         self.config = config
         self.member = member
@@ -96,12 +95,12 @@ class Raft:
         self.vote = hard_state.vote
         self.leader: MemberId | None = None
         self._lost_leader: MemberId | None = None
-        """Whom this member followed until their connection broke: nobody waits for its vote."""
+        """The leader whose connection broke. Elections do not wait for its vote."""
         self.alarm: str | None = None
         self.is_disk_full = False
-        """Whether this member's disk has no room for more of users' blocks than are sealed."""
+        """True if the local disk has no space for further user blocks."""
         self._holds_back = False
-        """Whether it had none for one that is sealed, when it was looked at last: they wait."""
+        """True if a save failed for lack of space. User blocks wait for the next disk check."""
         self.dropped: Counter[str] = Counter()
         self.quorum_losses = 0
         """How often this member stepped down because no majority responded."""
@@ -109,13 +108,13 @@ class Raft:
         self.log = Log(chain, commit_index=commit_index, applied_index=applied_index)
         assert self.log.last_term <= self.term, "a term is saved before its blocks"
         self.fetch_through = 0
-        """The highest index that a leader asked this member to fetch by itself."""
+        """The highest index up to which a leader has asked this member to fetch blocks."""
         self._append_handler = AppendHandler(self.log, cluster_id, dropped=self.dropped)
         self.leadership: Leadership | None = None
         self._send_after_save = SendAfterSave(hard_state)
         self._election_timer = ElectionTimer(config, random)
         self._poll = Poll(self.voters)
-        self._asked_reads = AskedReads(base=random.getrandbits(62))
+        self._forwarded_reads = ForwardedReads(base=random.getrandbits(62))
         self._messages: list[Outgoing] = []
         self._reads: list[ConfirmedRead] = []
 
@@ -126,31 +125,31 @@ class Raft:
 
     @property
     def removed_at(self) -> int | None:
-        """The committed block that removed this member, if there is one."""
+        """The index of the committed block that removed this member, or None."""
         if self.member in self.log.roster.latest.keys:
-            return None  # nobody who was removed comes back
+            return None  # a removed key never rejoins
         gone = self.log.roster.former(self.log.commit_index).get(self.member)
         return gone[1] if gone else None
 
     # Inputs
 
     def advance(self, now_us: int, wall_us: int) -> None:
-        """The clock moves, before a message is taken; only `tick` lets a timeout run out.
+        """Update the clocks before handling a message. Only `tick` fires timeouts.
 
-        `now_us` is monotonic, `wall_us` only stamps blocks (no safety on it).
+        `now_us` is monotonic. `wall_us` only sets block timestamps and does not affect safety.
         """
-        assert now_us >= self._now_us, "monotonic time never falls"
+        assert now_us >= self._now_us, "monotonic time never decreases"
         self._now_us = now_us
         self._wall_us = wall_us
 
     def tick(self, now_us: int, wall_us: int) -> None:
-        """Time passes, and what was due is done."""
+        """Update the clocks and fire any timeout that is due."""
         self.advance(now_us, wall_us)
-        self._clocks.heard(self.member, wall_us, now_us)
+        self._clocks.record(self.member, wall_us, now_us)
         if not self._election_timer.has_begun:
             self._election_timer.rest(now_us)
             if self.voters == {self.member}:
-                self._election_timer.due_us = now_us  # it would wait for nobody
+                self._election_timer.due_us = now_us  # the only voter campaigns immediately
         if self.alarm is not None:
             return
         if self.leadership is None:
@@ -160,10 +159,7 @@ class Raft:
             self._check_leadership(self.leadership)
 
     def wake_us(self) -> int:
-        """When `tick` and `ready` have something to do next if nothing else happens.
-
-        Until then time may pass untold: whoever drives this member may sleep.
-        """
+        """Return the time of the next timer event, until which an idle caller may sleep."""
         if self.alarm is not None:
             due_us = self._now_us + self.config.election_max_us
         elif self.leadership is not None:
@@ -173,9 +169,10 @@ class Raft:
         return min(due_us, self._send_after_save.resume_us)
 
     def has_timed_out(self, now_us: int) -> bool:
-        """Whether others, or the own disk, were silent for so long that `tick` draws conclusions.
+        """Return True if `tick` would react to silent peers or to a slow local save.
 
-        Who was held up itself is to be handed first what they have said meanwhile.
+        After a stall, deliver queued messages before calling `tick`, or it may fire a false
+        timeout.
         """
         if self.leadership is None:
             return now_us >= self._election_timer.due_us
@@ -186,10 +183,10 @@ class Raft:
         return not self.leadership.in_contact(now_us=now_us, within_us=self.config.election_max_us)
 
     def step(self, source: MemberId, message: RaftMessage) -> None:
-        """Takes one message from the authenticated member `source`.
+        """Handle one message from the authenticated member `source`.
 
-        A faulty message is dropped and counted in `dropped`. Nothing is raised but what the chain
-        raises where a damaged block is needed to check the message.
+        An invalid message is dropped and counted in `dropped`. The only possible exceptions come
+        from the chain store, if checking the message needs a damaged block.
         """
         if source == self.member or not self._knows(source):
             self.dropped["stranger"] += 1
@@ -197,7 +194,7 @@ class Raft:
             self._handle(source, message)
 
     def propose(self, transactions: Sequence[bytes]) -> Block:
-        """Seals `transactions` into the next block; only the leader may, and none twice."""
+        """Seal `transactions` into the next block. The caller must lead and exclude duplicates."""
         assert self.leadership is not None, "only the leader seals"
         time_us = self._clocks.stamp_us(self.voters, wall_us=self._wall_us, now_us=self._now_us)
         block = self._sealer.seal(
@@ -207,10 +204,9 @@ class Raft:
         return block
 
     def change_membership(self, change: Change) -> Block:
-        """Seals a block of its own that changes one member; the change is in force at once.
+        """Seal a block with one membership change, which takes effect immediately.
 
-        Raises:
-            ChangeError: this member does not lead, or the change must not be made now, or ever.
+        Raises ChangeError if this member is not the leader or the change is not allowed.
         """
         leadership = self._require_leadership()
         leadership.plan(change, self._now_us)
@@ -221,47 +217,46 @@ class Raft:
         return block
 
     def transfer_leadership(self, target: MemberId | None = None) -> MemberId:
-        """Begins to transfer the leadership to `target`, or to the closest voter; returns which.
+        """Start a leadership transfer to `target` or the best voter, and return the target.
 
-        Until that member leads, or an election timeout is over, nothing is to be proposed
-        (dissertation §3.10): see `may_propose`.
-
-        Raises:
-            ChangeError: this member does not lead, or the target cannot.
+        The caller must not propose until the transfer completes or times out (dissertation §3.10),
+        as `may_propose` reports. Raises ChangeError if this member is not the leader or the target
+        is not eligible.
         """
         return self._require_leadership().transfer_leadership(target, self._now_us)
 
     def _require_leadership(self) -> Leadership:
         if self.leadership is None:
-            raise ChangeError(ChangeRefusal.NOT_LEADER, "this node does not lead")
+            raise ChangeError(ChangeRefusal.NOT_LEADER, "this node is not the leader")
         return self.leadership
 
     @property
     def may_propose(self) -> bool:
-        """Whether this member leads and is not transferring its leadership."""
+        """True if this member is the leader and no leadership transfer is in progress."""
         return self.leadership is not None and self.leadership.transfer is None
 
     @property
     def lacks_disk_space(self) -> bool:
-        """Whether this member's disk, or those of a majority, have no room for users' blocks.
+        """True if the local disk is full, or this leader lacks a majority with free space.
 
-        While it leads, it must not seal any: they would wait in memory until there is room again.
+        A leader must then not seal user blocks, because they would wait in memory until space is
+        freed.
         """
         if self.leadership is None:
             return self.is_disk_full
-        return self.is_disk_full or not self.leadership.majority_has_room(self._now_us)
+        return self.is_disk_full or not self.leadership.majority_has_space(self._now_us)
 
     @property
     def wrong_clocks(self) -> dict[MemberId, int]:
-        """The voters whose clocks are wrong, and by how much; the leader alone can tell."""
+        """The offset of each voter whose clock deviates. Empty unless this member is the leader."""
         return {} if self.leadership is None else self._clocks.wrong(self.voters)
 
     @property
     def known_commits(self) -> tuple[int, int]:
-        """A term and the index through which this member knows, by it or before, what is committed.
+        """The durable term and the commit index known as of that term, for reporting to peers.
 
-        Whoever is told takes both together, so neither may be ahead of the other: while a new term
-        is being saved, what became known in it does not count.
+        Peers use both values together, so commits learned in a new term count only once that term
+        is saved.
         """
         durable = self._send_after_save.durable
         return durable.term, (
@@ -270,18 +265,19 @@ class Raft:
 
     @property
     def has_committed(self) -> bool:
-        """Whether the next `ready` has blocks to apply.
+        """True if the next `ready` has blocks to apply.
 
-        None before the present term is saved: what is applied counts as committed after a crash,
-        but a leader of the term that this member would be back in may have another block there.
+        Nothing is applied until the current term is saved. After a crash, applied blocks count as
+        committed, but a leader of the older saved term could have different blocks at those
+        indexes.
         """
         return self.log.has_committed and self._has_saved_term
 
     @property
     def awaits_others(self) -> bool:
-        """Whether a leader has sent, saved and applied all that it can until somebody answers.
+        """True if this leader can make no progress until a follower responds.
 
-        `ready` would only spread the news of a commit, which may wait for a moment.
+        `ready` would at most announce a new commit index, which can be delayed briefly.
         """
         if self.leadership is None or self._messages or self.log.has_committed:
             return False
@@ -297,12 +293,12 @@ class Raft:
         return self._send_after_save.durable.term == self.term
 
     def take_fetched(self, term: int, first: int, blocks: Sequence[bytes]) -> None:
-        """Takes committed blocks from `first` on that another member, in `term`, sent when asked.
+        """Append committed blocks from `first`, fetched from a member whose term is `term`.
 
-        They are verified like a leader's. Where they contradict blocks that are not known to be
-        committed here, those give way: what is committed is in the log of every leader to come.
-        The sender may know of the commit from a leader of its term; one of an older term, whose
-        log may differ, must not be followed any longer. Where nothing is news, nor is the term.
+        The blocks are verified like a leader's blocks. They replace conflicting uncommitted blocks,
+        because every future leader has the committed blocks. The sender's term is adopted if the
+        blocks advance the commit index, because a leader of an older term may have a different log
+        and must no longer be followed.
         """
         if self.alarm is not None or self.leadership is not None:
             return
@@ -318,67 +314,67 @@ class Raft:
         if known_term > self.term:
             self._become_follower(known_term)
         elif self.log.last_tip is not tip and self.role is not Role.FOLLOWER:
-            # What it asked votes for is its log no more, and who votes may have changed.
+            # Abandon the campaign, because the log and possibly the voters have changed.
             self._become_follower(self.term)
         self._commit(last_index)
 
     def read(self, token: int) -> None:
-        """Asks for a linearizable read; `Ready.reads` answers with the same token.
+        """Request a linearizable read. The result appears in `Ready.reads` with the same token.
 
-        Tokens rise from call to call. Reads lost with their leader are answered with None. One
-        whose request or reply the network lost is answered with the next one that gets through:
-        the caller asks again after a while.
+        Tokens must increase. If the leader is lost, the read index is None. If the network loses
+        the request or the reply, the next reply confirms this read too, so the caller should
+        request another read after a delay.
         """
         if self.leadership is not None:
             self.leadership.read(Reader(None, token))
         elif self.leader is not None:
-            self._send(self.leader, ReadRequest(self.term, self._asked_reads.ask(token)))
+            self._send(self.leader, ReadRequest(self.term, self._forwarded_reads.ask(token)))
         else:
             self._reads.append(ConfirmedRead(token, None))
 
     def unreachable(self, peer: MemberId) -> None:
-        """The connection to `peer` broke. A lost leader is not waited for any longer.
+        """Handle a broken connection. If `peer` is the leader, shorten the election timeout.
 
-        Only a hint: it shortens this member's own election timeout, and every other member that
-        still hears the leader refuses the pre-vote.
+        This is only a hint, because members that still receive heartbeats refuse the pre-vote.
         """
         if peer == self.leader and self.leadership is None:
             self._lost_leader = peer
-            self._election_timer.doubt(self._now_us)
+            self._election_timer.leader_disconnected(self._now_us)
 
     def raise_alarm(self, text: str) -> None:
-        """Chains contradict each other, or one itself: take no further part, keep what there is."""
+        """Raise the CORRUPT alarm and stop participating in Raft, keeping all local data."""
         self._become_follower(self.term)
         self.alarm = f"CORRUPT: {text}"
 
     def saved(self, save: Save) -> None:
-        """`save` is durable. Messages that depended on it are in the next `ready`."""
+        """Report that `save` is durable. The next `ready` has the messages that depended on it."""
         self._send_after_save.saved(save)
         self.log.mark_saved(save.blocks)
         self._advance_commit()
         self._release_messages()
 
     def note_room(self, *, is_disk_full: bool) -> None:
-        """The disk was looked at: whether users' transactions must not be taken any more.
+        """Record the result of a disk check, and allow held-back blocks to be saved again.
 
-        What is sealed may find room all the same, for that margin is left.
+        A disk counts as full while a margin is left, so blocks that are already sealed may still
+        fit.
         """
         self.is_disk_full = is_disk_full
         self._holds_back = False
 
     def refused(self, save: Save) -> None:
-        """The disk had no room for `save`, of which nothing was written.
+        """Report that `save` wrote nothing because the disk is full.
 
-        Its blocks stay in memory, unsaved and so not acknowledged. Those that hold something of
-        users are not tried again until `note_room`. A leader must not forget them to let another
-        one lead: who has saved them may still make them committed, and the ledger would fork.
+        Its blocks stay in memory, unsaved and unacknowledged. User blocks are not retried until
+        `note_room`. A leader must not discard them in order to hand over leadership, because
+        followers that saved them could still commit them, and the ledger would fork.
         """
         self.is_disk_full = self._holds_back = True
         self._send_after_save.refused(save, self._now_us)
-        self.log.take_back()
+        self.log.cancel_save()
 
     def ready(self) -> Ready:
-        """What the caller must do now. It may send the messages at once."""
+        """Return the work that the caller must do now. The messages may be sent immediately."""
         if self.leadership is not None:
             self._messages += self.leadership.messages(self._now_us)
             self._reads += self.leadership.confirmed_reads
@@ -388,7 +384,7 @@ class Raft:
         return Ready(*self.take_urgent(), committed, reads)
 
     def take_urgent(self) -> tuple[tuple[Outgoing, ...], Save | None]:
-        """The messages and the save of `ready`: all that a follower's leader waits for."""
+        """Return only the messages and the save of `ready`, which the leader is waiting for."""
         messages, self._messages = tuple(self._messages), []
         save = self._send_after_save.next_save(
             self.log,
@@ -425,11 +421,11 @@ class Raft:
                 assert_never(message)
 
     def _accept_term(self, source: MemberId, message: RaftMessage) -> bool:
-        """Settles terms (paper §5.1); False where the message needs no handler."""
+        """Apply the term rules (paper §5.1). Return False if the message needs no handler."""
         if message.term < self.term:
-            self._answer_stale(source, message)
+            self._reply_to_stale(source, message)
             return False
-        if disturbs(message) and self._leader_is_alive():
+        if is_disruptive(message) and self._leader_is_alive():
             # "If a server receives a RequestVote request within the minimum election timeout of
             # hearing from a current leader, it does not update its term or grant its vote"
             # (dissertation §4.2.3).
@@ -445,8 +441,8 @@ class Raft:
         self._become_follower(message.term)
         return True
 
-    def _answer_stale(self, source: MemberId, message: RaftMessage) -> None:
-        """A member of an older term learns ours, so that it is not stuck (paper §5.1)."""
+    def _reply_to_stale(self, source: MemberId, message: RaftMessage) -> None:
+        """Reply to a request from an older term, so that its sender catches up (paper §5.1)."""
         match message:
             case PreVoteRequest():
                 self._send(source, PreVoteReply(term=self.term, granted=False))
@@ -464,17 +460,17 @@ class Raft:
         return self.leader is not None and self._election_timer.trusts_leader(self._now_us)
 
     def _knows(self, source: MemberId) -> bool:
-        """Whether `source` is a member as far as this log tells, or was until a moment ago."""
+        """Return True if `source` is in the latest or the committed membership."""
         roster = self.log.roster
         return source in roster.latest.keys or source in roster.at(self.log.commit_index).keys
 
     # Elections
 
     def _campaign(self) -> None:
-        """The election timeout ran out: ask for pre-votes (paper §5.2, dissertation §9.6).
+        """Request pre-votes after an election timeout (paper §5.2, dissertation §9.6).
 
-        A candidate whose own vote is not durable yet has a slow disk, not a lost election. Who may
-        not lead asks nobody, but has lost its leader all the same.
+        A candidate whose own vote is not durable yet keeps waiting, because its disk is slow and
+        the election is not lost. A member that may not campaign only forgets its leader.
         """
         is_voting = self.role is Role.CANDIDATE and not self._is_durable
         if self._save_is_slow() or is_voting:
@@ -490,21 +486,22 @@ class Raft:
         self._on_pre_vote_reply(self.member, PreVoteReply(self.term + 1, granted=True))
 
     def _may_campaign(self) -> bool:
-        """Whether this member may be the one that the others need.
+        """Return True if this member may start an election.
 
         "A server that is not part of its own latest configuration … should still start new
-        elections" until the new one is committed (dissertation §4.2.2). So should a learner, after
-        a long time without a leader: it may have the longest log, and a voter may need its vote,
-        by a promotion that the learner's own log does not hold. Else both would wait for ever.
+        elections" until that configuration is committed (dissertation §4.2.2). A learner also
+        campaigns after a long time without a leader. It may have the longest log, while a voter
+        needs its vote because of a promotion that the learner has not received. Both would
+        otherwise wait forever.
         """
         return self._may_vote() or (
             self.member in self.log.roster.latest.keys
-            and self._election_timer.lost_for_us(self._now_us)
+            and self._election_timer.leaderless_us(self._now_us)
             >= LEARNER_TIMEOUT_FACTOR * self.config.election_max_us
         )
 
     def _may_vote(self) -> bool:
-        """Whether this member is a voter, or one whose removal is not committed."""
+        """Return True if this member is a voter, or was a voter and its removal is uncommitted."""
         roster = self.log.roster
         if roster.latest_index <= self.log.commit_index or self.member in roster.latest.keys:
             return self.member in self.voters
@@ -512,14 +509,14 @@ class Raft:
         return is_elector and self.member in roster.at(roster.latest_index - 1).voters
 
     def _on_timeout_now(self, source: MemberId) -> None:
-        """The leader transfers its leadership to this member, which needs no pre-vote (§3.10)."""
+        """Campaign without a pre-vote for a leadership transfer (dissertation §3.10)."""
         if source != self.leader or not self._may_vote() or self._save_is_slow():
             self.dropped["untimely handover"] += 1
             return
         self._become_candidate(transfer=True)
 
     def _on_pre_vote_request(self, source: MemberId, request: PreVoteRequest) -> None:
-        # A term out of reach is refused here too: the vote in it would be.
+        # Refuse an implausibly high term, because the real vote would be refused too.
         is_later = later_term(self.term, request.term) > self.term
         if is_later and self._is_up_to_date(request):
             self._send(source, PreVoteReply(term=request.term, granted=True))
@@ -528,7 +525,7 @@ class Raft:
 
     def _on_pre_vote_reply(self, source: MemberId, reply: PreVoteReply) -> None:
         if source == self._lost_leader:
-            self._lost_leader = None  # it is back, and its vote may be the one that decides
+            self._lost_leader = None  # it is reachable again, and its vote may be decisive
         if self.role is not Role.PRE_CANDIDATE:
             return
         if not reply.granted or reply.term == self.term + 1:
@@ -539,12 +536,12 @@ class Raft:
             self._become_follower(self.term)
 
     def _on_vote_request(self, source: MemberId, request: VoteRequest) -> None:
-        """Votes once a term, first come, first served, for a log as up to date as its own.
+        """Grant at most one vote per term, to a candidate whose log is at least as up to date.
 
         "Each server will vote for at most one candidate in a given term, on a
-        first-come-first-served basis" (paper §5.2); the restriction is §5.4.1's.
+        first-come-first-served basis" (paper §5.2). The log comparison is from §5.4.1.
         """
-        self._clocks.heard(source, request.wall_us, self._now_us)
+        self._clocks.record(source, request.wall_us, self._now_us)
         granted = self.vote in {None, source} and self._is_up_to_date(request)
         if granted:
             self.vote = source
@@ -552,7 +549,7 @@ class Raft:
         self._send(source, self._vote_reply(granted=granted))
 
     def _on_vote_reply(self, source: MemberId, reply: VoteReply) -> None:
-        self._clocks.heard(source, reply.wall_us, self._now_us)
+        self._clocks.record(source, reply.wall_us, self._now_us)
         if self.role is not Role.CANDIDATE:
             return
         self._poll.count(source, granted=reply.granted)
@@ -560,25 +557,25 @@ class Raft:
             self._become_leader()
         elif self._poll.is_lost:
             self._become_follower(self.term)
-            # The pre-vote told that this log can win: the vote was split.
+            # The pre-vote showed that this log can win, so the vote was split.
             self._election_timer.retry(self._now_us)
 
     def _is_up_to_date(self, request: PreVoteRequest | VoteRequest) -> bool:
-        """The later last term wins, then the longer log (paper §5.4.1)."""
+        """Compare logs by last term and then by length (paper §5.4.1)."""
         ours = (self.log.last_term, self.log.last_index)
         return (request.last_term, request.last_index) >= ours
 
     # Roles
 
     def _become_follower(self, term: int, leader: MemberId | None = None) -> None:
-        assert term >= self.term, "terms never fall"
+        assert term >= self.term, "terms never decrease"
         if term > self.term:
             self.term = term
             self.vote = None
         self.role = Role.FOLLOWER
         self._lose_reads()
         if self.leadership is not None:
-            self._election_timer.begin_anew(self._now_us)
+            self._election_timer.stepped_down(self._now_us)
         self.leadership = None
         self.leader = leader
         if leader is not None:
@@ -594,8 +591,8 @@ class Raft:
         self._election_timer.rest(self._now_us)
 
     def _become_candidate(self, *, transfer: bool = False) -> None:
-        """Follows a won pre-vote, or the leader's own wish."""
-        assert (self.role is Role.FOLLOWER) == transfer, "only a leader's wish skips the pre-vote"
+        """Start an election after a successful pre-vote or for a leadership transfer."""
+        assert (self.role is Role.FOLLOWER) == transfer, "only a transfer skips the pre-vote"
         assert self.role is not Role.LEADER, "a leader does not campaign"
         self._lose_reads()
         self.leader = None
@@ -613,7 +610,7 @@ class Raft:
         self._send(self.member, self._vote_reply(granted=True))
 
     def _become_leader(self) -> None:
-        assert self.role is Role.CANDIDATE, "a leader is elected"
+        assert self.role is Role.CANDIDATE, "only a candidate becomes leader"
         assert self.vote == self.member, "a leader voted for itself"
         self.role = Role.LEADER
         self.leader = self.member
@@ -624,25 +621,29 @@ class Raft:
             config=self.config,
             now_us=self._now_us,
         )
-        # A block of the new term at once, so that older ones can be committed (paper §5.4.2, §8).
+        # Seal a no-op block, so that blocks of older terms can be committed (paper §5.4.2, §8).
         self.propose(())
 
     def _follow(self, source: MemberId) -> bool:
-        """Contact from the leader of this term; False where the term has another leader already.
+        """Accept `source` as the leader. Return False if this term already has another leader.
 
-        Election Safety (paper §5.2) allows one leader a term: whoever claims to be a second one
-        lies, and is not believed.
+        Election Safety (paper §5.2) allows one leader per term, so a second claim is ignored as
+        faulty.
         """
         if self.leader not in {None, source}:
             self.dropped["second leader of a term"] += 1
             return False
         if self.role is not Role.FOLLOWER or self.leader is None:
             self._become_follower(self.term, leader=source)
-        self._election_timer.heard(self._now_us)
+        self._election_timer.record_contact(self._now_us)
         return True
 
-    def _goes_on_leading(self, leadership: Leadership) -> bool:
-        """Steps down without a quorum (dissertation §6.2), or transfers when the disk stalls."""
+    def _keeps_leadership(self, leadership: Leadership) -> bool:
+        """Return True if this member stays the leader.
+
+        It steps down without a quorum (dissertation §6.2) and transfers leadership if its disk
+        stalls.
+        """
         now_us = self._now_us
         saving_us = self._send_after_save.saving_us(now_us)
         if not leadership.in_contact(now_us=now_us, within_us=self.config.election_max_us):
@@ -653,14 +654,14 @@ class Raft:
         return self.leadership is leadership
 
     def _transfer_leadership_at_once(self, leadership: Leadership) -> None:
-        """Steps down, and has the closest follower campaign at once, if one is in contact."""
+        """Step down and ask the best reachable follower, if any, to campaign immediately."""
         successor = leadership.successor(self._now_us)
         if successor is not None:
             self._messages.append(Outgoing(successor, TimeoutNow(self.term)))
         self._become_follower(self.term)
 
     def _lose_reads(self) -> None:
-        tokens = self._asked_reads.lose()
+        tokens = self._forwarded_reads.lose()
         if self.leadership is not None:
             lost = self.leadership.lost_readers()
             tokens += [reader.token for reader in lost if reader.source is None]
@@ -687,7 +688,7 @@ class Raft:
         if not self._follow(source):
             return
         if heartbeat.commit_index > self.log.last_index:
-            self.raise_alarm("this member acknowledged blocks that it does not hold any more")
+            self.raise_alarm("this member has lost blocks that it acknowledged")
             return
         self._commit(heartbeat.commit_index)
         self.fetch_through = max(self.fetch_through, heartbeat.fetch_through)
@@ -697,11 +698,11 @@ class Raft:
     # Leaders
 
     def _on_follower_message(self, source: MemberId, message: FollowerMessage) -> None:
-        """Takes a follower's message to its leader; ignores it if this member leads no longer."""
+        """Handle a follower's message, or ignore it if this member is no longer the leader."""
         if self.leadership is not None and source in self.leadership.followers:
             self.leadership.step(source, message, self._now_us)
             if isinstance(message, HeartbeatReply):
-                self._clocks.heard(source, message.wall_us, self._now_us)
+                self._clocks.record(source, message.wall_us, self._now_us)
             elif isinstance(message, AppendReply):
                 self._advance_commit()
 
@@ -717,28 +718,28 @@ class Raft:
         if self.member in self.voters or log.roster.latest_index > log.commit_index:
             return
         if log.term_at(log.commit_index) == self.term:
-            # "The leader … steps down … once C_new is committed" (dissertation §4.2.2), and one
-            # that only learns once a voter can lead in its place.
+            # "The leader … steps down … once C_new is committed" (dissertation §4.2.2). A learner
+            # that was elected steps down as soon as a voter can take over.
             self._transfer_leadership_at_once(self.leadership)
 
     def _check_leadership(self, leadership: Leadership) -> None:
-        """The checks that a leader makes with each heartbeat."""
-        if not self._goes_on_leading(leadership):
+        """Run the leader's periodic checks, once per heartbeat."""
+        if not self._keeps_leadership(leadership):
             return
         if leadership.transfer is not None and self._now_us >= leadership.transfer.deadline_us:
             leadership.transfer = None
         if self.is_disk_full and leadership.transfer is None:
-            leadership.transfer_to_room(self._now_us)
+            leadership.transfer_to_voter_with_space(self._now_us)
         self._promote(leadership)
 
     def _promote(self, leadership: Leadership) -> None:
-        """A learner that has come near votes from now on, as soon as a change may be made."""
+        """Promote a learner that has caught up, if a membership change is allowed now."""
         promotion = leadership.promotion(self._now_us)
         if promotion is not None:
             self.change_membership(promotion)
 
     def _on_read_reply(self, reply: ReadReply) -> None:
-        confirmed = self._asked_reads.answered(reply.token)
+        confirmed = self._forwarded_reads.answered(reply.token)
         self._reads += [ConfirmedRead(token, reply.read_index) for token in confirmed]
 
     # Sending
@@ -761,7 +762,7 @@ class Raft:
         )
 
     def _send(self, target: MemberId, message: RaftMessage, match_index: int = 0) -> None:
-        """Sends now, or once the term, the vote and the blocks through `match_index` are saved."""
+        """Send a message once the term, the vote and the blocks up to `match_index` are saved."""
         self._send_after_save.add(Outgoing(target, message), match_index)
         self._release_messages()
 
@@ -771,8 +772,8 @@ class Raft:
             if outgoing.target != self.member:
                 self._messages.append(outgoing)
                 continue
-            assert isinstance(outgoing.message, VoteReply), "a member tells itself its own vote"
-            # That took its time on the disk: the answers of the others have theirs.
+            assert isinstance(outgoing.message, VoteReply), "a member sends itself only its vote"
+            # Saving the vote used part of the timeout, so give the other voters a full timeout.
             self._election_timer.rest(self._now_us)
             self._on_vote_reply(self.member, outgoing.message)
 

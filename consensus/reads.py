@@ -1,32 +1,32 @@
-"""The linearizable reads that a follower has asked its leader for (ReadIndex, dissertation §6.4).
+"""Tracks a follower's pending ReadIndex requests to its leader (dissertation §6.4).
 
-Relies on nothing. The tokens sent to the leader are counted from a new base at each start, so that
-a late reply to a read from before a restart answers no read from after it. The leader confirms
-reads in `consensus.leadership`, and `node.member.reads` answers the clients.
+Tokens sent to the leader are offset by a new base at each start, so that a late reply from before a
+restart cannot confirm a newer read. The leader confirms reads in `consensus.leadership`, and
+`node.member.reads` responds to the clients.
 """
 
 from __future__ import annotations
 
 
-class AskedReads:
-    """Reads under way to the leader, by the caller's tokens, which rise from call to call."""
+class ForwardedReads:
+    """The reads that await the leader's reply, identified by the caller's increasing tokens."""
 
     def __init__(self, base: int) -> None:
-        """`base` must not repeat itself from one start of the member to the next."""
+        """`base` must be different at every start of the member."""
         self._base = base
         self._tokens: list[int] = []
 
     def ask(self, token: int) -> int:
-        """Notes a read; the token to send for it."""
-        assert not self._tokens or token > self._tokens[-1], "tokens rise from call to call"
+        """Register a read and return the token to send to the leader."""
+        assert not self._tokens or token > self._tokens[-1], "read tokens must increase"
         self._tokens.append(token)
         return self._base + token
 
     def answered(self, sent_token: int) -> list[int]:
-        """The reads that a reply answers.
+        """Remove and return the tokens of the reads that a reply confirms.
 
-        A read index confirmed for a later request holds for the earlier ones as well, so one whose
-        request or reply was lost is answered with the next that gets through.
+        A read index confirmed for a later request is also valid for earlier requests, so the next
+        reply confirms any read whose own request or reply was lost.
         """
         token = sent_token - self._base
         if token not in self._tokens:
@@ -36,6 +36,6 @@ class AskedReads:
         return confirmed
 
     def lose(self) -> list[int]:
-        """Gives all of them up."""
+        """Remove and return the tokens of all pending reads."""
         lost, self._tokens = self._tokens, []
         return lost

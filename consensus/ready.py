@@ -1,9 +1,8 @@
-"""The output of the core: what its caller must save, send and apply, and which reads are confirmed.
+"""The Raft core's output: messages to send, state to save, blocks to apply and confirmed reads.
 
-The core sends no vote, term or acknowledgement before the state that it promises is on disk (Raft
-paper, figure 2: "updated on stable storage before responding to RPCs"). So the caller may send
-every message of a `Ready` at once: the core keeps messages that depend on a save to itself until
-the caller reports, by `saved(save)`, that it is durable.
+Terms, votes and acknowledgements must be "updated on stable storage before responding to RPCs"
+(Raft paper, figure 2). The core holds such messages back until the caller reports `saved(save)`, so
+the caller may send every message in a `Ready` immediately.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import MemberId, RaftMessage
 
 NEVER_US: Final = 1 << 62
-"""The time of what is not due at all."""
+"""The deadline of an event that is not scheduled."""
 
 
 @unique
@@ -33,7 +32,7 @@ class Role(StrEnum):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a member must never forget: its term and vote. `commit_index` is a hint for restarts."""
+    """The term and vote, which must survive a crash. `commit_index` is a hint for restarts."""
 
     term: int = 0
     vote: bytes | None = None
@@ -41,7 +40,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class Outgoing(NamedTuple):
-    """A message and the member it is for."""
+    """A message and its recipient."""
 
     target: MemberId
     message: RaftMessage
@@ -49,7 +48,7 @@ class Outgoing(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Save:
-    """One durable write: first truncate, then append `blocks`, and set the hard state."""
+    """One atomic durable write: truncate, append `blocks` and set the hard state."""
 
     hard_state: HardState
     truncate_from: int | None
@@ -57,9 +56,9 @@ class Save:
 
 
 class ConfirmedRead(NamedTuple):
-    """A read asked for with `token` may be answered once `read_index` is applied.
+    """The read with `token` may be served once `read_index` is applied.
 
-    `read_index` is None where the read was lost with its leader: ask again.
+    If `read_index` is None, the read failed because there is no leader, and the caller must retry.
     """
 
     token: int
@@ -67,10 +66,10 @@ class ConfirmedRead(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """Everything that must happen now, in the order of its fields.
+    """The work that the caller must do now, in field order.
 
-    `committed` are the blocks newly known to be committed, in order. `save` is at most one: the
-    core gives the next only after `saved`.
+    `committed` holds the newly committed blocks in order. The core issues the next `save` only
+    after the previous save has completed.
     """
 
     messages: tuple[Outgoing, ...]
@@ -79,5 +78,5 @@ class Ready(NamedTuple):
     reads: tuple[ConfirmedRead, ...]
 
     def __bool__(self) -> bool:
-        """Whether there is anything to do."""
+        """Return True if there is any work to do."""
         return bool(self.messages or self.save or self.committed or self.reads)

@@ -1,9 +1,9 @@
-"""Holds Raft messages back until the term, vote and blocks they depend on are on disk.
+"""Holds Raft messages back until the term, vote and blocks that they depend on are on disk.
 
-A message depends on the term and vote it was made in, and on the blocks it acknowledges. It is sent
-once all of these are durable ("updated on stable storage before responding to RPCs", paper, figure
-2), and dropped if the term has changed by then. `SendAfterSave` also decides what to save next; at
-most one save is under way. Relies on the terms of messages, and on the log for unsaved blocks.
+A message depends on the term and vote at its creation and on the blocks that it acknowledges. It is
+sent once all of these are durable ("updated on stable storage before responding to RPCs", paper,
+figure 2), and dropped if the term has changed by then. `SendAfterSave` also decides what to save
+next. At most one save is in flight.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 NO_PAUSE: Final = 0
 REFUSED_PAUSE_US: Final = 1_000_000
-"""The wait before a save is tried again for which not even the disk's reserve had room."""
+"""Delay before retrying a save that did not fit even into the reserved disk space."""
 
 
 class SendAfterSave:
-    """The durable hard state, the save under way, and the messages that are held back."""
+    """Tracks the durable hard state, the save in flight and the held-back messages."""
 
     def __init__(self, durable: HardState) -> None:
         """`durable` is the hard state that was read from the disk."""
@@ -39,10 +39,10 @@ class SendAfterSave:
     def next_save(
         self, log: Log, *, term: int, vote: MemberId | None, now_us: int, holds_back: bool
     ) -> Save | None:
-        """The save to start now; None while one is under way, or if everything is durable.
+        """Return the next save, or None if a save is in flight or nothing can be saved now.
 
-        With `holds_back`, a save has only what may use the disk's reserve (`may_use_reserve`):
-        first term and vote alone, and the next one the blocks up to the last that has no users'
+        With `holds_back`, only data that may use the disk reserve is saved (`may_use_reserve`):
+        first the term and vote alone, then the blocks up to the last block without user
         transactions.
         """
         if now_us >= self._retry_votes_at_us:
@@ -57,11 +57,11 @@ class SendAfterSave:
             return None
         through = log.last_index
         if holds_back:
-            through = log.last_of_cluster if is_hard_state_durable else 0
+            through = log.last_unsaved_internal_index if is_hard_state_durable else 0
         if is_hard_state_durable and not log.has_unsaved(through):
             return None
         truncate_from, blocks = log.take_save(through)
-        # The saved commit index never names a block that this save does not make durable.
+        # The saved commit index must not exceed the blocks that this save makes durable.
         last_index = blocks[-1].index if blocks else log.saved_index
         hard_state = HardState(term, vote, min(log.commit_index, last_index))
         self._save = Save(hard_state, truncate_from, blocks)
@@ -69,14 +69,14 @@ class SendAfterSave:
         return self._save
 
     def saved(self, save: Save) -> None:
-        """`save` is durable."""
-        assert save is self._save, "saves end in the order they were given"
+        """Record that `save` is durable."""
+        assert save is self._save, "only the save in flight can complete"
         self._save = None
         self.durable = save.hard_state
 
     def refused(self, save: Save, now_us: int) -> None:
-        """The disk had no room for `save`: the messages that depend on it stay held back."""
-        assert save is self._save, "saves end in the order they were given"
+        """Record that `save` failed on a full disk. Its dependent messages stay held back."""
+        assert save is self._save, "only the save in flight can complete"
         self._save = None
         if may_use_reserve(save.blocks):
             self._retry_blocks_at_us = now_us + REFUSED_PAUSE_US
@@ -85,7 +85,7 @@ class SendAfterSave:
 
     @property
     def resume_us(self) -> int:
-        """When `next_save` may try a refused save again; never if none was refused."""
+        """The time at which a refused save may be retried, or `NEVER_US` if none was refused."""
         return min(self._retry_votes_at_us or NEVER_US, self._retry_blocks_at_us or NEVER_US)
 
     @property
@@ -94,14 +94,15 @@ class SendAfterSave:
         return None if self._save is None else self._save_started_us
 
     def saving_us(self, now_us: int) -> int:
-        """How long the present save has taken so far; 0 if none is under way."""
+        """Return the elapsed time of the save in flight, or 0 if there is none."""
         return 0 if self._save is None else now_us - self._save_started_us
 
     def add(self, outgoing: Outgoing, match_index: int) -> None:
-        """Holds back a message that acknowledges the blocks through `match_index`.
+        """Hold back a message until the blocks up to `match_index` are saved.
 
-        A heartbeat reply replaces the earlier one to the same member, and an acknowledgement
-        replaces an identical one: they would pile up while a save stalls or the disk is full.
+        A heartbeat reply replaces the previous reply to the same member, and an acknowledgement
+        replaces an identical one. They would otherwise pile up while a save stalls or the disk is
+        full.
         """
         if isinstance(outgoing.message, HeartbeatReply):
             self._waiting = [kept for kept in self._waiting if not _is_reply_to(outgoing, kept[0])]
@@ -110,11 +111,11 @@ class SendAfterSave:
         self._waiting.append((outgoing, match_index))
 
     def is_hard_state_durable(self, term: int, vote: MemberId | None) -> bool:
-        """Whether the present term and vote are durable."""
+        """Return True if `term` and `vote` are durable."""
         return (self.durable.term, self.durable.vote) == (term, vote)
 
     def release(self, term: int, vote: MemberId | None, saved_index: int) -> list[Outgoing]:
-        """The messages to send now, in order. Those of an earlier term are dropped."""
+        """Return the messages that may be sent now, in order. Drop messages of earlier terms."""
         if not self.is_hard_state_durable(term, vote):
             return []
         waiting, self._waiting = self._waiting, []
@@ -134,9 +135,9 @@ def _is_reply_to(news: Outgoing, kept: Outgoing) -> bool:
 
 
 def _is_current(message: RaftMessage, term: int) -> bool:
-    """Whether a message still counts in `term`.
+    """Return True if `message` is still valid in `term`.
 
-    Requests for a pre-vote, and pre-votes that are granted, name a later term, all others this one.
+    Pre-vote requests and granted pre-votes carry a later term. All other messages carry `term`.
     """
     granted = isinstance(message, PreVoteReply) and message.granted
     if granted or isinstance(message, PreVoteRequest):

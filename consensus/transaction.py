@@ -1,9 +1,9 @@
-"""Transactions: their canonical bytes, which are hashed, and the rules they must obey.
+"""Transactions: their canonical encoding, which is hashed, and their validation rules.
 
-Canonical msgpack: arrays for records, the shortest form of every number and length, 64-bit floats,
-and map keys in ascending order of their UTF-8 bytes (which is the order of their Unicode code
-points). A transaction's bytes are made by the node that accepts it and are never made again. Relies
-on msgspec alone, so that a client has them without all that blocks need.
+Canonical msgpack uses arrays for records, the shortest form of every integer and length, 64-bit
+floats, and map keys sorted by their UTF-8 bytes (the order of Unicode code points). The node that
+accepts a transaction encodes it, and it is never re-encoded. This module needs only msgspec, so
+clients can import it without the dependencies of blocks.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from bitnexus.consensus.payload import (
     InvalidTransactionError,
     check_payload,
     encode_payload,
-    text_fault,
+    text_error,
 )
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ _TransactionId = Annotated[
 
 
 class Transaction(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One record of one user. `payload` is the canonical msgpack of the payload, not decoded."""
+    """One user's ledger record. `payload` is the undecoded canonical msgpack of the payload."""
 
     id: _TransactionId
     user_id: str
@@ -44,16 +44,16 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     payload: msgspec.Raw
 
 
-# Built once: a decoder compiles its type when it is made.
+# Created once, because a decoder compiles its type on construction.
 _TRANSACTION_DECODER = msgspec.msgpack.Decoder(Transaction)
 
 
 def encode_transaction(*, transaction_id: bytes, user_id: str, kind: str, payload: object) -> bytes:
     """Return the canonical bytes of a transaction: msgpack `[id, user_id, kind, payload]`.
 
-    A payload is made of dict with str keys, list, str, int, float, bool and None, and is recorded
-    exactly as it was given or not at all: a tuple, which would be read back as a list, is refused.
-    Raises InvalidTransactionError naming the field. Reserved kinds are not refused here.
+    A payload consists of dict with str keys, list, str, int, float, bool and None. Values that
+    would not round-trip are rejected, such as a tuple, which would be decoded as a list. Raises
+    InvalidTransactionError with the field's path. Reserved kinds are not rejected here.
     """
     if type(transaction_id) is not bytes or len(transaction_id) != TRANSACTION_ID_BYTES:
         raise InvalidTransactionError("id", f"must be {TRANSACTION_ID_BYTES} bytes")
@@ -68,9 +68,9 @@ def encode_transaction(*, transaction_id: bytes, user_id: str, kind: str, payloa
 
 
 def decode_transaction(raw: bytes) -> Transaction:
-    """Decode the structure of a transaction and leave its payload alone.
+    """Decode a transaction's fields, leaving the payload encoded.
 
-    Raises InvalidTransactionError. For bytes that nobody has checked, use `check_transaction`.
+    Raises InvalidTransactionError. Use `check_transaction` for untrusted bytes.
     """
     try:
         return _TRANSACTION_DECODER.decode(raw)
@@ -79,11 +79,10 @@ def decode_transaction(raw: bytes) -> Transaction:
 
 
 def check_transaction(raw: bytes) -> Transaction:
-    """Check bytes from elsewhere against every rule of `encode_transaction`, and decode them.
+    """Validate untrusted bytes against the rules of `encode_transaction`, and decode them.
 
-    The bytes must be the canonical ones: encoded anew they must be the same. That refuses what the
-    decoder forgives, such as duplicate keys, unsorted keys, long forms and 32-bit floats. Raises
-    InvalidTransactionError.
+    Re-encoding must produce the same bytes. This rejects encodings that the decoder accepts, such
+    as duplicate or unsorted keys, long forms and 32-bit floats. Raises InvalidTransactionError.
     """
     if len(raw) > MAX_TRANSACTION_BYTES:
         detail = f"has {len(raw)} bytes; at most {MAX_TRANSACTION_BYTES}"
@@ -99,16 +98,16 @@ def check_transaction(raw: bytes) -> Transaction:
 
 _ID: Final = slice(3, 19)
 _ID_OF: Final = itemgetter(_ID)
-"""A third quicker for many than a loop."""
+"""Used with `map`, this is a third faster than a loop."""
 
 
 def transaction_id(raw: bytes) -> bytes:
-    """Return the id of canonical transaction bytes, which hold it at a fixed offset."""
+    """Return the id of a canonically encoded transaction, which is at a fixed offset."""
     return raw[_ID]
 
 
 def transaction_ids(transactions: Sequence[bytes]) -> list[bytes]:
-    """Return the ids of many, in order."""
+    """Return the ids of canonically encoded transactions, in order."""
     return list(map(_ID_OF, transactions))
 
 
@@ -118,10 +117,10 @@ def _check_text(field: str, text: str, max_bytes: int) -> None:
         raise InvalidTransactionError(field, f"must be text, not {type(text).__name__}")
     if not text:
         raise InvalidTransactionError(field, "must not be empty")
-    fault = text_fault(text)
+    fault = text_error(text)
     if fault is not None:
         raise InvalidTransactionError(field, fault)
-    # No character has more than four bytes, so short text needs no counting.
+    # A character has at most four bytes, so short text need not be encoded.
     if 4 * len(text) > max_bytes and len(text.encode()) > max_bytes:
         raise InvalidTransactionError(field, f"has more than {max_bytes} bytes")
 

@@ -1,14 +1,11 @@
-"""Durable state of one node: the chain and its derived look-ups in LMDB, checkpoints in PostgreSQL.
-
-Relies on `consensus` for the rules of blocks and trees; nothing there imports this package.
-"""
+"""Durable state of one node: the chain and its index on disk, and checkpoints in PostgreSQL."""
 
 import os
 
-# Of numpy no linear algebra is used, for which it would start a thread for each processor.
+# OpenBLAS would start one thread per CPU, and this package uses no linear algebra.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
-if "." not in __name__:  # imported by the name that it had before 0.2, in a checkout
+if "." not in __name__:  # imported under its 0.1 name, in a checkout
     from bitnexus.old_names import adopt
 
     adopt(__name__)

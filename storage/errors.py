@@ -1,8 +1,7 @@
-"""What can go wrong with durable state, one type for each thing a caller treats differently.
+"""Storage exceptions, one class for each failure that callers handle differently.
 
-Each error's text is one line fit for a terminal and names the folder or the block. A programming
-fault of our own (a gap in a save, a truncation of committed blocks) is an AssertionError instead:
-nobody should catch it. Relies on nothing.
+Each message is one line and names the directory or the block. A programming error (a gap in a save,
+a truncation of committed blocks) raises AssertionError instead and must not be caught.
 """
 
 from __future__ import annotations
@@ -16,27 +15,27 @@ if TYPE_CHECKING:
 
 
 class StorageError(PicklableError):
-    """Base of every error of the storage layer."""
+    """Base class of all storage errors."""
 
 
 class StoreMissingError(StorageError):
-    """There is no store in the folder, and nothing was given to make one from."""
+    """The directory contains no store, and the caller did not ask to create one."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(f"{path}: there is no store here")
+        super().__init__(f"{path}: no store found in this directory")
         self.path = path
 
 
 class FormatVersionError(StorageError):
-    """The store was written in another version of the format, and stays as it is."""
+    """The store has an unsupported format version. The store is left unchanged."""
 
     def __init__(self, path: Path, *, found: str, expected: str) -> None:
         if found.isdecimal() and int(found) > int(expected):
-            advice = "a newer program wrote it: use that one"
+            advice = "a newer release wrote it, so use that release"
         else:
-            advice = "its node brings it up to date when it starts, if it is of a known one"
+            advice = "start the node to migrate the store, if its version is supported"
         super().__init__(
-            f"{path}: has format version {found}; this program reads {expected}: {advice}"
+            f"{path}: has format version {found}, but this release reads {expected}; {advice}"
         )
         self.path = path
         self.found = found
@@ -56,7 +55,7 @@ class WrongClusterError(StorageError):
 
 
 class DamagedStoreError(StorageError):
-    """The store as a whole cannot be read: truncated, garbage, or a part is missing."""
+    """The store is unreadable because it is truncated, corrupt or incomplete."""
 
     def __init__(self, path: Path, what: str) -> None:
         super().__init__(f"{path}: damaged: {what}")
@@ -65,7 +64,7 @@ class DamagedStoreError(StorageError):
 
 
 class DamagedBlockError(StorageError):
-    """The block stored at `index` is not the one that was saved; a peer has a good copy."""
+    """The stored copy of block `index` is corrupt. A peer can supply an intact copy."""
 
     def __init__(self, index: int, what: str) -> None:
         super().__init__(f"block {index} is damaged on disk: {what}")
@@ -83,12 +82,12 @@ class BlockNotFoundError(StorageError, LookupError):
 
 
 class NoSpaceError(StorageError):
-    """The disk is nearly full. Nothing was written: the same save may be tried again later."""
+    """The disk is nearly full. Nothing was written, and the save can be retried."""
 
     def __init__(
         self, path: Path, *, free_bytes: int, needed_bytes: int, purpose: str = ""
     ) -> None:
-        text = f"{path}: {free_bytes} bytes are free, {needed_bytes} are needed"
+        text = f"{path}: not enough space: {free_bytes} bytes are free, {needed_bytes} are needed"
         super().__init__(f"{text} {purpose}" if purpose else text)
         self.path = path
         self.free_bytes = free_bytes
@@ -96,7 +95,7 @@ class NoSpaceError(StorageError):
 
 
 class StorageFailedError(StorageError):
-    """The disk or LMDB refused. After a failed write nothing is known: the process must end."""
+    """An I/O or LMDB call failed. After a failed write, the process must exit."""
 
     def __init__(self, path: Path, cause: BaseException) -> None:
         super().__init__(f"{path}: storage failed: {cause}")
@@ -105,7 +104,7 @@ class StorageFailedError(StorageError):
 
 
 class IndexUnusableError(StorageError):
-    """The index is of another cluster or chain, or cannot be read: delete it and rebuild it."""
+    """The index is unreadable or belongs to another chain. Delete and rebuild it."""
 
     def __init__(self, path: Path, why: str) -> None:
         super().__init__(f"{path}: the index must be rebuilt: {why}")
@@ -114,7 +113,7 @@ class IndexUnusableError(StorageError):
 
 
 class IndexMistakenError(StorageError):
-    """The index names a place that holds something else: delete it and rebuild it."""
+    """An index entry points at the wrong transaction. Delete and rebuild the index."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"the index is damaged and must be rebuilt: {what}")
@@ -122,16 +121,16 @@ class IndexMistakenError(StorageError):
 
 
 class ChainMistakenError(StorageError):
-    """The chain itself breaks a rule, so no copy elsewhere is better: for a person to look at."""
+    """The chain violates an invariant. No replica can repair it, so an operator must inspect it."""
 
 
 class DuplicateTransactionError(ChainMistakenError):
-    """One transaction id stands at two places of the chain, which the leader must never seal."""
+    """A transaction id occurs twice in the chain, which a correct leader never causes."""
 
     def __init__(
         self, transaction_id: bytes, *, first: tuple[int, int], second: tuple[int, int]
     ) -> None:
-        """A place is a block's index and a position in that block."""
+        """`first` and `second` are (block index, position in the block)."""
         super().__init__(
             f"transaction {transaction_id.hex()} is at block {first[0]} position"
             f" {first[1]} and at block {second[0]} position {second[1]}"

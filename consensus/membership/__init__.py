@@ -1,1 +1,1 @@
-"""Who the members are, who they were, and how that changes."""
+"""Cluster membership: the members, membership changes and their history."""

@@ -1,11 +1,10 @@
-"""Memberships, and how a block of kind `membership` changes one member.
+"""Memberships and the blocks of kind `membership` that change them.
 
-Such a block holds one transaction and nothing else. Its payload names the change and the member,
-and lists all members after it. So anyone can read from one block who the members are from there on,
-and can check, against the membership before it, that nothing else was changed. Changes are made one
-server at a time (Ongaro's dissertation, §4.1): any two majorities before and after share a voter.
-Joint consensus would change several at once, at the price of two majorities everywhere. Relies on
-the members of `consensus.membership.members` and on blocks.
+Such a block contains exactly one transaction. Its payload names the change and the member, and
+lists the resulting members. One block therefore gives the full membership, and a comparison with
+the previous membership shows that nothing else changed. Changes affect one server at a time
+(Ongaro's dissertation, §4.1), so any old and new majority share a voter. Joint consensus could
+change several servers at once but would need two majorities for every decision.
 """
 
 from __future__ import annotations
@@ -66,23 +65,23 @@ MEMBERSHIP_KIND: Final = "membership"
 
 @unique
 class ChangeKind(StrEnum):
-    """What a change does to one member."""
+    """The type of a membership change."""
 
     ADD = "add"
-    """A new member learns: it is sent all blocks and counts in no majority."""
+    """Add a learner, which receives all blocks but counts in no majority."""
     PROMOTE = "promote"
     """A learner becomes a voter."""
     REMOVE = "remove"
-    """A member is one no longer, and its key never is again."""
+    """Remove a member. Its key can never rejoin."""
     MOVE = "move"
-    """A member has other addresses."""
+    """Change a member's addresses."""
     RECOVER = "recover"
-    """One member goes on alone, without the consent of the others: the lost quorum is given up."""
+    """Force recovery after quorum loss: one member continues alone, without the others' consent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One change. `member` says who the member is after it; for REMOVE, who it was before."""
+    """One membership change. `member` is the member after the change, or the removed member."""
 
     kind: ChangeKind
     member: Member
@@ -90,14 +89,14 @@ class Change:
 
 @dataclass(frozen=True)
 class Membership:
-    """The members at one place of the chain, by name in ascending order."""
+    """The members at one index of the chain, sorted by name."""
 
     members: tuple[Member, ...]
     learners: frozenset[MemberId] = frozenset()
 
     @classmethod
     def of_genesis(cls, genesis: Genesis) -> Membership:
-        """All members of a genesis vote."""
+        """Return the initial membership, in which all members are voters."""
         return cls(genesis.members)
 
     @cached_property
@@ -107,26 +106,18 @@ class Membership:
 
     @cached_property
     def voters(self) -> frozenset[MemberId]:
-        """Those that majorities are made of."""
+        """The ids of the members that count in majorities."""
         return self.keys - self.learners
 
     def named(self, name: str) -> Member:
-        """The member of that name.
-
-        Raises:
-            ChangeError: there is none.
-        """
+        """Return the member called `name`. Raises ChangeError if there is none."""
         for member in self.members:
             if member.name == name:
                 return member
         raise ChangeError(ChangeRefusal.UNKNOWN_MEMBER, f"{name} is not a member")
 
     def after(self, change: Change) -> Membership:
-        """The membership once `change` is made.
-
-        Raises:
-            ChangeError: it makes no sense here.
-        """
+        """Return the membership that results from `change`. Raises ChangeError if it is invalid."""
         match change.kind:
             case ChangeKind.ADD:
                 return self._with(change.member, self.learners | {change.member.public_key})
@@ -154,7 +145,7 @@ class Membership:
 
     def _promoted(self, member: Member) -> Membership:
         if member.public_key not in self.learners:
-            raise ChangeError(ChangeRefusal.INVALID, f"{member.name} votes already")
+            raise ChangeError(ChangeRefusal.INVALID, f"{member.name} is already a voter")
         return Membership(self.members, self.learners - {member.public_key})
 
     def _without(self, member: Member) -> Membership:
@@ -167,7 +158,7 @@ class Membership:
     def _moved(self, member: Member) -> Membership:
         before = self.named(member.name)
         if before == member or before.public_key != member.public_key:
-            detail = f"{member.name}: a move changes addresses and nothing else"
+            detail = f"{member.name}: a move must change an address and keep the key"
             raise ChangeError(ChangeRefusal.INVALID, detail)
         rest = (other for other in self.members if other != before)
         return _checked(Membership(_ordered((*rest, member)), self.learners))
@@ -175,14 +166,14 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class RecordedChange:
-    """What a block of kind `membership` says."""
+    """The content of a `membership` block: the change and the resulting membership."""
 
     change: Change
     membership: Membership
 
 
 class _MemberDocument(msgspec.Struct, forbid_unknown_fields=True):
-    """A member in the payload; the key in hex, the role `voter` or `learner`."""
+    """A member in the payload, with its key in hex and the role `voter` or `learner`."""
 
     name: str
     public_key: str
@@ -200,7 +191,7 @@ class _ChangeDocument(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def change_transaction(change: Change, before: Membership, *, change_id: bytes) -> bytes:
-    """The transaction that records `change`; raises ChangeError where it makes no sense."""
+    """Encode the transaction that records `change`. Raises ChangeError if it is invalid."""
     after = before.after(change)
     described = before if change.kind is ChangeKind.REMOVE else after
     payload = {
@@ -217,16 +208,16 @@ def change_transaction(change: Change, before: Membership, *, change_id: bytes) 
 
 
 def holds_change(block: Block) -> bool:
-    """Whether a block is one of those that change the membership."""
+    """Return True if `block` is a membership-change block."""
     if len(block.transactions) != 1 or block.index == 0:
         return False
     return block.transactions[0].startswith(_MARK, _MARK_OFFSET)
 
 
 def hides_change(block: Block) -> bool:
-    """Whether a block of which `holds_change` is false has a transaction of that kind all the same.
+    """Return True if a block that fails `holds_change` has a `membership` transaction anyway.
 
-    The bytes are looked through as a whole first: what is not there need not be decoded.
+    A substring search of the body avoids decoding in the common case.
     """
     if _KIND not in block.body:
         return False
@@ -234,9 +225,9 @@ def hides_change(block: Block) -> bool:
 
 
 def recorded_change(block: Block) -> RecordedChange:
-    """What a block says of which `holds_change` is true; raises InvalidBlockError.
+    """Decode a membership-change block. Raises InvalidBlockError.
 
-    Whether the change follows from the membership before it is for `check_change` to say.
+    `check_change` verifies the change against the previous membership.
     """
     try:
         transaction = check_transaction(block.transactions[0])
@@ -252,9 +243,9 @@ def recorded_change(block: Block) -> RecordedChange:
 
 
 def check_change(block: Block, recorded: RecordedChange, before: Membership) -> None:
-    """Check that a block records one lawful change of `before`; raises InvalidBlockError.
+    """Raise InvalidBlockError unless the block records exactly one valid change to `before`.
 
-    The bytes must be those that `change_transaction` makes, so that a change has one spelling.
+    The bytes must equal the output of `change_transaction`, so each change has only one encoding.
     """
     try:
         expected = change_transaction(
@@ -263,20 +254,21 @@ def check_change(block: Block, recorded: RecordedChange, before: Membership) -> 
     except ChangeError as error:
         raise InvalidBlockError(Rule.MEMBERSHIP, error.detail) from None
     if block.transactions[0] != expected:
-        raise InvalidBlockError(Rule.MEMBERSHIP, "not what its own change makes of the members")
+        raise InvalidBlockError(Rule.MEMBERSHIP, "the member list does not match the change")
 
 
 def is_of_cluster(block: Block) -> bool:
-    """Whether a block holds nothing of users: a new leader's first one, or a change."""
+    """Return True for a block without user transactions: a leader's no-op block or a change."""
     return not block.transactions or holds_change(block)
 
 
 def may_use_reserve(blocks: Sequence[Block]) -> bool:
-    """Whether a save of these blocks, the next ones, may use what a disk has in reserve.
+    """Return True if a save of `blocks` may use the reserved disk space.
 
-    Votes alone may, and blocks through one that holds nothing of users: without that there would be
-    no leader to read from, and no way to replace the member whose disk is full. A chain has no
-    gaps, so it takes those before it along, no more than a leader has in flight.
+    That applies to a save without blocks and to a save that ends with a block without user
+    transactions. Otherwise a full cluster could not elect a leader to serve reads or replace a full
+    member. The preceding blocks are included because a chain has no gaps, and the leader's
+    in-flight window bounds their size.
     """
     return not blocks or is_of_cluster(blocks[-1])
 
@@ -284,13 +276,13 @@ def may_use_reserve(blocks: Sequence[Block]) -> bool:
 _KIND: Final = msgspec.msgpack.encode(MEMBERSHIP_KIND)
 _MARK: Final = msgspec.msgpack.encode(CLUSTER_USER_ID) + _KIND
 _MARK_OFFSET: Final = 3 + TRANSACTION_ID_BYTES
-"""User and kind follow the id, which follows the heads of the array and of the id."""
+"""Offset of the user id, after the array header, the id's header and the id."""
 _VOTER: Final = "voter"
 _LEARNER: Final = "learner"
 
 
 def _has_that_kind(raw: bytes) -> bool:
-    """What is no transaction at all is none of that kind either."""
+    """Return True if `raw` decodes as a transaction of kind `membership`."""
     try:
         return decode_transaction(raw).kind == MEMBERSHIP_KIND
     except InvalidTransactionError:
@@ -298,7 +290,7 @@ def _has_that_kind(raw: bytes) -> bool:
 
 
 def _checked(membership: Membership) -> Membership:
-    """A membership whose members have been checked; raises ChangeError."""
+    """Validate the members and return `membership`. Raises ChangeError."""
     try:
         check_members(membership.members)
     except GenesisError as error:
@@ -323,7 +315,7 @@ def _to_document(member: Member, membership: Membership) -> dict[str, object]:
 def _from_document(document: _MemberDocument) -> Member:
     public_key = bytes.fromhex(document.public_key)
     if len(public_key) != HASH_BYTES:
-        raise ValueError(f"{document.name}: a public key has {HASH_BYTES} bytes")
+        raise ValueError(f"{document.name}: a public key must have {HASH_BYTES} bytes")
     return Member(document.name, public_key, document.peer, document.http)
 
 

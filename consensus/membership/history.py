@@ -1,8 +1,8 @@
-"""The memberships of one chain: who was a member from which block on.
+"""The membership history of one chain.
 
 "A server always uses the latest configuration in its log, regardless of whether the entry is
-committed" (Ongaro's dissertation, §4.1), and goes back to the one before when that block is
-truncated. So the roster grows and shrinks with the log. Relies on `consensus.membership.changes`.
+committed" (Ongaro's dissertation, §4.1). If that block is truncated, the previous membership
+applies again, so the history grows and shrinks with the log.
 """
 
 from __future__ import annotations
@@ -34,24 +34,20 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A membership, the block that it begins with, and the incarnation of the cluster there."""
+    """A membership, the index at which it takes effect, and the cluster's incarnation."""
 
     index: int
     membership: Membership
     incarnation: bytes
     former: Mapping[MemberId, tuple[Member, int]]
-    """Who was a member before, and the block that removed it."""
+    """Each removed member, with the index of the block that removed it."""
 
 
 class Roster:
-    """All memberships of the blocks of one log, in their order; never empty."""
+    """All memberships of one log in order, starting with the genesis membership."""
 
     def __init__(self, genesis: Block, changes: Iterable[Block] = ()) -> None:
-        """`changes` are the blocks that hold one, in order.
-
-        Raises:
-            InvalidBlockError: one of them breaks a rule.
-        """
+        """`changes` are the membership-change blocks in order. Raises InvalidBlockError."""
         first = Membership.of_genesis(genesis_of(genesis))
         self._entries: list[Entry] = []
         self._add(Entry(0, first, genesis.hash, {}))
@@ -61,80 +57,75 @@ class Roster:
 
     @property
     def change_indexes(self) -> list[int]:
-        """The blocks that hold changes, ascending."""
+        """The indexes of the membership-change blocks in ascending order."""
         return [entry.index for entry in self._entries[1:]]
 
     @property
     def incarnation(self) -> bytes:
-        """The hash of the last block that gave up a lost quorum, else that of genesis.
+        """The hash of the last forced-recovery block, or of genesis if there is none.
 
-        Members of different incarnations never talk: each may hold what the other has given up.
+        Members of different incarnations never communicate, because their logs may have diverged.
         """
         return self._entries[-1].incarnation
 
     @property
     def incarnations(self) -> tuple[bytes, ...]:
-        """Every incarnation that the cluster has had in this log, from its cluster id on."""
+        """All incarnations of the cluster in this log, starting with the cluster id."""
         return tuple(dict.fromkeys(entry.incarnation for entry in self._entries))
 
     def at(self, index: int) -> Membership:
-        """The membership that was in force once the block at `index` was in the log."""
+        """Return the membership in effect after the block at `index` was appended."""
         return self._entries[self._position(index)].membership
 
     def electors(self, index: int) -> frozenset[MemberId]:
-        """Who may lead, and so seal the block at `index`: the members by the last two memberships.
+        """Return the members that may seal block `index`: those of the last two memberships.
 
-        A leader that removes itself leads until that is committed, and a removed member whose
-        removal is not committed may still be elected (dissertation §4.2.2), as may a learner: see
-        `Raft._may_campaign`. The membership before the last one is as far as that goes: a
-        further change waits for the last one's commit.
+        A leader that removes itself leads until the removal is committed. A member whose removal is
+        uncommitted can still be elected (dissertation §4.2.2), and so can a learner (see
+        `Raft._may_campaign`). Two memberships suffice, because a change waits until the previous
+        change is committed.
         """
         position = self._position(index - 1)
         entry = self._entries[position]
         before = self._entries[max(0, position - 1)]
         if before.incarnation != entry.incarnation:
-            return entry.membership.keys  # those that were given up are not asked any more
+            return entry.membership.keys  # a forced recovery excludes the other members at once
         return entry.membership.keys | before.membership.keys
 
     def former(self, through: int) -> Mapping[MemberId, tuple[Member, int]]:
-        """Who was a member once and is none at block `through`, and the block that removed it."""
+        """Return the members removed up to block `through`, each with its removal index."""
         return self._entries[self._position(through)].former
 
     def places(self) -> dict[MemberId, list[str]]:
-        """The addresses for peers that each member has had in this log, the latest first."""
+        """Return each member's current and former peer addresses, newest first."""
         return self._addresses(lambda member: member.peer)
 
     def http_places(self) -> dict[MemberId, list[str]]:
-        """The same of the addresses for HTTP."""
+        """Return each member's current and former HTTP addresses, newest first."""
         return self._addresses(lambda member: member.http)
 
     def plan(self, change: Change) -> None:
-        """Check that `change` may follow the latest membership.
-
-        Raises:
-            ChangeError: it makes no sense, or brings back a key that was removed.
-        """
+        """Raise ChangeError if `change` is invalid for the latest membership or reuses a key."""
         self.latest.after(change)
         if change.kind is ChangeKind.ADD:
             _refuse_former(change.member, self._entries[-1])
 
     def verify(self, block: Block) -> None:
-        """Check that the change which a block holds, if any, is lawful where the block stands.
+        """Raise InvalidBlockError if `block` contains an invalid membership change.
 
-        Looks only at what stands before the block's index, for it may take another one's place.
-
-        Raises:
-            InvalidBlockError: rule MEMBERSHIP is broken.
+        Only earlier blocks are considered, because `block` may replace the block at its index.
         """
         if not holds_change(block):
             if hides_change(block):
-                raise InvalidBlockError(Rule.MEMBERSHIP, "a change stands in a block of its own")
+                detail = "a membership change must be the only transaction in its block"
+                raise InvalidBlockError(Rule.MEMBERSHIP, detail)
             return
         recorded = recorded_change(block)
         change = recorded.change
         check_change(block, recorded, self.at(block.index - 1))
         if change.kind is ChangeKind.RECOVER and block.header.sealer != change.member.public_key:
-            raise InvalidBlockError(Rule.MEMBERSHIP, "the member that goes on alone seals that")
+            detail = "a forced recovery must be sealed by the surviving member"
+            raise InvalidBlockError(Rule.MEMBERSHIP, detail)
         if change.kind is ChangeKind.ADD:
             try:
                 _refuse_former(change.member, self._entries[self._position(block.index - 1)])
@@ -142,7 +133,7 @@ class Roster:
                 raise InvalidBlockError(Rule.MEMBERSHIP, error.detail) from None
 
     def append(self, block: Block) -> bool:
-        """Takes a block that was sealed here or verified; whether it changed the membership."""
+        """Process a sealed or verified block. Return True if it changed the membership."""
         if not holds_change(block):
             return False
         assert block.index > self.latest_index, "changes come in the order of their blocks"
@@ -159,16 +150,16 @@ class Roster:
         return True
 
     def truncate_from(self, index: int) -> None:
-        """The blocks from `index` on are gone, and their changes with them."""
-        assert index > 0, "genesis stays"
+        """Undo the membership changes in the blocks from `index` onward."""
+        assert index > 0, "genesis is never truncated"
         kept = self._position(index - 1)
         del self._entries[kept + 1 :]
         self._add(self._entries.pop())
 
     def _add(self, entry: Entry) -> None:
         self._entries.append(entry)
-        self.latest = entry.membership  # which is in force, committed or not
-        self.latest_index = entry.index  # the block that it began with; 0 for genesis
+        self.latest = entry.membership  # in effect even if uncommitted
+        self.latest_index = entry.index  # 0 for genesis
 
     def _addresses(self, address_of: Callable[[Member], str]) -> dict[MemberId, list[str]]:
         places: dict[MemberId, dict[str, None]] = {}
@@ -178,7 +169,7 @@ class Roster:
         return {key: list(addresses) for key, addresses in places.items()}
 
     def _position(self, index: int) -> int:
-        """The entry in force at `index`; changes are few, and the last is asked for most."""
+        """Return the position of the entry in effect at `index`, searching newest first."""
         position = len(self._entries) - 1
         while self._entries[position].index > index:
             position -= 1
@@ -186,8 +177,8 @@ class Roster:
 
 
 def _refuse_former(member: Member, entry: Entry) -> None:
-    """A wiped disk has forgotten its votes: its key must never vote again."""
+    """Reject a key that was used before, because a wiped disk has lost that key's votes."""
     key = without_sign(member.public_key)
     if any(key == without_sign(other) for other in (*entry.former, *entry.membership.keys)):
-        detail = f"the key of {member.name} has been a member's; a new node has a new key"
+        detail = f"the key of {member.name} is or was a member's key; a new node needs a new key"
         raise ChangeError(ChangeRefusal.FORMER_MEMBER, detail)

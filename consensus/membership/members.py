@@ -1,9 +1,8 @@
-"""The members of a cluster, and the genesis from which everything about a cluster follows.
+"""Cluster members and the genesis file, which defines a cluster.
 
-The genesis file names the cluster and its first members. Block 0 is a function of that file alone,
-and its hash is the cluster id: whoever holds the file can make the block and check the chain from
-its first byte. Relies on `consensus.block` and `consensus.merkle`, and on PyNaCl to tell a public
-key from 32 bytes that are none.
+The genesis file lists the cluster's name and initial members. Block 0 is a function of that file
+alone, and its hash is the cluster id. The file is therefore enough to rebuild block 0 and verify
+the whole chain.
 """
 
 from __future__ import annotations
@@ -46,8 +45,8 @@ GENESIS_KIND = "genesis"
 CLUSTER_USER_ID = "cluster"
 
 _NAME = re.compile(r"[a-z0-9-]{1,63}")
-# A name or an IPv4 address, or an IPv6 address in brackets; then a port. libzmq takes no name that
-# begins with another character.
+# A host name, an IPv4 address or a bracketed IPv6 address, followed by a port. libzmq requires a
+# name to start with a letter or a digit.
 _ADDRESS = re.compile(r"(?:[A-Za-z0-9][A-Za-z0-9._-]*|\[([0-9A-Fa-f:.]+)\]):([0-9]{1,5})")
 _CREATED = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{6}Z")
 _PUBLIC_KEY_HEX = re.compile(rf"[0-9a-f]{{{2 * HASH_BYTES}}}")
@@ -57,9 +56,9 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 class GenesisError(PicklableError, ValueError):
-    """A genesis that cannot be used.
+    """The genesis is invalid.
 
-    `path` is the JSON path of what is wrong, such as `$.members[1].peer`; `detail` says what.
+    `path` is the JSON path of the error, such as `$.members[1].peer`, and `detail` describes it.
     """
 
     def __init__(self, path: str, detail: str) -> None:
@@ -69,7 +68,7 @@ class GenesisError(PicklableError, ValueError):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One member: its Ed25519 key, and where its peers and its clients reach it (host:port)."""
+    """A cluster member: its name, Ed25519 public key, and peer and HTTP addresses (host:port)."""
 
     name: str
     public_key: bytes
@@ -78,24 +77,24 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Genesis(msgspec.Struct, frozen=True):
-    """What a cluster starts from. Members are kept in the order of their names."""
+    """A cluster's initial configuration. Members are sorted by name."""
 
     name: str
     created_us: int
     members: tuple[Member, ...]
 
     def __post_init__(self) -> None:
-        """Sort the members, so that the order in a file does not make another cluster."""
+        """Sort the members, so that their order in the file does not affect the cluster id."""
         ordered = tuple(sorted(self.members, key=lambda member: member.name))
         msgspec.structs.force_setattr(self, "members", ordered)
 
     def validate(self) -> None:
-        """Check names, time, keys and addresses; raises GenesisError naming the JSON path."""
+        """Validate the names, time, keys and addresses. Raises GenesisError."""
         _validate(self.name, self.created_us, self.members)
 
 
 class _MemberDocument(msgspec.Struct, forbid_unknown_fields=True):
-    """A member in the genesis file; the key in hex."""
+    """A member in the genesis file, with its key in hex."""
 
     name: str
     public_key: str
@@ -104,7 +103,7 @@ class _MemberDocument(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _GenesisDocument(msgspec.Struct, forbid_unknown_fields=True):
-    """The genesis file; the time as RFC 3339 in UTC with microseconds."""
+    """The genesis file. `created` is an RFC 3339 time in UTC with microseconds."""
 
     name: str
     created: str
@@ -112,10 +111,10 @@ class _GenesisDocument(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def genesis_block(genesis: Genesis) -> Block:
-    """Make block 0, whose hash is the cluster id; raises GenesisError for an invalid genesis.
+    """Build block 0, whose hash is the cluster id. Raises GenesisError for an invalid genesis.
 
-    It is not signed, for nobody could vouch for a signer before there is a cluster: it is checked
-    by its hash.
+    The block is unsigned, because no signer is trusted before the cluster exists. It is verified by
+    its hash.
     """
     genesis.validate()
     transaction = _genesis_transaction(genesis)
@@ -136,14 +135,15 @@ def genesis_block(genesis: Genesis) -> Block:
 
 
 def genesis_of(block: Block) -> Genesis:
-    """Return the genesis that a block 0 was made from.
+    """Decode the genesis from block 0.
 
-    Raises InvalidBlockError for any block that is not exactly what `genesis_block` makes.
+    Raises InvalidBlockError unless the block is exactly the output of `genesis_block`.
     """
     if block.index != 0:
-        raise InvalidBlockError(Rule.INDEX, f"{block.index}, not the genesis block's 0")
+        raise InvalidBlockError(Rule.INDEX, f"a genesis block has index 0, not {block.index}")
     if len(block.transactions) != 1:
-        raise InvalidBlockError(Rule.COUNT, f"{len(block.transactions)}, not 1")
+        detail = f"a genesis block has 1 transaction, not {len(block.transactions)}"
+        raise InvalidBlockError(Rule.COUNT, detail)
     try:
         transaction = check_transaction(block.transactions[0])
         genesis = Genesis(*_from_document(msgspec.msgpack.decode(transaction.payload)))
@@ -151,15 +151,15 @@ def genesis_of(block: Block) -> Genesis:
     except (InvalidTransactionError, GenesisError) as error:
         raise InvalidBlockError(Rule.ENCODING, str(error)) from None
     if block != expected:
-        raise InvalidBlockError(Rule.ENCODING, "not the block that its own document makes")
+        raise InvalidBlockError(Rule.ENCODING, "the block does not match its genesis document")
     return genesis
 
 
 def load_genesis(text: str) -> Genesis:
-    """Read a genesis file; raises GenesisError naming the JSON path of the first fault.
+    """Parse a genesis file. Raises GenesisError with the JSON path of the first error.
 
-    Nothing is forgiven: unknown and duplicate keys, other spellings of a time or a key, and keys
-    that are not points of the curve are refused.
+    Parsing is strict. It rejects unknown and duplicate fields, other formats of a time or a key,
+    and public keys that are not on the curve.
     """
     try:
         document = json.loads(text, object_pairs_hook=_mark_duplicates)
@@ -174,15 +174,15 @@ def load_genesis(text: str) -> Genesis:
 
 
 def dump_genesis(genesis: Genesis) -> str:
-    """Write a genesis file; `load_genesis` reads the same genesis back."""
+    """Return the text of a genesis file, which `load_genesis` can read back."""
     genesis.validate()
     return json.dumps(_to_document(genesis), indent=2, ensure_ascii=False) + "\n"
 
 
 def check_members(members: Sequence[Member]) -> None:
-    """Check how many they are, each by itself, and that no two share what must be one's own.
+    """Validate the member count, each member, and that names, keys and peer addresses are unique.
 
-    Raises GenesisError, whose path counts them in the order given.
+    Raises GenesisError, whose path numbers the members in the given order.
     """
     if not 1 <= len(members) <= MAX_MEMBERS:
         raise GenesisError("$.members", f"must be 1 to {MAX_MEMBERS} members, not {len(members)}")
@@ -194,16 +194,16 @@ def check_members(members: Sequence[Member]) -> None:
 
 
 def without_sign(public_key: bytes) -> bytes:
-    """Return a public key without the sign of its point, its highest bit.
+    """Return a public key with its sign bit cleared.
 
-    The two keys that differ in it are one on Curve25519, so peers could not tell their members
-    apart. No two key pairs come to that by chance.
+    Two keys that differ only in that bit map to the same Curve25519 key, so peers could not
+    distinguish their members. Two key pairs never collide this way by chance.
     """
     return public_key[:-1] + bytes([public_key[-1] & 0x7F])
 
 
 def _genesis_transaction(genesis: Genesis) -> bytes:
-    """Make the only transaction of block 0; its id follows from its payload."""
+    """Encode the only transaction of block 0. Its id is derived from its payload."""
     payload = _to_document(genesis)
     encoded = msgspec.msgpack.encode(payload, order="sorted")
     return encode_transaction(
@@ -234,9 +234,9 @@ def _to_document(genesis: Genesis) -> dict[str, object]:
 
 
 def _from_document(document: object) -> tuple[str, int, tuple[Member, ...]]:
-    """Read and check a genesis file's JSON values: name, created_us and members, in its order.
+    """Validate a genesis document and return its name, created_us and members.
 
-    Raises GenesisError; for its paths the members must not be sorted yet.
+    The members stay in file order, so that the paths in a GenesisError match the file.
     """
     try:
         parsed = msgspec.convert(document, _GenesisDocument)
@@ -259,9 +259,9 @@ def _from_document(document: object) -> tuple[str, int, tuple[Member, ...]]:
 
 
 def _mark_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """Build a JSON object; a key that is there twice becomes an unknown field that says so.
+    """Build a JSON object, renaming a duplicate key so that it is reported as an unknown field.
 
-    The parser does not know where in the file it is; the check for unknown fields does.
+    The JSON parser cannot report a path, but the check for unknown fields can.
     """
     built: dict[str, object] = {}
     for key, value in pairs:
@@ -288,7 +288,7 @@ def _parse_key(path: str, text: str) -> bytes:
 
 
 def _validate(name: str, created_us: int, members: Sequence[Member]) -> None:
-    """Check names, time, keys and addresses; paths count the members in the order given."""
+    """Validate the names, time, keys and addresses. Error paths use the given member order."""
     _check_name("$.name", name)
     if not 0 <= created_us <= MAX_TIMESTAMP_US:
         raise GenesisError("$.created", "must be from the year 1970 to 9999")
@@ -300,18 +300,18 @@ def _check_unique(field: str, values: Sequence[str | bytes]) -> None:
     for position, value in enumerate(values):
         first = values.index(value)
         if first != position:
-            detail = f"is also that of $.members[{first}]"
+            detail = f"duplicates the {field} of $.members[{first}]"
             raise GenesisError(f"$.members[{position}].{field}", detail)
 
 
 def _check_name(path: str, name: str) -> None:
     """Check the name of a cluster or of a member."""
     if not _NAME.fullmatch(name):
-        raise GenesisError(path, "must be 1 to 63 of a-z, 0-9 and -")
+        raise GenesisError(path, "must be 1 to 63 characters from a-z, 0-9 and -")
 
 
 def _check_member(path: str, member: Member) -> None:
-    """Check what can be told of a member by itself."""
+    """Validate one member's name, key length and addresses."""
     _check_name(f"{path}.name", member.name)
     if len(member.public_key) != HASH_BYTES:
         raise GenesisError(f"{path}.public_key", f"must be {HASH_BYTES} bytes")

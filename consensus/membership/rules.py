@@ -1,4 +1,4 @@
-"""Why a change of the members is refused, as clients are told. Relies on nothing."""
+"""The reasons for refusing a membership change, as reported to clients."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ MAX_ADDRESS_BYTES: Final = 255
 
 @unique
 class ChangeRefusal(StrEnum):
-    """Why a change of membership, or a transfer of leadership, is not made."""
+    """The reason why a membership change or a leadership transfer was refused."""
 
     NOT_LEADER = "not-leader"
     TRANSFER_UNDER_WAY = "transfer-under-way"
@@ -26,7 +26,7 @@ class ChangeRefusal(StrEnum):
 
 
 class ChangeError(PicklableError, ValueError):
-    """A change that is not made; nothing has happened. `detail` is for people."""
+    """A change was refused and had no effect. `detail` is a human-readable explanation."""
 
     def __init__(self, reason: ChangeRefusal, detail: str) -> None:
         super().__init__(detail)
@@ -41,4 +41,4 @@ PASSING_REASONS: Final = frozenset(
         ChangeRefusal.NO_COMMIT_IN_TERM,
     }
 )
-"""Refusals that pass by themselves within moments: asking again is the thing to do."""
+"""Transient refusals, which the caller should retry shortly."""

@@ -161,7 +161,7 @@ async def _catch_up(indexer: Indexer, chain: ChainStore, config: NodeConfig) -> 
             return
         purpose = f"to index {missing} transactions, too many to be answered from memory"
         needed_bytes = missing * INDEXED_BYTES + config.index_reserve_bytes
-        check_free(config.index_dir, needed_bytes, folder=config.index_dir, purpose=purpose)
+        check_free(config.index_dir, needed_bytes, directory=config.index_dir, purpose=purpose)
         # Somebody has made room since: the index goes on.
 
 

@@ -1,1 +1,1 @@
-"""The chain of one node: blocks, hard state, and the tree over its history."""
+"""Storage for one node's chain: blocks, hard state and the history tree."""

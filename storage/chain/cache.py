@@ -1,10 +1,9 @@
-"""Blocks that were verified a moment ago, so that a page of rows does not verify one block often.
+"""Thread-safe cache of verified blocks, so that paged reads do not verify a block repeatedly.
 
-The cache must never hand out a block that a truncation has removed, nor mix blocks from before and
-after one. A reader therefore takes the `generation` before it begins its read transaction and
-passes it on. A truncation closes the cache before it commits and opens it, under a new generation,
-after it: what a reader of an older generation asks for or brings is ignored. Any thread may call.
-Relies on nothing else in the package.
+The cache must never return a truncated block or mix blocks from before and after a truncation. A
+reader therefore records `generation` before it starts its read transaction and passes it to every
+call. A truncation closes the cache before it commits and reopens it with a new generation. Calls
+with an older generation are ignored.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
 
 _TRANSACTION_OVERHEAD_BYTES = 48
-"""A bytes object's own fields and the tuple's pointer to it."""
+"""Size of a bytes object's header plus the tuple's pointer to it."""
 _BLOCK_OVERHEAD_BYTES = 2048
-"""The header's fields, the objects around them and the entry itself."""
+"""Estimated size of the header fields, their wrapper objects and the cache entry."""
 
 
 class BlockCache:
-    """The blocks used last, within `limit_bytes` of memory; 0 keeps none."""
+    """LRU cache of blocks, limited to `limit_bytes` of memory. A limit of 0 disables it."""
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -37,16 +36,16 @@ class BlockCache:
 
     @property
     def generation(self) -> int:
-        """What a reader notes before it begins its read transaction."""
+        """The truncation counter, which a reader records before it starts its read transaction."""
         return self._generation
 
     @property
     def size_bytes(self) -> int:
-        """The memory the cached blocks take, estimated."""
+        """The estimated memory use of the cached blocks."""
         return self._size_bytes
 
     def get(self, index: int, generation: int) -> Block | None:
-        """Return the block at `index` as a reader of `generation` would find it on disk."""
+        """Return the cached block at `index`, or None on a miss or if `generation` is stale."""
         with self._lock:
             if not self._is_open or generation != self._generation:
                 return None
@@ -56,7 +55,7 @@ class BlockCache:
             return block
 
     def put(self, blocks: Iterable[Block], generation: int) -> None:
-        """Keep blocks that a reader of `generation` has verified, or that were just saved."""
+        """Cache blocks that were just verified or saved, unless `generation` is stale."""
         with self._lock:
             if not self._is_open or generation != self._generation:
                 return
@@ -68,19 +67,19 @@ class BlockCache:
                 self._forget(next(iter(self._blocks)))
 
     def drop(self, index: int) -> None:
-        """Forget one block, which is in doubt."""
+        """Evict a block that may be corrupt."""
         with self._lock:
             self._forget(index)
 
     def close_for_truncation(self, truncate_from: int) -> None:
-        """Forget the blocks from `truncate_from` on, and take and give none until `reopen`."""
+        """Evict the blocks from `truncate_from` onward and disable the cache until `reopen`."""
         with self._lock:
             self._is_open = False
             for index in [index for index in self._blocks if index >= truncate_from]:
                 self._forget(index)
 
     def reopen(self) -> None:
-        """Take and give blocks again, to and from readers that begin from now on."""
+        """Enable the cache again, under a new generation."""
         with self._lock:
             self._generation += 1
             self._is_open = True
@@ -92,6 +91,6 @@ class BlockCache:
 
 
 def _memory_bytes(block: Block) -> int:
-    """Estimate a block's memory: its body is held twice, whole and as transactions."""
+    """Estimate a block's memory use. The body is held twice: whole and split into transactions."""
     transactions = len(block.transactions) * _TRANSACTION_OVERHEAD_BYTES
     return _BLOCK_OVERHEAD_BYTES + 2 * len(block.body) + transactions

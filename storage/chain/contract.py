@@ -1,8 +1,4 @@
-"""What every chain store promises, whether it keeps its blocks in LMDB or in memory.
-
-One suite of tests holds both to it. The rules of a save live here too, since a save that breaks
-them is a fault of the program that asks for it, whatever it is stored in. Relies on `consensus`.
-"""
+"""The interface shared by the LMDB and in-memory chain stores, and the preconditions of a save."""
 
 from __future__ import annotations
 
@@ -21,7 +17,7 @@ QUARANTINED: Final = "it is quarantined until it is repaired"
 
 @dataclass(frozen=True, slots=True)
 class StoredHeader:
-    """A header with its bytes, hash and signature, but without the block's transactions."""
+    """A block header with its encoding, hash and signature, without the transactions."""
 
     header: Header
     header_bytes: bytes
@@ -32,7 +28,7 @@ class StoredHeader:
 class Chain(Protocol):
     """The durable chain of one member: blocks 0 to `last_index`, and its hard state.
 
-    One thread writes and any may read. Reads see whole saves only.
+    One thread writes and any thread may read. A read never sees a partial save.
     """
 
     @property
@@ -54,49 +50,49 @@ class Chain(Protocol):
         truncate_from: int | None,
         blocks: Sequence[Block],
     ) -> None:
-        """Make all of it durable at once: cut off from `truncate_from`, append, set the state."""
+        """Truncate from `truncate_from`, append `blocks` and set the hard state, atomically."""
 
     def quarantine(self, index: int) -> None:
-        """Give out no block at `index` until it is repaired or cut off: its copy is damaged."""
+        """Stop serving the damaged block at `index` until it is repaired or truncated."""
 
     def repair(self, block: Block) -> bool:
-        """Put a block back where its copy is damaged, durably; False where it is not the one."""
+        """Durably replace a damaged block. Return False if `block` does not belong to the chain."""
 
     def expected_hash(self, index: int) -> bytes | None:
-        """The hash that the block at `index` must have; None where nothing sound tells."""
+        """Return the hash that block `index` must have, or None if it cannot be determined."""
 
     def term_starts(self) -> list[tuple[int, int]]:
-        """(first index, term) of each run of equal terms, ascending; genesis is (0, 0)."""
+        """Return (first index, term) for each term in ascending order. Genesis is (0, 0)."""
 
     def change_indexes(self) -> list[int]:
-        """The indexes of the blocks that change the membership, ascending."""
+        """Return the indexes of the membership-change blocks in ascending order."""
 
     def header(self, index: int) -> StoredHeader:
-        """The header at `index`, verified."""
+        """Return the verified header at `index`."""
 
     def block(self, index: int) -> Block:
-        """The block at `index`, verified."""
+        """Return the verified block at `index`."""
 
     def stored_block(self, index: int) -> Block:
-        """The block at `index` as the disk has it now, verified, be it in quarantine or not."""
+        """Read and verify the block at `index` from disk, even if it is quarantined."""
 
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Consecutive blocks from `first`, verified; at least one where it exists."""
+        """Return consecutive verified blocks from `first`, at least one if `first` exists."""
 
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """As `blocks`, for a member that checks the signatures itself."""
+        """Like `blocks`, but leave signature verification to the receiving member."""
 
     def tip(self, index: int) -> Tip:
-        """The tip after the block at `index`."""
+        """Return the chain's tip as of the block at `index`."""
 
     def history_inclusion(self, index: int, size: int) -> tuple[bytes, ...]:
-        """The proof that block `index` is in the history tree of the first `size` blocks."""
+        """Return the inclusion proof for block `index` in the history tree of `size` blocks."""
 
     def history_consistency(self, old_size: int, new_size: int) -> tuple[bytes, ...]:
-        """The proof that the history of `old_size` blocks is the start of that of `new_size`."""
+        """Return the consistency proof between the history trees of two sizes."""
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close the store's files."""
 
 
 def check_save(
@@ -107,24 +103,24 @@ def check_save(
     truncate_from: int | None,
     blocks: Sequence[Block],
 ) -> None:
-    """Assert what can be told of a save without reading the chain."""
+    """Assert the preconditions of a save that can be checked without reading the chain."""
     start = last_index + 1
     if truncate_from is not None:
         assert truncate_from > held.commit_index, "a committed block is never truncated"
-        assert 0 < truncate_from <= start, "a truncation begins at a block"
+        assert 0 < truncate_from <= start, "a truncation must start within the chain"
         start = truncate_from
     for index, block in enumerate(blocks, start):
         assert block.index == index, "blocks are contiguous"
     if hard_state is not None:
-        assert hard_state.term >= held.term, "a member's term never falls"
-        assert hard_state.commit_index < start + len(blocks), "what is committed is saved"
+        assert hard_state.term >= held.term, "a member's term never decreases"
+        assert hard_state.commit_index < start + len(blocks), "committed blocks must be saved"
         if hard_state.term == held.term and held.vote is not None:
             assert hard_state.vote == held.vote, "a member votes once in a term (Raft §5.2)"
 
 
 def check_links(parent_hash: bytes, parent_term: int, blocks: Sequence[Block]) -> None:
-    """Assert that each block names the one before it, and that terms do not fall."""
+    """Assert that each block links to its parent's hash and that terms never decrease."""
     for block in blocks:
-        assert block.previous_hash == parent_hash, "a block names its parent"
-        assert block.term >= parent_term, "terms never fall along the chain"
+        assert block.previous_hash == parent_hash, "a block must link to its parent"
+        assert block.term >= parent_term, "terms never decrease along the chain"
         parent_hash, parent_term = block.hash, block.term

@@ -1,8 +1,7 @@
-"""What the chain's store derives from its blocks, checked against them and put right.
+"""Verifies and repairs the rows that the chain store derives from its blocks.
 
-The nodes of the history tree and the runs of terms can be made again from the blocks, so where one
-is damaged nobody needs to be asked: whoever walks the chain from its start knows what belongs
-there. Relies on `storage.chain.rows` for what is stored.
+History-tree nodes and term boundaries can be recomputed by scanning the chain from genesis, so
+repairing them needs no peer.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ if TYPE_CHECKING:
     from bitnexus.storage.lmdb.environment import Environment, Transaction
 
 ROW_BYTES = 4 * 4096
-"""What putting one row back may take: copies of the pages on the way to it."""
+"""Space needed to rewrite one row: LMDB copies the pages on the path to it."""
 
 
 class Row(NamedTuple):
-    """A row as it should be; a value of None is one that should not be there."""
+    """The expected content of a row. A value of None means that the row must not exist."""
 
     database: str
     key: bytes
@@ -35,13 +34,12 @@ class Derived:
     """The derived rows of one open chain store."""
 
     def __init__(self, environment: Environment) -> None:
-        """Takes up an environment that `ChainStore` has opened."""
         self._environment = environment
 
     def faults(self, parent: Tip | None, blocks: Sequence[Block]) -> list[Row]:
-        """The rows, of those that these verified blocks stand for, that are not as they should be.
+        """Return the correct form of each derived row of these verified blocks that is wrong.
 
-        `parent` is the tip before the first of them; None stands before genesis.
+        `parent` is the tip before the first block, or None if the first block is genesis.
         """
         history = CompactRange.EMPTY if parent is None else parent.history
         term = None if parent is None else parent.term
@@ -54,7 +52,7 @@ class Derived:
             ]
             key = NUMBER.pack(block.index)
             if term is None or block.term > term:
-                # A run of terms that nobody sealed in has no row.
+                # A term without blocks has no row.
                 first = 0 if term is None else term + 1
                 wanted += [Row("terms", NUMBER.pack(one), None) for one in range(first, block.term)]
                 wanted.append(Row("terms", NUMBER.pack(block.term), key))
@@ -69,7 +67,7 @@ class Derived:
         return self._environment.read(work)
 
     def repair(self, rows: Iterable[Row]) -> None:
-        """Put rows right: one fsync. Raises NoSpaceError or StorageFailedError, as a save."""
+        """Write corrected rows in one transaction. Raises NoSpaceError or StorageFailedError."""
         put = tuple(rows)
 
         def work(txn: Transaction) -> None:

@@ -1,12 +1,12 @@
 """Stores a member's durable state: its term, its vote, and the key that owns the chain.
 
-Rows of "meta" that stand for no block, each verified when it is read:
+These rows of the "meta" database are verified on every read:
 
     "cluster"     32 bytes, the hash of the genesis block
     "hard-state"  SHA-256 of what follows || msgpack HardState
-    "changes"     SHA-256 of what follows || u64 index of each block that changes the membership
+    "changes"     SHA-256 of what follows || u64 index of each membership-change block
 
-Relies on `storage.chain.write_marker`, which repeats the last two.
+`storage.chain.write_marker` keeps a second copy of the last two rows.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ _HARD_STATE_DECODER: Final = msgspec.msgpack.Decoder(HardState)
 
 
 def put_hard_state(txn: Transaction, databases: Databases, hard_state: HardState) -> None:
-    """Write the term and the vote, durable once the transaction is."""
+    """Write the hard state. It becomes durable when `txn` commits."""
     txn.put(_HARD_STATE_KEY, _with_digest(_ENCODER.encode(hard_state)), db=databases[META])
 
 
 def put_changes(txn: Transaction, databases: Databases, indexes: Sequence[int]) -> None:
-    """Write where the membership changes."""
+    """Write the indexes of the membership-change blocks."""
     value = b"".join(map(_INDEX.pack, indexes))
     txn.put(_CHANGES_KEY, _with_digest(value), db=databases[META])
 
 
 def read_cluster_id(environment: Environment) -> bytes:
-    """The hash of the genesis block; raises DamagedStoreError."""
+    """Return the hash of the genesis block. Raises DamagedStoreError if it is missing."""
     cluster_id = _read(environment, CLUSTER_KEY)
     if cluster_id is None:
         raise DamagedStoreError(environment.path, "its cluster id is missing")
@@ -56,32 +56,29 @@ def read_cluster_id(environment: Environment) -> bytes:
 
 
 def read_hard_state(environment: Environment) -> HardState:
-    """The hard state last saved; raises DamagedStoreError."""
+    """Return the last saved hard state. Raises DamagedStoreError if it is corrupt."""
     value = _without_digest(_read(environment, _HARD_STATE_KEY) or b"")
     if value is None:
-        raise DamagedStoreError(environment.path, "its hard state has another digest")
+        raise DamagedStoreError(environment.path, "its hard state fails its checksum")
     return _HARD_STATE_DECODER.decode(value)
 
 
 def read_changes(environment: Environment) -> list[int]:
-    """Where the membership changes; a chain on which it never did has no such row.
-
-    Raises DamagedStoreError.
-    """
+    """Return the indexes of the membership-change blocks. Raises DamagedStoreError."""
     raw = _read(environment, _CHANGES_KEY)
     if raw is None:
         return []
     value = _without_digest(raw)
     if value is None:
-        what = "its list of membership changes has another digest"
+        what = "its list of membership changes fails its checksum"
         raise DamagedStoreError(environment.path, what)
     return [index for (index,) in _INDEX.iter_unpack(value)]
 
 
 def read_owner(environment: Environment) -> bytes | None:
-    """The key of the member whose durable state this is.
+    """Return the public key of the member that owns this store.
 
-    None where nothing tells: no node has taken the store up, or only one of an earlier version.
+    Return None if no owner is recorded, because no node or only an older release has run on it.
     """
     marker = decode_write_marker(_read(environment, WRITE_MARKER_KEY) or b"")
     return None if marker is None else marker.owner
@@ -92,7 +89,7 @@ def _with_digest(value: bytes) -> bytes:
 
 
 def _without_digest(raw: bytes) -> bytes | None:
-    """What was stored; None where it is something else by now."""
+    """Strip the leading digest and return the value, or None if the digest does not match."""
     digest, value = raw[:_DIGEST_BYTES], raw[_DIGEST_BYTES:]
     return value if sha256(value).digest() == digest else None
 

@@ -1,11 +1,10 @@
-"""The tree over all blocks, read from stored nodes: O(log n) for each peak, proof and new leaf.
+"""Computes peaks and proofs of the history tree from stored nodes, in O(log n) reads.
 
-The tree is the one of RFC 6962 that `header.history_root` is the root of; its leaf at position i
-is the leaf hash of block i's hash. A *complete* node, one whose subtree has all of its 2**level
-leaves, never changes again, so those are stored, by (level, position), and everything else is
-computed from them. Each is written and cut off in one transaction with the block that completes it.
-Functions take `node(level, position)`, which returns such a hash; level 0 are the leaves. Relies on
-`consensus.merkle` for hashing.
+The history tree is the RFC 6962 Merkle tree whose root is `header.history_root`. Leaf i is the leaf
+hash of block i's hash. A node is *complete* when its subtree has all 2**level leaves. Complete
+nodes never change, so they are stored by (level, position), and all other nodes are computed from
+them. Each node is written and deleted in the same transaction as the block that completes it. The
+`node(level, position)` argument returns a complete node's hash, and level 0 holds the leaves.
 """
 
 from __future__ import annotations
@@ -63,9 +62,9 @@ def inclusion(index: int, size: int, node: NodeReader) -> tuple[bytes, ...]:
 
 
 def consistency(old_size: int, new_size: int, node: NodeReader) -> tuple[bytes, ...]:
-    """Return the proof that the old tree is the start of the new one (RFC 9162 2.1.4.1).
+    """Return the proof that the old tree is a prefix of the new tree (RFC 9162 2.1.4.1).
 
-    It is empty where the old tree is empty or is the new one.
+    The proof is empty if the old tree is empty or both trees are the same.
     """
     assert 0 <= old_size <= new_size
     if old_size in {0, new_size}:
@@ -80,7 +79,7 @@ def consistency(old_size: int, new_size: int, node: NodeReader) -> tuple[bytes, 
         else:
             proof.append(_root(low, split, node))
             low = split
-    # An old tree that is complete is known to the verifier (the RFC's flag b).
+    # The verifier already has the root of a complete old tree (the RFC's flag b).
     if low > 0:
         proof.append(_root(low, high, node))
     return tuple(reversed(proof))

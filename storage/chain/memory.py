@@ -1,8 +1,8 @@
-"""The chain of one node in memory, for simulations: it loses what was not synced when it crashes.
+"""In-memory chain store for simulations. A simulated crash discards the unsynced save.
 
-A save has two halves, so that virtual time may pass, and a crash may fall, between them: what
-`begin_save` takes is neither durable nor visible until `finish_save`. It keeps the same contract as
-`storage.chain.store` and is held to it by the same tests. Relies on `storage.chain.contract`.
+A save has two steps, so that virtual time can pass and a crash can happen between them. Data passed
+to `begin_save` is neither durable nor visible until `finish_save`. This store and
+`storage.chain.store` pass the same contract tests.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PendingSave:
-    """A save that has begun: volatile until `MemoryChain.finish_save`."""
+    """A save in flight, which is not durable until `MemoryChain.finish_save`."""
 
     hard_state: HardState | None
     truncate_from: int | None
@@ -33,7 +33,7 @@ class PendingSave:
 
 
 class MemoryChain:
-    """A chain whose blocks survive `crash`, but not the process."""
+    """A chain store that survives a simulated `crash` but not the end of the process."""
 
     def __init__(self, genesis: Block) -> None:
         assert genesis.index == 0, "a chain begins with its genesis block"
@@ -56,7 +56,7 @@ class MemoryChain:
         truncate_from: int | None,
         blocks: Sequence[Block],
     ) -> None:
-        """Make all of it durable at once; asserts what `storage.chain.contract` says of a save."""
+        """Truncate, append and set the hard state in one atomic step."""
         self.finish_save(
             self.begin_save(hard_state=hard_state, truncate_from=truncate_from, blocks=blocks)
         )
@@ -68,8 +68,8 @@ class MemoryChain:
         truncate_from: int | None,
         blocks: Sequence[Block],
     ) -> PendingSave:
-        """Take a save without making it durable; one at a time."""
-        assert self._pending is None, "one save is in flight"
+        """Start a save without making it durable. Only one save may be in flight."""
+        assert self._pending is None, "at most one save is in flight"
         check_save(
             held=self.hard_state,
             last_index=self.last_index,
@@ -83,8 +83,8 @@ class MemoryChain:
         return self._pending
 
     def finish_save(self, pending: PendingSave) -> None:
-        """Make a save that has begun durable and visible."""
-        assert pending is self._pending, "the save in flight is the one that finishes"
+        """Make the save in flight durable and visible."""
+        assert pending is self._pending, "only the save in flight can finish"
         self._pending = None
         if pending.truncate_from is not None:
             del self._blocks[pending.truncate_from :]
@@ -97,11 +97,11 @@ class MemoryChain:
             self.hard_state = pending.hard_state
 
     def quarantine(self, index: int) -> None:
-        """Give out no block at `index` until it is repaired or cut off."""
+        """Stop serving the block at `index` until it is repaired or truncated."""
         self._quarantined.add(index)
 
     def repair(self, block: Block) -> bool:
-        """Put a block back; False where it is not the one that was saved at its index."""
+        """Replace a damaged block. Return False if `block` does not belong to the chain."""
         if self.expected_hash(block.index) != block.hash:
             return False
         self._quarantined.discard(block.index)
@@ -109,16 +109,16 @@ class MemoryChain:
         return True
 
     def expected_hash(self, index: int) -> bytes | None:
-        """Return the hash of the block at `index`, None where there is none."""
+        """Return the hash of the block at `index`, or None if there is no such block."""
         return self._blocks[index].hash if 0 <= index <= self.last_index else None
 
     def crash(self) -> None:
-        """Lose the save in flight, as a power cut does; go on with what is durable."""
+        """Simulate a power failure: discard the save in flight and keep the durable state."""
         self._pending = None
         self._quarantined.clear()
 
     def term_starts(self) -> list[tuple[int, int]]:
-        """Return (first index, term) of each run of equal terms, ascending; genesis is (0, 0)."""
+        """Return (first index, term) for each term in ascending order. Genesis is (0, 0)."""
         starts: list[tuple[int, int]] = []
         for block in self._blocks:
             if not starts or block.term > starts[-1][1]:
@@ -142,14 +142,14 @@ class MemoryChain:
         return self.stored_block(index)
 
     def stored_block(self, index: int) -> Block:
-        """Return the block at `index`, be it in quarantine or not; raises BlockNotFoundError."""
+        """Return the block at `index`, even if it is quarantined. Raises BlockNotFoundError."""
         self._check_index(index)
         return self._blocks[index]
 
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Return blocks from `first` on, at least one where there is one, else within limits.
+        """Return consecutive blocks from `first` within the limits, at least one if it exists.
 
-        Raises DamagedBlockError where one is quarantined.
+        Raises DamagedBlockError if a block is quarantined.
         """
         if first < 0:
             return []
@@ -165,32 +165,26 @@ class MemoryChain:
         return found
 
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """As `blocks`, which checks no signatures."""
+        """Return the same as `blocks`, because this store never verifies signatures."""
         return self.blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
 
     def tip(self, index: int) -> Tip:
-        """Return the tip after the block at `index`; raises BlockNotFoundError."""
+        """Return the chain's tip as of block `index`. Raises BlockNotFoundError."""
         self._check_index(index)
         return self._tips[index]
 
     def history_inclusion(self, index: int, size: int) -> tuple[bytes, ...]:
-        """Return the proof that block `index` is among the first `size`; O(n).
-
-        Raises BlockNotFoundError.
-        """
+        """Return the inclusion proof for block `index` among the first `size` blocks, in O(n)."""
         assert 0 <= index < size
         return inclusion_proof(self._leaves(size), index)
 
     def history_consistency(self, old_size: int, new_size: int) -> tuple[bytes, ...]:
-        """Return the proof that `old_size` blocks are the start of `new_size`; O(n).
-
-        Raises BlockNotFoundError.
-        """
+        """Return the consistency proof between the history trees of two sizes, in O(n)."""
         assert 0 <= old_size <= new_size
         return consistency_proof(self._leaves(new_size), old_size)
 
     def close(self) -> None:
-        """Do nothing: there are no files to let go of."""
+        """Do nothing, because this store has no files."""
 
     def _check_index(self, index: int) -> None:
         if not 0 <= index <= self.last_index:

@@ -1,14 +1,13 @@
-"""Whether a stored header is in the chain that the newest one names.
+"""Verifies that a stored header belongs to the chain that ends at the newest header.
 
-A header's own digest says that a disk has kept it, and no more: whoever writes to the file can make
-another block with its digest. But the newest header, whose sealer has signed it, commits to every
-block before it, by the tree over the history. So a header is compared with that tree: its leaf and
-the one beside it, then the stored nodes up to a peak, which the newest header proves.
+A header's digest detects disk corruption only, because an attacker who can write the file can store
+another block with a matching digest. The newest header is signed, and its history root commits to
+every earlier block. A header is therefore verified by its Merkle path: its leaf, the sibling leaf,
+and the stored nodes up to a peak of the newest header's tree.
 
-Stored nodes may be false as well, so a path that does not lead to the peak says nothing of a block.
-Then the links tell: each header names the one before it, from the next one that is proven down.
-What was proven on the way is remembered, and counts more than what is stored.
-Relies on `storage.chain.history` for the tree and on `storage.chain.rows` for what is stored.
+Stored nodes can be wrong too, so a failed path does not prove that the block is wrong. The fallback
+follows the `previous_hash` links down from the nearest verified header. Verified hashes are cached
+and take precedence over stored values.
 """
 
 from __future__ import annotations
@@ -28,68 +27,66 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import StoredHeader
     from bitnexus.storage.lmdb.environment import Environment, Transaction
 
-NOT_OF_CHAIN: Final = "it is not the block that the chain names"
+NOT_OF_CHAIN: Final = "its hash does not match the rest of the chain"
 SLICE_HEADERS: Final = 256
-"""Followed in one read transaction, some milliseconds: other readers wait for it."""
+"""Links followed per read transaction. This takes milliseconds and blocks other readers."""
 MAX_NODES: Final = 1 << 15
-"""Proven nodes that are remembered, some 5 MB."""
+"""Maximum number of cached verified nodes (about 5 MB)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProvenParts:
-    """What is known of one branch of the chain: it stays true while nothing is cut off."""
+    """Verified hashes of one branch of the chain. They stay valid until a truncation."""
 
     nodes: dict[bytes, bytes] = field(default_factory=dict)
-    """Inner nodes of the tree, by the keys that they are stored under."""
+    """Inner tree nodes, by storage key."""
     hashes: dict[int, bytes] = field(default_factory=dict)
-    """Of blocks here and there that were come to by their links."""
+    """Block hashes found by following links, by block index."""
 
 
 @dataclass(frozen=True, slots=True)
 class TrustedHead:
-    """The newest block, which everything before it is compared with."""
+    """The newest block, against which all earlier blocks are verified."""
 
     tip: Tip
     parts: ProvenParts
 
 
 class HeaderProofs:
-    """Compares the stored headers of one chain with its head."""
+    """Verifies the stored headers of one chain against its head."""
 
     def __init__(
         self, environment: Environment, read_header: Callable[[Transaction, int], bytes]
     ) -> None:
-        """`read_header` reads the record of a header."""
         self._environment = environment
         self._read_header = read_header
 
     def proves(self, txn: Transaction, head: TrustedHead, stored: StoredHeader) -> bool:
-        """Whether the tree leads from this header to the head; if not, the links may still."""
+        """Return True if the header's Merkle path reaches the head. False is inconclusive."""
         header = stored.header
         return self._leads(txn, head, header.index, stored.hash, header.previous_hash)
 
     def has(self, index: int, block_hash: bytes) -> bool:
-        """Whether the header stored at `index` is that of the block with this hash."""
+        """Return True if the header stored at `index` has the hash `block_hash`."""
         stored = self._environment.read(lambda txn: self._header(txn, index))
         return stored is not None and stored.hash == block_hash
 
-    def is_tree_sound(self, txn: Transaction, head: TrustedHead, index: int) -> bool:
-        """Whether the stored nodes above a block are true, whatever stands below them."""
+    def is_tree_valid(self, txn: Transaction, head: TrustedHead, index: int) -> bool:
+        """Return True if the stored tree nodes above block `index` are valid, ignoring leaves."""
         if index >= head.tip.index:
             return True
         stored = txn.get(NODE.pack(1, index >> 1), db=self._environment.databases["history"])
         return stored is not None and self._climb(txn, head, index, stored)
 
     def is_near(self, txn: Transaction, head: TrustedHead, index: int) -> bool:
-        """Whether `find_hash` has few links to follow."""
+        """Return True if `find_hash` would follow at most `SLICE_HEADERS` links."""
         return self._nearest(txn, head, index)[0] - index <= SLICE_HEADERS
 
     def find_hash(self, read_head: Callable[[Transaction], TrustedHead], index: int) -> bytes:
-        """Return the hash that the block at `index` must have, whatever is stored there.
+        """Return the hash that block `index` must have, regardless of what is stored there.
 
-        Costs O(log n) reads, or a walk along the links where the tree is damaged.
-
-        Raises DamagedBlockError with a later block where that one must be repaired first.
+        This takes O(log n) reads, or a walk along the links if the tree is damaged. Raises
+        DamagedBlockError for a later block if that block must be repaired first.
         """
         place = self._environment.read(lambda txn: self._nearest(txn, read_head(txn), index))
         while place[0] > index:
@@ -98,7 +95,7 @@ class HeaderProofs:
         return place[1]
 
     def _nearest(self, txn: Transaction, head: TrustedHead, index: int) -> tuple[int, bytes]:
-        """Return a block at or after `index` whose hash is known, and that hash."""
+        """Return the index and hash of a verified block at or after `index`."""
         tip = head.tip
         if index >= tip.index:
             return tip.index, tip.hash
@@ -107,7 +104,7 @@ class HeaderProofs:
                 return near, found
         places = [(tip.index, tip.hash)]
         places += [place for place in head.parts.hashes.items() if place[0] >= index]
-        # Whatever is proven beneath a sibling also tells what that one should be.
+        # Verifying a leaf under a sibling subtree also caches that sibling's correct hash.
         for level in reversed(range((tip.history.size ^ index).bit_length() - 1)):
             near = (index >> level ^ 1) << level
             if (found := self._proven_hash(txn, head, near)) and near > index:
@@ -123,7 +120,7 @@ class HeaderProofs:
         later: tuple[int, bytes],
         index: int,
     ) -> tuple[int, bytes]:
-        """Go down from a block whose hash is known towards `index`, some links at a time."""
+        """Follow up to `SLICE_HEADERS` links from the verified block `later` towards `index`."""
         head = read_head(txn)
         place, wanted = later
         for _ in range(SLICE_HEADERS):
@@ -132,7 +129,8 @@ class HeaderProofs:
             stored = self._header(txn, place)
             if stored is None or stored.hash != wanted:
                 head.parts.hashes[place] = wanted
-                # With its true hash the tree may tell of the others, whatever is stored above it.
+                # With this block's correct hash, the tree may verify its neighbours even though the
+                # stored header is wrong.
                 self._leads(txn, head, place, wanted, None)
                 if below := self._proven_hash(txn, head, place - 1):
                     return place - 1, below
@@ -141,11 +139,11 @@ class HeaderProofs:
                 raise DamagedBlockError(place, NOT_OF_CHAIN)
             place, wanted = place - 1, stored.header.previous_hash
         else:
-            head.parts.hashes[place] = wanted  # nobody shall walk here again
+            head.parts.hashes[place] = wanted  # cached so that the walk is not repeated
         return place, wanted
 
     def _proven_hash(self, txn: Transaction, head: TrustedHead, index: int) -> bytes | None:
-        """The hash of the header stored at `index`, None where the tree does not prove it."""
+        """Return the hash of the header stored at `index`, or None if its Merkle path fails."""
         stored = self._header(txn, index)
         return stored.hash if stored is not None and self.proves(txn, head, stored) else None
 
@@ -157,7 +155,7 @@ class HeaderProofs:
         block_hash: bytes,
         previous_hash: bytes | None,
     ) -> bool:
-        """Whether the tree leads from a block of this hash to the head."""
+        """Return True if the Merkle path from `block_hash` at `index` reaches the head."""
         if index >= head.tip.index:
             return (index, block_hash) == (head.tip.index, head.tip.hash)
         leaf = leaf_hash(block_hash)
@@ -172,7 +170,7 @@ class HeaderProofs:
         )
 
     def _hashes_of(self, txn: Transaction, head: TrustedHead, index: int) -> Iterator[bytes]:
-        """What the hash of a block may be: by its own header, and by the one after it."""
+        """Yield candidate hashes for a block: from its own header and from its child's link."""
         if index == head.tip.index:
             yield head.tip.hash
             return
@@ -184,23 +182,23 @@ class HeaderProofs:
             yield following.header.previous_hash
 
     def _climb(self, txn: Transaction, head: TrustedHead, index: int, node: bytes) -> bool:
-        """Whether `node`, which stands right above the leaf at `index`, is in the head's tree."""
+        """Return True if `node`, the parent of leaf `index`, is in the head's tree."""
         history, known = head.tip.history, head.parts.nodes
         stored = self._environment.databases["history"]
-        # The largest bit in which they differ is that of the complete subtree with this leaf.
+        # The highest differing bit gives the level of the peak that contains this leaf.
         top = (history.size ^ index).bit_length() - 1
         wanted = history.peaks[(history.size >> top + 1).bit_count()]
         level, position = 1, index >> 1
         passed: dict[bytes, bytes] = {}
         while level < top:
-            key, beside = NODE.pack(level, position), NODE.pack(level, position ^ 1)
+            key, sibling_key = NODE.pack(level, position), NODE.pack(level, position ^ 1)
             if key in known:
                 wanted = known[key]
                 break
-            sibling = known.get(beside) or txn.get(beside, db=stored)
+            sibling = known.get(sibling_key) or txn.get(sibling_key, db=stored)
             if sibling is None:
                 return False
-            passed[key], passed[beside] = node, sibling
+            passed[key], passed[sibling_key] = node, sibling
             node = node_hash(sibling, node) if position & 1 else node_hash(node, sibling)
             level, position = level + 1, position >> 1
         if node != wanted:
@@ -211,7 +209,7 @@ class HeaderProofs:
         return True
 
     def _header(self, txn: Transaction, index: int) -> StoredHeader | None:
-        """The header stored at `index`, None where there is none that could be one."""
+        """Return the header stored at `index`, or None if it is missing or corrupt."""
         try:
             return verified_header(index, self._read_header(txn, index))
         except (BlockNotFoundError, DamagedBlockError):

@@ -1,16 +1,15 @@
-"""What blocks are as rows of the chain's sub-databases, and how they are verified.
+"""Encodes blocks as rows of the chain's LMDB sub-databases, and verifies those rows.
 
-All numbers are big-endian, so that keys sort as numbers:
+All numbers are big-endian, so that keys sort numerically:
 
-    meta     see `storage.chain.hard_state`; and "restored" -> nothing, where the chain was put
-             together from elsewhere and no node has taken it up
+    meta     see `storage.chain.hard_state`; also "restored" -> empty, if the chain was restored
+             and no node has claimed it yet
     headers  u64 index -> msgpack [header bytes, signature, SHA-256(header bytes || signature)]
     bodies   u64 index -> the body's bytes
     terms    u64 term -> u64 index of the first block of that term
     history  u8 level || u64 position -> hash of a complete inner node (`storage.chain.history`)
 
-LMDB has no checksums, and a signature is covered by no hash of the chain, so header and signature
-have a digest of their own. Relies on `consensus.block`.
+LMDB has no checksums and no chain hash covers a signature, so each header row has its own digest.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ NUMBER: Final = Struct(">Q")
 NODE: Final = Struct(">BQ")
 
 _DIGEST_BYTES: Final = 32
-# What a record adds to header and signature: four prefixes and the digest.
+# Size of a record beyond its header and signature: four msgpack prefixes and the digest.
 _RECORD_OVERHEAD_BYTES: Final = 7 + _DIGEST_BYTES
 
 
@@ -64,7 +63,7 @@ _BODY_DECODER: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 @dataclass(frozen=True, slots=True)
 class StoredParts:
-    """A block as it was read, not verified yet."""
+    """The raw, unverified rows of one block."""
 
     index: int
     record: bytes
@@ -72,14 +71,14 @@ class StoredParts:
 
     @property
     def size_bytes(self) -> int:
-        """As `Block.size_bytes`."""
+        """The size of the block, equal to `Block.size_bytes`."""
         return len(self.record) - _RECORD_OVERHEAD_BYTES + len(self.body)
 
     def verified(self, body_sum: int | None = None) -> Block:
-        """Decode and check all of it; raises DamagedBlockError.
+        """Decode and verify the block. Raises DamagedBlockError.
 
-        Where `body_sum` is the `sum_of` a body that was verified in memory, this body is compared
-        with that, which takes a hundredth of hashing its transactions.
+        `body_sum` is the `sum_of` of a body that was already verified in memory. If it matches, the
+        transactions are not hashed, which is 100 times faster.
         """
         stored = verified_header(self.index, self.record)
         try:
@@ -93,7 +92,7 @@ class StoredParts:
 
 @dataclass(frozen=True, slots=True)
 class StoredBody:
-    """A verified block whose body is not decoded: an index reads the transactions in place."""
+    """A verified block with an undecoded body, from which the index reads transactions in place."""
 
     index: int
     hash: bytes
@@ -104,28 +103,28 @@ class StoredBody:
 
     @classmethod
     def of(cls, stored: StoredHeader, parts: StoredParts) -> Self:
-        """Put a verified header and its body together."""
+        """Combine a verified header with its body."""
         time_us, count = stored.header.timestamp_us, stored.header.transaction_count
         return cls(parts.index, stored.hash, time_us, parts.body, parts.size_bytes, count)
 
     @property
     def transactions(self) -> tuple[bytes, ...]:
-        """Its transactions, decoded at each call."""
+        """The transactions, decoded again on every access."""
         return _BODY_DECODER.decode(self.body)
 
 
 def count_of(block: Block | StoredBody) -> int:
-    """Return how many transactions a block has, without decoding any."""
+    """Return the number of transactions in a block without decoding them."""
     return block.transaction_count if isinstance(block, StoredBody) else len(block.transactions)
 
 
 def has_sum(body: bytes, body_sum: int) -> bool:
-    """Whether `body_sum` is the `sum_of` this body, under the key that it begins with."""
+    """Return True if `body_sum`, which includes its key, is the checksum of `body`."""
     return body_sum == sum_of(body, body_sum >> 8 * SUM_BYTES)
 
 
 def sum_of(body: bytes, key: int = 0) -> int:
-    """Return the sum of a block's body under a key of 128 bits, which stands before it."""
+    """Return the 128-bit `key` followed by the keyed checksum of `body`, as one integer."""
     found = keyed_sum(key.to_bytes(KEY_BYTES, "big"), body)
     return key << 8 * SUM_BYTES | int.from_bytes(found, "big")
 
@@ -137,7 +136,7 @@ def header_record(block: Block | StoredHeader) -> bytes:
 
 
 def append_block(txn: Transaction, databases: Databases, parent: Tip | None, block: Block) -> None:
-    """Put one block after `parent`; keys ascend, which LMDB's append mode asserts."""
+    """Write a block after `parent`. LMDB's append mode enforces ascending keys."""
     key = NUMBER.pack(block.index)
     is_appended = txn.put(key, header_record(block), append=True, db=databases["headers"])
     assert is_appended, "no header is stored beyond the tip"
@@ -151,14 +150,14 @@ def append_block(txn: Transaction, databases: Databases, parent: Tip | None, blo
 
 
 def put_again(txn: Transaction, databases: Databases, block: Block) -> None:
-    """Put a block in the place of its damaged copy; nothing else depends on that copy."""
+    """Overwrite a damaged block's header and body. The derived rows stay valid."""
     key = NUMBER.pack(block.index)
     txn.put(key, header_record(block), db=databases["headers"])
     txn.put(key, block.body, db=databases["bodies"])
 
 
 def cut_blocks(txn: Transaction, databases: Databases, *, keep: int, last_index: int) -> None:
-    """Delete the blocks above `keep`, from the end, with all that stands on them."""
+    """Delete the blocks above `keep`, with their term rows and history-tree nodes."""
     for index in range(last_index, keep, -1):
         key = NUMBER.pack(index)
         txn.delete(key, db=databases["headers"])
@@ -168,19 +167,19 @@ def cut_blocks(txn: Transaction, databases: Databases, *, keep: int, last_index:
             cursor.delete()
     level = 1
     while last_index + 1 >> level:
-        # Complete nodes of this level, before and after.
+        # Delete the nodes of this level that are no longer complete.
         for position in range(last_index + 1 >> level, keep + 1 >> level, -1):
             txn.delete(NODE.pack(level, position - 1), db=databases["history"])
         level += 1
 
 
 def verified_header(index: int, raw: bytes) -> StoredHeader:
-    """Decode a header's record and compare it with its digest and with the key it stands under."""
+    """Decode a header record and check its digest and index. Raises DamagedBlockError."""
     try:
         record = _RECORD_DECODER.decode(raw)
         digest = sha256(record.header_bytes + record.signature).digest()
         if digest != record.digest:
-            raise DamagedBlockError(index, "its header has another digest")
+            raise DamagedBlockError(index, "its header fails its checksum")
         header = _HEADER_DECODER.decode(record.header_bytes)
     except msgspec.MsgspecError as error:
         raise DamagedBlockError(index, f"its header cannot be decoded: {error}") from error
@@ -197,12 +196,12 @@ def tip_after_header(parent: Tip, stored: StoredHeader) -> Tip:
 
 
 def number(raw: bytes) -> int:
-    """Decode a key or a value that is a number."""
+    """Decode a big-endian integer key or value."""
     return int.from_bytes(raw, "big")
 
 
 def create_chain(path: Path, genesis: Block, map_bytes: int, *, restored: bool) -> None:
-    """Make a store that holds the genesis block and the hard state of a member that never ran."""
+    """Create a store with the genesis block and an initial hard state."""
     assert genesis.index == 0, "a chain begins with its genesis block"
 
     def fill(txn: Transaction, databases: Databases) -> None:

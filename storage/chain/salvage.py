@@ -1,13 +1,14 @@
-"""Detects damaged pages of a chain store before LMDB maps it, and builds a new store beside it.
+"""Detects damaged pages in a chain store before LMDB maps it, and rebuilds the store.
 
-What LMDB's pages say of each other has no checksums. Before a store is opened its meta pages are
-compared, and with `everything` all pages are walked. Of a damaged store every page is looked at for
-rows that verify: blocks are taken by their hashes, backwards from the last one that the marker
-names, so a stale row of an older page is never taken for a newer one. Headers that are gone are
-fetched by their hashes; bodies that are gone stay so, as damaged blocks. Without the marker of the
-last write nobody knows this member's durable state, and no store is made. Of a long chain most of
-the places of rows are in a temporary folder, so that a block takes 8 bytes of memory. Relies on
-`storage.lmdb.pages`, since LMDB itself may be ended by a damaged page.
+LMDB pages have no checksums, and a damaged page can crash LMDB, so this module reads the file
+through `storage.lmdb.pages`. Before a store is opened, its meta pages are compared, and optionally
+all pages are walked.
+
+To salvage a damaged store, every page is scanned for valid rows. Blocks are selected by hash,
+backwards from the last block in the write marker, so a stale row is never mistaken for a current
+row. The caller fetches missing headers by hash. Missing bodies remain as damaged blocks. Without
+the last write's marker, the member's durable state is unknown and no store is built. For long
+chains, row locations spill to a temporary directory, so each block needs 8 bytes of memory.
 """
 
 from __future__ import annotations
@@ -74,23 +75,23 @@ if TYPE_CHECKING:
 
 BUILDING: Final = ".rebuilt"
 DAMAGED: Final = ".damaged"
-"""What is put behind a store's name while the new one is built, and for good when it is there."""
+"""Directory suffixes of the store being rebuilt and of the damaged store that it replaces."""
 PLACES_IN_MEMORY: Final = 200_000
 _POSITION_BITS: Final = 16
 _FETCHED: Final = (1 << 64) - 1
-"""Stands for the place of a header that is in no page."""
+"""Placeholder location of a header that was fetched instead of found in the file."""
 _BATCH_BYTES: Final = 8 << 20
-"""A write, which is held in memory until its fsync, comes with so much."""
+"""Target size of one write. LMDB holds a write in memory until its fsync."""
 _ROW_BYTES: Final = 4096
-"""What a block takes beside its body, at most."""
+"""Upper bound on the space that a block needs in addition to its body."""
 
 
 class LostPromisesError(DamagedStoreError):
-    """This member's durable state cannot be read any more: it must never vote again."""
+    """The member's durable state is unreadable, so the member must never vote again."""
 
 
 class _Places:
-    """Where rows stand in the damaged file, by key: a page and a position in it as one number."""
+    """Maps keys to row locations in the damaged file. A location packs a page and a position."""
 
     def __init__(self) -> None:
         self._latest: dict[bytes, list[int]] = {}
@@ -98,7 +99,7 @@ class _Places:
         self._stored: TemporaryTable | None = None
 
     def note(self, key: bytes, place: int) -> None:
-        """Add a row; raises StorageError where the temporary folder cannot be used."""
+        """Record a row's location. Raises StorageError if the temporary directory is unusable."""
         self._latest.setdefault(key, []).append(place)
         self._count += 1
         if self._count >= PLACES_IN_MEMORY:
@@ -108,13 +109,13 @@ class _Places:
             self._latest, self._count = {}, 0
 
     def find(self, key: bytes) -> list[int]:
-        """The places of all rows of a key."""
+        """Return the locations of all rows with this key."""
         stored = [] if self._stored is None else self._stored.numbers_of(key)
         return stored + self._latest.get(key, [])
 
 
 def check_pages(path: Path, *, everything: bool) -> None:
-    """Look at the file before it is mapped.
+    """Check the meta pages, and with `everything` all pages, before LMDB maps the file.
 
     Raises DamagedStoreError, FormatVersionError or StorageFailedError.
     """
@@ -123,27 +124,23 @@ def check_pages(path: Path, *, everything: bool) -> None:
     for meta in filter(None, metas):
         _refuse_newer(path, pages, meta)
     if None in metas:
-        raise DamagedStoreError(path, f"its meta page {metas.index(None)} is not sound")
+        raise DamagedStoreError(path, f"its meta page {metas.index(None)} is invalid")
     newer = max((meta for meta in metas if meta), key=lambda meta: meta.transaction)
     older = min((meta for meta in metas if meta), key=lambda meta: meta.transaction)
     if newer.transaction - older.transaction > 1:
-        raise DamagedStoreError(path, "its meta pages are not of two writes in a row")
+        raise DamagedStoreError(path, "its meta pages are not from consecutive writes")
     last, before = _write_marker_of(pages, newer), _write_marker_of(pages, older)
     if before is not None and (last is None or before.transaction > last.transaction):
-        raise DamagedStoreError(path, "a meta page hides the last write")
+        raise DamagedStoreError(path, "its newer meta page does not point at the last write")
     if everything:
         verify_pages(path)
 
 
 class Salvage:
-    """Everything of a damaged store that still verifies."""
+    """Recovers the valid rows of a damaged store and builds a new store from them."""
 
     def __init__(self, path: Path, genesis: Block) -> None:
-        """Reads the whole file.
-
-        Raises:
-            LostPromisesError: the marker of the last write is not among what is left.
-        """
+        """Scan the whole file. Raises LostPromisesError if the last write's marker is lost."""
         self.path = path
         self._genesis = genesis
         self._pages = PageFile(path)
@@ -153,20 +150,20 @@ class Salvage:
         self._begin(self._scan(), needed=())
 
     def _begin(self, marker: WriteMarker, *, needed: Container[int]) -> None:
-        """Look at the chain that `marker` names; of `needed` blocks the bodies must be there."""
+        """Select the chain that ends at `marker`. Blocks in `needed` must also have a body."""
         self.marker = marker
         self._needed = needed
         self._chain = array("Q")
-        """The places of the headers from the last one down, as far as they are known."""
+        """Locations of the headers found so far, from the last block downwards."""
         self._fetched_at: dict[int, bytes] = {}
-        """The hashes of those that are in no page."""
+        """Hashes of the fetched headers, by block index."""
         self._next = marker.last_hash
 
     def follow(self, last: Block, hard_state: HardState) -> None:
-        """Look at another chain in the same rows: one that others have committed, through `last`.
+        """Switch to the chain that other members have committed, which ends at `last`.
 
-        Its blocks above our commit index, and those that change the members in ours, must be there
-        as a whole. Which ones change them above that index is for the caller to add.
+        Bodies are required for the blocks above the local commit index and for the committed
+        membership changes. The caller must add the membership changes above that index.
         """
         held = self.marker
         changes = tuple(index for index in held.changes if index <= held.hard_state.commit_index)
@@ -182,10 +179,10 @@ class Salvage:
         self._begin(marker, needed=needed)
 
     def missing(self) -> tuple[int, bytes] | None:
-        """The index and the hash of the highest block whose header is gone; None if none is."""
+        """Return the index and hash of the highest block that must be fetched, or None."""
         while self._next != self._genesis.hash:
             index = self.marker.last_index - len(self._chain)
-            # All others are compared with the newest one, so that one must be signed.
+            # All other blocks are verified against the newest block, so it must be signed.
             found = self._find_header(index, self._next, signed=not self._chain)
             if found is None or (index in self._needed and self.block(index, self._next) is None):
                 return index, self._next
@@ -197,14 +194,14 @@ class Salvage:
         return None
 
     def block(self, index: int, wanted: bytes) -> Block | None:
-        """The block of that hash, if it is left whole: also for others whose copy is damaged."""
+        """Return the block with the hash `wanted` if it is intact. Also serves peers' repairs."""
         if wanted in self._fetched:
             return self._fetched[wanted]
         stored = self._header(index, wanted)
         return None if stored is None else self._with_body(index, stored)
 
     def known_place(self) -> KnownPlace:
-        """Who the members are, by the blocks above the highest header that is missing."""
+        """Return the membership according to the blocks above the highest missing header."""
         self.missing()
         highest_missing = self.marker.last_index - len(self._chain)
         changes, commit_index = self.marker.changes, self.marker.hard_state.commit_index
@@ -212,27 +209,27 @@ class Salvage:
         return known_place(self._genesis, known, changes, commit_index)
 
     def blocks(self, indexes: Iterable[int]) -> list[Block]:
-        """Those of these blocks of the chain that are whole; no header of theirs is missing."""
+        """Return the intact blocks among `indexes`. Their headers must not be missing."""
         found = [self.block(index, self._header_at(index).hash) for index in indexes]
         return [block for block in found if block is not None]
 
     def tip(self, index: int) -> Tip:
-        """The tip after a block of the chain, by each header up to it; none of them is missing."""
+        """Compute the tip as of block `index`. No header up to `index` may be missing."""
         tip = tip_after(None, self._genesis)
         for following in range(1, index + 1):
             tip = tip_after_header(tip, self._header_at(following))
         return tip
 
     def has_header(self, index: int) -> bool:
-        """Whether the file has that header of the chain: else it was fetched."""
+        """Return True if the header at `index` was found in the file rather than fetched."""
         return index not in self._fetched_at
 
     def has_body(self, index: int) -> bool:
-        """The same of its body."""
+        """Return True if the file contains an intact body for block `index`."""
         return self._with_body(index, self._header_at(index)) is not None
 
     def has_another(self, index: int) -> bool:
-        """Whether a sound header that is not of the chain stands there, as LMDB would read it."""
+        """Return True if LMDB would read a well-formed header of another chain at `index`."""
         metas = [meta for meta in map(self._pages.meta, (0, 1)) if meta]
         roots = [meta.root for meta in sorted(metas, key=lambda meta: meta.transaction)]
         raw = self._pages.find(roots[-1], (b"headers", NUMBER.pack(index))) if roots else None
@@ -242,43 +239,43 @@ class Salvage:
             return False
 
     def take(self, block: Block) -> None:
-        """A block that was missing, verified by its hash."""
+        """Add a fetched block that the caller has verified by its hash."""
         self._fetched[block.hash] = block
 
     def rebuild(self, *, map_bytes: int, reserve_bytes: int) -> int:
-        """Make the store anew, and put the damaged one aside; how many bodies are not there.
+        """Build a new store, move the damaged store aside, and return the count of lost bodies.
 
-        Asserts that no header is missing. Raises StorageError; NoSpaceError where there is no room
-        for a copy of the file beside the reserve.
+        No header may be missing. Raises StorageError, or NoSpaceError if the disk cannot hold a
+        copy of the file plus the reserve.
         """
         assert self.missing() is None, "no header is missing"
         path, building = self.path, self.path.with_name(self.path.name + BUILDING)
         aside = path.with_name(path.name + DAMAGED)
         shutil.rmtree(building, ignore_errors=True)
-        # An earlier one has served: all that verified in it was taken over when it was put aside.
+        # A copy from an earlier salvage is obsolete, because its valid rows were recovered then.
         shutil.rmtree(aside, ignore_errors=True)
-        self._check_room(reserve_bytes)
+        self._check_space(reserve_bytes)
         try:
-            # Until it has the durable state, no node may take it for its own.
+            # Marked as restored, so that no node runs on it before the durable state is written.
             create_chain(building, self._genesis, map_bytes, restored=True)
             with closing(
                 Environment(building, LAYOUT, readonly=False, reserve_bytes=reserve_bytes)
             ) as environment:
                 lost = self._fill(environment)
         except StorageError:
-            shutil.rmtree(building, ignore_errors=True)  # others may need the room
+            shutil.rmtree(building, ignore_errors=True)  # free the disk space
             raise
         path.rename(aside)
         finish_rebuild(path)
         return lost
 
-    def _check_room(self, reserve_bytes: int) -> None:
-        # What a write needs is estimated high, so the last ones must find more than they take.
+    def _check_space(self, reserve_bytes: int) -> None:
+        # Writes overestimate their size, so the last writes need extra headroom.
         needed_bytes = len(self._pages.raw) + 2 * _BATCH_BYTES + reserve_bytes
-        check_free(self.path, needed_bytes, folder=self.path.parent)
+        check_free(self.path, needed_bytes, directory=self.path.parent)
 
     def _fill(self, environment: Environment) -> int:
-        """Put the blocks in, and last the member's durable state."""
+        """Write the blocks, then the durable state. Return the count of lost bodies."""
         tip = tip_after(None, self._genesis)
         lost = 0
         for rows in self._batches():
@@ -303,7 +300,7 @@ class Salvage:
         return lost
 
     def _batches(self) -> Iterator[list[_Rows]]:
-        """The blocks after genesis, as many at a time as one write takes."""
+        """Yield the blocks after genesis in batches, one batch per write."""
         batch: list[_Rows] = []
         size_bytes = 0
         for index in range(1, self.marker.last_index + 1):
@@ -324,11 +321,11 @@ class Salvage:
             try:
                 return StoredParts(index, record, body).verified()
             except DamagedBlockError:
-                continue  # a row of another branch, or of the runs of terms
+                continue  # a body from another branch, or a row of the "terms" database
         return None
 
     def _header_at(self, index: int) -> StoredHeader:
-        """A header of the chain that is not missing."""
+        """Return the header at `index`, which must not be missing."""
         if index in self._fetched_at:
             fetched = self._fetched[self._fetched_at[index]]
             return verified_header(index, header_record(fetched))
@@ -357,7 +354,7 @@ class Salvage:
         return b"" if item is None else self._pages.value(item)
 
     def _scan(self) -> WriteMarker:
-        """Note every row that may be of use; the marker of the last write."""
+        """Index all candidate header and body rows, and return the last write's marker."""
         markers: list[WriteMarker] = []
         for page in range(self._pages.count):
             if self._pages.flags(page) != LEAF:
@@ -371,28 +368,29 @@ class Salvage:
         return self._last(markers)
 
     def _last(self, markers: Sequence[WriteMarker]) -> WriteMarker:
-        """The marker of the last write. One page is damaged, as a rule: not all that tells it.
+        """Select the last write's marker, assuming that at most one page is damaged.
 
-        The meta pages are of the last write and the one before. Where one of them is not sound, or
-        its number cannot be true, the other is one of these two; where both are, the last marker
-        may also be of a write that was cut short, unless its last block is there. Two faults at
-        once, in the newer meta page and in the page of the last marker, look like one: the marker
-        before the last one is believed then.
+        The two meta pages belong to the last two writes. If one meta page is invalid or has an
+        impossible transaction id, the other belongs to either of those writes. If both are valid, a
+        newer marker may come from an interrupted write and counts only if its last block exists.
+        Damage to both the newer meta page and the last marker's page looks like a single fault, and
+        the previous marker is then wrongly accepted.
         """
         metas = [meta for meta in map(self._pages.meta, (0, 1)) if meta]
         in_use = [_write_marker_of(self._pages, meta) for meta in metas]
-        # A marker has a digest, a meta page has none.
+        # Prefer the marker's transaction id, because a meta page has no checksum.
         written = [
             meta.transaction if marker is None else marker.transaction
             for meta, marker in zip(metas, in_use, strict=True)
         ]
         in_a_row = len(written) > 1 and max(written) - min(written) <= 1
-        # Of two with one number the one in use comes first: the other's write was cut short.
+        # For equal ids, the marker reachable from a meta page wins. The other write was
+        # interrupted.
         found = [marker for marker in in_use if marker] + list(markers)
         for marker in sorted(found, key=lambda one: one.transaction, reverse=True):
             beyond = [marker.transaction - number for number in written]
             if in_a_row and max(written) > marker.transaction:
-                break  # the last one is lost
+                break  # the last write's marker is lost
             is_cut_short = in_a_row and max(written) < marker.transaction
             is_there = self._header(marker.last_index, marker.last_hash) is not None
             if not {0, 1}.isdisjoint(beyond) and (is_there or not is_cut_short):
@@ -400,7 +398,7 @@ class Salvage:
         raise self._lost()
 
     def _lost(self) -> LostPromisesError:
-        what = "what this member has promised, its vote and its last block, cannot be read"
+        what = "this member's durable state (its vote and its last block) cannot be read"
         return LostPromisesError(self.path, what)
 
     def _note(self, place: int, item: Item) -> None:
@@ -410,25 +408,25 @@ class Salvage:
                 self._headers.note(verified_header(index, item.value).hash[:KEY_BYTES], place)
                 return
         except DamagedBlockError:
-            pass  # then it may be a body
+            pass  # not a header, so it may be a body
         self._bodies.note(_key_of(index), place)
 
 
 class KnownPlace(NamedTuple):
-    """What a damaged chain still tells of its cluster."""
+    """The cluster membership that can still be read from a damaged chain."""
 
     roster: Roster
-    """Some memberships may be missing between those of genesis and of the latest known change."""
+    """Membership history. It may have gaps between genesis and the latest known change."""
     commit_index: int
-    """How far it is known that no other change was committed."""
+    """The index up to which no later membership change can have been committed."""
     incarnations: tuple[bytes, ...]
-    """Of the cluster, the oldest first."""
+    """The cluster's incarnations, oldest first."""
 
 
 def known_place(
     genesis: Block, known: Iterable[Block], changes: Sequence[int], commit_index: int
 ) -> KnownPlace:
-    """What the `known` ones of the blocks with `changes` tell; none of them: what genesis does."""
+    """Derive the membership from genesis and `known`, the readable blocks among `changes`."""
     roster = Roster(genesis)
     for block in known:
         roster.append(block)
@@ -438,10 +436,10 @@ def known_place(
 
 
 def finish_rebuild(path: Path) -> None:
-    """Give a store that is complete its name, durably, once the damaged one is put aside.
+    """Durably rename a rebuilt store into place after the damaged store was moved aside.
 
-    Also at each start, since a crash may have come after either of the two renames. If a power cut
-    brought the damaged store back later, the durable state saved meanwhile would be lost.
+    This also runs at every start, because a crash can follow either rename. If a power failure
+    later restored the damaged store, the durable state saved in the meantime would be lost.
     """
     building = path.with_name(path.name + BUILDING)
     if not path.exists() and building.exists():
@@ -451,7 +449,7 @@ def finish_rebuild(path: Path) -> None:
 
 
 def _refuse_newer(path: Path, pages: PageFile, meta: Meta) -> None:
-    """Of a store that a newer program wrote, nothing here can judge the rows."""
+    """Raise FormatVersionError for a newer format, whose rows this release cannot validate."""
     form = pages.find(meta.root, (META.encode(), FORMAT_KEY)) or b""
     version = form.decode("ascii", "replace").partition("/")[2]
     if version.isdecimal() and int(version) > LAYOUT.version:
@@ -463,19 +461,19 @@ def _key_of(index: int) -> bytes:
 
 
 class _Rows(NamedTuple):
-    """What is left of a block: its header, and its body if that is not gone."""
+    """A salvaged block: its header, and its body unless the body is lost."""
 
     stored: StoredHeader
     body: bytes | None
 
     @property
     def size_bytes(self) -> int:
-        """What it takes in the file, at most."""
+        """An upper bound on the block's size in the file."""
         return len(self.body or b"") + _ROW_BYTES
 
 
 def _put_rows(txn: Transaction, *, databases: Databases, parent: Tip, rows: Sequence[_Rows]) -> Tip:
-    """Put blocks behind a tip, and return the tip that this leaves."""
+    """Write blocks after `parent` and return the new tip."""
     tip = parent
     for stored, body in rows:
         header = stored.header

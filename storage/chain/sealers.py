@@ -1,8 +1,8 @@
-"""Who may have sealed the newest block of a stored chain, and whether they have signed it.
+"""Verifies that a cluster member signed the newest block of a stored chain.
 
-Every stored block is compared with the newest one, and that one with nothing stored: it must be
-signed by a member, as the chain's own blocks have the members from genesis on. Without a member's
-key nobody can make such a block. Relies on `consensus.membership.history`.
+Every stored block is verified against the newest block, so the newest block needs another source of
+trust. It must be signed by a member, according to the membership changes since genesis. Forging
+such a block requires a member's private key.
 """
 
 from __future__ import annotations
@@ -24,14 +24,11 @@ if TYPE_CHECKING:
 
 
 def check_signed(block: Block | StoredHeader) -> None:
-    """Check that the sealer whom a header names has signed it; nobody signs genesis.
-
-    Raises DamagedBlockError.
-    """
+    """Raise DamagedBlockError unless the block is signed by its sealer. Genesis is unsigned."""
     index, sealer = block.header.index, block.header.sealer
     if index == 0:
         if any(block.signature) or len(block.signature) != SIGNATURE_BYTES:
-            raise DamagedBlockError(0, "it has a signature, and nobody signs the first block")
+            raise DamagedBlockError(0, "it has a signature, but the genesis block must be unsigned")
         return
     try:
         VerifyKey(sealer).verify(block.hash, block.signature)
@@ -40,7 +37,7 @@ def check_signed(block: Block | StoredHeader) -> None:
 
 
 def is_signed(block: Block | StoredHeader) -> bool:
-    """Whether `check_signed` has nothing to say."""
+    """Return True if the block passes `check_signed`."""
     try:
         check_signed(block)
     except DamagedBlockError:
@@ -49,17 +46,17 @@ def is_signed(block: Block | StoredHeader) -> bool:
 
 
 def check_sealed(block: Block | StoredHeader, roster: Roster) -> None:
-    """Check that a block is sealed and signed by a member; raises DamagedBlockError."""
+    """Raise DamagedBlockError unless a member sealed and signed the block."""
     index, sealer = block.header.index, block.header.sealer
     if index > 0 and sealer not in roster.electors(index):
-        raise DamagedBlockError(index, f"its sealer {sealer.hex()} was no member")
+        raise DamagedBlockError(index, f"its sealer {sealer.hex()} was not a member")
     check_signed(block)
 
 
 def roster_of_signed(genesis: Block, changes: Iterable[Block]) -> Roster:
-    """Return the members by these blocks, each of which a member must have sealed.
+    """Build the membership history from genesis and the membership-change blocks.
 
-    Raises DamagedBlockError.
+    Raises DamagedBlockError if a change is invalid or was not signed by a member.
     """
     roster = Roster(genesis)
     for block in changes:

@@ -1,9 +1,8 @@
-"""The chain of one node in LMDB: blocks, hard state, and the tree over the chain's history.
+"""The LMDB store for one node's chain: blocks, hard state and the history tree.
 
-A save is one write transaction with LMDB's default durability, so after a crash the store is what
-it was after some save, never between two. LMDB has no checksums: whatever is read is verified by
-hashes before it is handed out. Relies on `storage.lmdb.environment` for all that LMDB needs, on
-`storage.chain.rows` for what is stored, and on `storage.chain.contract` for what a save may ask.
+A save is one write transaction with LMDB's default durability, so a crash never leaves a partial
+save. LMDB has no checksums, so every read is verified by hash. `storage.chain.rows` describes the
+stored format.
 """
 
 from __future__ import annotations
@@ -77,41 +76,40 @@ if TYPE_CHECKING:
 
 DEFAULT_MAP_BYTES: Final = 64 * MIB
 DEFAULT_RESERVE_BYTES: Final = 128 * MIB
-"""Kept free on the disk when blocks are saved, so that votes can still be saved after that."""
+"""Disk space that block saves leave free, so that votes can still be saved on a full disk."""
 DEFAULT_CACHE_BYTES: Final = 32 * MIB
 
-# What a block takes beside its bytes: two pages that are not filled, and its share of inner nodes.
+# Storage overhead per block: two partly filled pages and a share of the inner tree nodes.
 _BLOCK_OVERHEAD_BYTES: Final = 3 * 4096
-# What deleting a block takes: copies of the pages that change.
+# Space needed to delete a block, because LMDB copies the pages that change.
 _CUT_OVERHEAD_BYTES: Final = 512
 _KEPT_HEADS: Final = 256
-"""More writes than there can be while a read transaction is begun."""
+"""Exceeds the number of writes that can commit while a read transaction is starting."""
 
 
 class ChainStore:
-    """The durable chain of one node. One thread saves, any thread reads.
+    """The durable chain of one node. One thread saves, and any thread may read.
 
     Any read may raise DamagedStoreError or StorageFailedError.
     """
 
     def __init__(self, environment: Environment, *, cache_bytes: int) -> None:
-        """Take up an open environment; for `open`, which tells what it raises."""
         self._environment = environment
         self._databases = environment.databases
         self.derived = Derived(environment)
         self._tree = StoredTree(environment, self._read_header)
         self._quarantined: set[int] = set()
-        # Blocks that another process truncates would stay in the cache of this one.
+        # A read-only store has no cache, because it cannot see another process truncate blocks.
         self._cache = BlockCache(0 if environment.readonly else cache_bytes)
         self.cluster_id = read_cluster_id(environment)
         self._hard_state = read_hard_state(environment)
         self._changes = read_changes(environment)
         self.owner = read_owner(environment)
-        """Whose durable state it holds, as `take_up` was told; None where nothing tells."""
+        """Public key of the member that owns the store, or None if no owner is recorded."""
         self._proofs = HeaderProofs(environment, self._read_header)
         self._roster: tuple[list[int], Roster] | None = None
         self._heads: dict[int, TrustedHead] = {}
-        """What each of the last writes left, by LMDB's number of the write."""
+        """The head after each recent write, by LMDB transaction id."""
         self._newest = environment.read(self._read_first_head)
         self._tip = self._newest.tip
         self._left = (self._hard_state, self._tip, self._changes)
@@ -119,7 +117,7 @@ class ChainStore:
         self._has_saved = False
 
     @classmethod
-    def open(  # noqa: PLR0913 - all but the first by name, and few by any one caller
+    def open(  # noqa: PLR0913 - keyword-only options, of which each caller uses few
         cls,
         path: Path,
         *,
@@ -133,21 +131,21 @@ class ChainStore:
         may_create: bool = True,
         restored: bool = False,
     ) -> Self:
-        """Open the store in the folder `path`, or make it where there is none and a genesis.
+        """Open the store in the directory `path`, or create it from `genesis` if it is missing.
 
-        `map_bytes` is the first size of a new store's map, and `max_map_bytes` the size at which it
-        counts as full; None leaves that to the disk. `reserve_bytes` of either are kept free. A
-        readonly store sees what another process saves; one that nobody writes to any more need not
-        be `locked`, and may be write-protected then. A path can be open once in a process. A store
-        made as `restored` stays so until `take_up`.
+        `map_bytes` is the initial map size of a new store. The store counts as full at
+        `max_map_bytes`, or with None when the disk is full. `reserve_bytes` stay free under either
+        limit. A read-only store sees saves by other processes. If no process writes to it, it can
+        be opened with `locked=False` and may be write-protected. A process can open a path only
+        once. A store created as `restored` keeps that flag until `take_up`.
 
         Raises:
-            StoreMissingError: there is no store, and none may be made, or there is no genesis.
-            WrongClusterError: the store has another genesis.
-            FormatVersionError: it was written in a newer version of the format, or in an older one
-                and is opened readonly; an older one is else brought up to date.
-            DamagedStoreError, DamagedBlockError: what is there cannot be trusted.
-            StorageFailedError: the system does not let us.
+            StoreMissingError: no store exists, and creation is disabled or `genesis` is None.
+            WrongClusterError: the store has a different genesis block.
+            FormatVersionError: the format is newer, or it is older and `readonly` prevents the
+                migration.
+            DamagedStoreError, DamagedBlockError: the stored data fails verification.
+            StorageFailedError: an I/O or LMDB call failed.
         """
         if not has_environment(path):
             if genesis is None or readonly or not may_create:
@@ -166,7 +164,7 @@ class ChainStore:
             if genesis is not None and genesis.hash != store.cluster_id:
                 raise WrongClusterError(path, found=store.cluster_id, expected=genesis.hash)
             if store.header(0).hash != store.cluster_id:
-                raise DamagedStoreError(path, "its genesis block is not the one it names")
+                raise DamagedStoreError(path, "its genesis block does not match its cluster id")
             store.check_head()
         except StorageError:
             environment.close()
@@ -194,15 +192,15 @@ class ChainStore:
         truncate_from: int | None,
         blocks: Sequence[Block],
     ) -> None:
-        """Cut the chain off from `truncate_from`, append `blocks` and set the state: one fsync.
+        """Truncate from `truncate_from`, append `blocks` and set the hard state, atomically.
 
-        Returns once all of it is durable. Asserts that the chain stays contiguous and linked, and
-        that nothing committed is cut off.
+        Return when the write is durable. Assert that the chain stays contiguous and linked and that
+        no committed block is truncated.
 
         Raises:
-            NoSpaceError: the disk is nearly full; nothing was written, and the same save may be
-                tried again. Blocks that hold nothing of users may use the reserve.
-            StorageFailedError: the disk or LMDB failed; the process must end.
+            NoSpaceError: the disk is nearly full. Nothing was written, and the save can be retried.
+                Blocks without user transactions may use the reserve.
+            StorageFailedError: the disk or LMDB failed, and the process must exit.
         """
         check_save(
             held=self._hard_state,
@@ -213,7 +211,7 @@ class ChainStore:
         )
         parent = self._tip if truncate_from is None else self.tip(truncate_from - 1)
         check_links(parent.hash, parent.term, blocks)
-        if not self._has_saved:  # first a write that changes nothing: `storage.chain.write_marker`
+        if not self._has_saved:  # `storage.chain.write_marker` explains this empty write
             self._environment.write(lambda _txn: None, needed_bytes=0, may_use_reserve=True)
             self._has_saved = True
         if truncate_from is not None:
@@ -229,27 +227,23 @@ class ChainStore:
         self._cache.put(blocks, self._cache.generation)
 
     def check_head(self) -> None:
-        """Check that a member has signed the newest block, which all others are compared with.
+        """Raise DamagedBlockError unless members signed the head and every membership change.
 
-        `open` has done so, as far as the blocks that change the members could be read.
-
-        Raises DamagedBlockError: none has, or none has signed a block that changes the members.
+        `open` runs this check too. The membership is not checked while a membership-change block is
+        unreadable.
         """
         self._check_signer(self.header(self._newest.tip.index))
 
     def quarantine(self, index: int) -> None:
-        """Give out no block at `index` until it is repaired or cut off: its copy is damaged."""
+        """Stop serving the damaged block at `index` until it is repaired or truncated."""
         self._quarantined.add(index)
         self._cache.drop(index)
 
     def repair(self, block: Block) -> bool:
-        """Put a verified block back where its copy is damaged: one fsync.
+        """Durably replace a damaged block with a verified copy.
 
-        False, and nothing is written, where the chain has, or must have, another block there: a
-        truncation may have come between the finding and the repair.
-
-        Raises:
-            NoSpaceError, StorageFailedError: as `save`.
+        Return False without writing if the chain expects another block at that index, for example
+        after a truncation. Raises NoSpaceError or StorageFailedError.
         """
         if self.expected_hash(block.index) != block.hash:
             return False
@@ -262,12 +256,12 @@ class ChainStore:
         return True
 
     def expected_hash(self, index: int) -> bytes | None:
-        """Return the hash that the block at `index` must have, whatever its copy here is.
+        """Return the hash that block `index` must have, regardless of the local copy.
 
-        The newest block tells, by the tree or by the links. None where the chain does not reach so
-        far, or where a later block that would tell is damaged too.
+        The hash is derived from the newest block through the history tree or the links. Return None
+        if `index` is beyond the chain or a later block that is needed is damaged too.
         """
-        self._keep_up(index)
+        self._refresh_head(index)
         last_index = self._newest.tip.index if self._environment.readonly else self._tip.index
         if not 0 <= index <= last_index:
             return None
@@ -277,20 +271,19 @@ class ChainStore:
             return None
 
     def is_hash_near(self, index: int) -> bool:
-        """Whether `expected_hash` answers at once; else it follows links, for seconds maybe."""
+        """Return True if `expected_hash` is fast. Otherwise it may follow links for seconds."""
         return self._environment.read(lambda txn: self._proofs.is_near(txn, self._head(txn), index))
 
     @property
     def is_restored(self) -> bool:
-        """Whether it came from a backup and no node has taken it up: it remembers no votes."""
+        """True if the store came from a backup and has no owner yet, so it records no votes."""
         meta = self._databases[META]
         return self._environment.read(lambda txn: txn.get(RESTORED_KEY, db=meta) is not None)
 
     def take_up(self, owner: bytes) -> None:
-        """Be the chain of the member with this key from here on, durably.
+        """Durably record `owner` as the store's member and clear the restored flag.
 
-        Raises:
-            NoSpaceError, StorageFailedError: as `save`.
+        Raises NoSpaceError or StorageFailedError.
         """
         meta = self._databases[META]
         self.owner = owner
@@ -299,18 +292,18 @@ class ChainStore:
         )
 
     def set_limit(self, max_map_bytes: int | None) -> None:
-        """Count as full at another size than `open` was told; any thread may call it."""
+        """Change the size at which the store counts as full. Any thread may call this."""
         self._environment.max_map_bytes = max_map_bytes
 
     def look_for_room(self, needed_bytes: int) -> Room:
-        """Ask the system, slowly, for room beside the reserve; raises StorageFailedError."""
+        """Check for `needed_bytes` beyond the reserve. Can block. Raises StorageFailedError."""
         return self._environment.look_for_room(needed_bytes)
 
     def term_starts(self) -> list[tuple[int, int]]:
-        """Return (first index, term) of each run of equal terms, ascending; genesis is (0, 0).
+        """Return (first index, term) for each term in ascending order. Genesis is (0, 0).
 
-        The headers at both ends of each run are looked at, so that elections, not blocks, are
-        what this costs.
+        Only the first and last header of each term are verified, so the cost grows with the number
+        of elections and not with the number of blocks.
         """
 
         def work(txn: Transaction) -> list[tuple[int, int]]:
@@ -322,7 +315,7 @@ class ChainStore:
                 for (first, term), last in zip(starts, lasts, strict=True)
             )
             if not is_true:
-                what = "its runs of terms are not those of its headers"
+                what = "its table of terms does not match its headers"
                 raise DamagedStoreError(self._environment.path, what)
             return starts
 
@@ -337,18 +330,16 @@ class ChainStore:
     def header(self, index: int) -> StoredHeader:
         """Return the header at `index`, verified by its digest.
 
-        Raises:
-            BlockNotFoundError: the chain does not reach so far.
-            DamagedBlockError: what is stored is not what was saved.
+        Raises BlockNotFoundError if `index` is beyond the chain, or DamagedBlockError.
         """
         raw = self._environment.read(lambda txn: self._read_header(txn, index))
         return verified_header(index, raw)
 
     def find_parent(self, block_hash: bytes, *, first: int, last: int) -> int | None:
-        """Return the block that one of `first` to `last` names as the one before it, by its hash.
+        """Return the index of the block with this hash, if its child is in `first` to `last`.
 
-        The newest is looked at first. Headers are searched as they are stored, in a microsecond or
-        two each, so the caller must compare the hash of the block that is found.
+        The search runs newest first over the raw header bytes, at 1 to 2 µs per header. A match can
+        be false, so the caller must compare the hash of the returned block.
         """
 
         def work(txn: Transaction) -> int | None:
@@ -362,9 +353,7 @@ class ChainStore:
     def block(self, index: int) -> Block:
         """Return the block at `index`, verified by its digest, count and transactions root.
 
-        Raises:
-            BlockNotFoundError: the chain does not reach so far.
-            DamagedBlockError: what is stored is not what was saved.
+        Raises BlockNotFoundError if `index` is beyond the chain, or DamagedBlockError.
         """
         cached = self.cached_block(index)
         if cached is not None:
@@ -375,12 +364,12 @@ class ChainStore:
         return blocks[0]
 
     def stored_block(self, index: int, *, body_sum: int | None = None) -> Block:
-        """Return the block at `index` as the disk has it now, be it in the cache or in quarantine.
+        """Read and verify block `index` from disk, bypassing the cache and the quarantine.
 
-        `body_sum` is the `sum_of` its body where that is known from the verified block. Whether it
-        is signed is for the caller to check. Raises what `block` raises.
+        `body_sum` is the `sum_of` of the verified body, if known. The caller must verify the
+        signature. Raises the same errors as `block`.
         """
-        self._keep_up(index)
+        self._refresh_head(index)
 
         def work(txn: Transaction) -> tuple[StoredParts | None, bool]:
             parts = self._read_parts(txn, index)
@@ -395,12 +384,12 @@ class ChainStore:
         return block
 
     def stored_bodies(self, first: int, body_sums: Sequence[int]) -> list[StoredBody]:
-        """Return the blocks from `first` on whose bodies have these sums, without decoding them.
+        """Return undecoded blocks from `first` whose bodies match the checksums `body_sums`.
 
-        Each header names the one before it, and the newest block proves the last. Where anything
-        does not fit none is returned: `stored_block` tells what is wrong.
+        The headers must link to each other, and the last header is verified against the head. On
+        any mismatch, return an empty list. `stored_block` then reports the cause.
         """
-        self._keep_up(first + len(body_sums) - 1)
+        self._refresh_head(first + len(body_sums) - 1)
 
         def work(txn: Transaction) -> list[StoredBody]:
             found: list[StoredBody] = []
@@ -421,38 +410,39 @@ class ChainStore:
             return []
 
     def stored_row(self, place: Place, table: bytes) -> StoredRow | None:
-        """Return one transaction of a block of which the index has a table of pieces.
+        """Read one transaction using the index's offset table for its block.
 
-        None where the whole block must be read: something does not fit, or it is quarantined.
+        Return None if a check fails or the block is quarantined. The caller must then read the
+        whole block.
         """
         if place.index in self._quarantined:
             return None
         return read_row(self._environment, place, table)
 
     def cached_block(self, index: int) -> Block | None:
-        """Return the block at `index` where that takes no disk and no hashing, else None."""
+        """Return the block at `index` if it is cached, otherwise None."""
         return self._cache.get(index, self._cache.generation)
 
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Return verified blocks from `first` on, of `max_bytes` together at most.
+        """Return consecutive verified blocks from `first`, up to `max_bytes` in total.
 
-        At least one where there is one, however large; none where the chain does not reach so far.
-        Raises DamagedBlockError where a block is not what was saved.
+        The first block is returned even if it exceeds the limit. The list is empty if `first` is
+        beyond the chain. Raises DamagedBlockError.
         """
-        # Who reads beside the node checks signatures itself, or tells none.
+        # Read-only callers verify signatures themselves or do not expose them.
         is_node = not self._environment.readonly
         return self._read_blocks(first, max_blocks, max_bytes, check_signatures=is_node)
 
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """As `blocks`, but signatures are left to who gets them: a member checks each anyway."""
+        """Like `blocks`, but leave signature verification to the receiving member."""
         return self._read_blocks(first, max_blocks, max_bytes, check_signatures=False)
 
     def _read_blocks(
         self, first: int, max_blocks: int, max_bytes: int, *, check_signatures: bool
     ) -> list[Block]:
-        """Read blocks in a row and compare them with the newest one."""
+        """Read consecutive blocks and verify them against the head."""
         generation = self._cache.generation
-        self._keep_up(first + max_blocks - 1)
+        self._refresh_head(first + max_blocks - 1)
 
         def work(txn: Transaction) -> tuple[list[Block | StoredParts], bool]:
             found: list[Block | StoredParts] = []
@@ -471,10 +461,10 @@ class ChainStore:
 
         try:
             items, is_proven = self._environment.read(work)
-            # Outside the transaction: hashing takes a hundred times as long as copying.
+            # Verify outside the transaction, because hashing is 100 times slower than copying.
             blocks = [item.verified() if isinstance(item, StoredParts) else item for item in items]
         except DamagedBlockError as error:
-            raise self._blamed(error) from None
+            raise self._root_cause(error) from None
         if not is_proven:
             self._check_in_chain(blocks[-1].index, blocks[-1].hash)
         read = [block for item, block in zip(items, blocks, strict=True) if item is not block]
@@ -486,11 +476,11 @@ class ChainStore:
         return blocks
 
     def tip(self, index: int) -> Tip:
-        """Return the tip after the block at `index`; its history is checked by that block's root.
+        """Return the tip as of block `index`, verified against that block's history root.
 
-        Costs O(log n) reads. Raises BlockNotFoundError or DamagedBlockError.
+        This takes O(log n) reads. Raises BlockNotFoundError or DamagedBlockError.
         """
-        self._keep_up(index)
+        self._refresh_head(index)
 
         def work(txn: Transaction) -> tuple[Tip, bool]:
             tip = self._tree.read_tip(txn, index)
@@ -503,10 +493,10 @@ class ChainStore:
         return tip
 
     def history_inclusion(self, index: int, size: int) -> tuple[bytes, ...]:
-        """Return the proof that block `index` is among the first `size` blocks, lowest hash first.
+        """Return the inclusion proof for block `index` among the first `size` blocks.
 
-        The root it leads to is that of `tip(size - 1).history`. Costs O(log n) reads. Raises
-        BlockNotFoundError or DamagedBlockError.
+        The proof starts at the leaf and leads to the root of `tip(size - 1).history`. This takes
+        O(log n) reads. Raises BlockNotFoundError or DamagedBlockError.
         """
         assert 0 <= index < size
         root = self._history_root(size)
@@ -515,10 +505,10 @@ class ChainStore:
         )
 
     def history_consistency(self, old_size: int, new_size: int) -> tuple[bytes, ...]:
-        """Return the proof that the first `old_size` blocks are the start of the first `new_size`.
+        """Return the consistency proof between the history trees of two sizes.
 
-        It is empty where one of the two says nothing. Costs O(log n) reads. Raises
-        BlockNotFoundError or DamagedBlockError.
+        The proof is empty if `old_size` is 0 or equals `new_size`. This takes O(log n) reads.
+        Raises BlockNotFoundError or DamagedBlockError.
         """
         assert 0 <= old_size <= new_size
         roots = self._history_root(old_size), self._history_root(new_size)
@@ -528,45 +518,44 @@ class ChainStore:
 
     @property
     def migrated_from(self) -> int | None:
-        """The version of the format that it had until it was opened, if that was an older one."""
+        """The format version from which `open` migrated the store, or None."""
         return self._environment.migrated_from
 
     @property
     def path(self) -> Path:
-        """The folder it is in."""
+        """The store's directory."""
         return self._environment.path
 
     def old_readers(self) -> list[Reader]:
-        """Who reads an old commit of it now; raises StorageFailedError."""
+        """Return the open read transactions on an old commit. Raises StorageFailedError."""
         return self._environment.old_readers()
 
     def close(self) -> None:
-        """Let go of the files; harmless when done twice."""
+        """Close the store's files. Calling this twice is safe."""
         self._environment.close()
 
     def _history_root(self, size: int) -> bytes:
-        """The root over the first `size` blocks."""
         return self.tip(size - 1).history.root() if size else EMPTY_ROOT
 
     def _read_first_head(self, txn: Transaction) -> TrustedHead:
-        """The newest block on the disk, whose signer `open` checks."""
+        """Read the initial head from disk. `open` verifies its signer."""
         tip = self._tree.read_tip(txn, self._read_last_index(txn))
         self._heads[txn.id()] = head = TrustedHead(tip, ProvenParts())
         return head
 
     def _head(self, txn: Transaction) -> TrustedHead:
-        """What the blocks that this transaction reads are compared with."""
+        """Return the head against which the reads of `txn` are verified."""
         return self._heads.get(txn.id(), self._newest)
 
-    def _keep_up(self, index: int, *, anew: bool = False) -> None:
-        """Take what another process has appended for true, as far as a member has signed it.
+    def _refresh_head(self, index: int, *, rescan: bool = False) -> None:
+        """Advance a read-only store's head to the newest block that a member has signed.
 
-        With `anew` it may have cut off what was the newest block here.
+        With `rescan`, also search below the current head, which the writer may have truncated.
         """
-        if not self._environment.readonly or (index <= self._newest.tip.index and not anew):
+        if not self._environment.readonly or (index <= self._newest.tip.index and not rescan):
             return
         known = self._newest
-        for newest in range(self.last_index, -1 if anew else known.tip.index, -1):
+        for newest in range(self.last_index, -1 if rescan else known.tip.index, -1):
             try:
                 tip = self._environment.read(partial(self._read_later_tip, index=newest))
                 self._newest = TrustedHead(tip, ProvenParts())
@@ -577,72 +566,72 @@ class ChainStore:
                 return
 
     def _read_later_tip(self, txn: Transaction, index: int) -> Tip:
-        """The tip after a block that was appended: by the links, where those are few."""
+        """Return the tip as of a newly appended block, following the links if there are few."""
         tip = self._newest.tip
         if 0 < index - tip.index <= SLICE_HEADERS:
             for following in range(tip.index + 1, index + 1):
                 stored = verified_header(following, self._read_header(txn, following))
                 if stored.header.previous_hash != tip.hash:
-                    break  # another process has cut something off
+                    break  # another process truncated the chain
                 tip = tip_after_header(tip, stored)
             else:
                 return tip
         return self._tree.read_tip(txn, index)
 
     def _check_signer(self, last: StoredHeader) -> None:
-        """Check that a member has sealed the newest block; raises DamagedBlockError."""
+        """Raise DamagedBlockError unless a member sealed and signed `last`."""
         check_signed(last)
         changes = [index for index in self.change_indexes() if index <= last.header.index]
         if self._roster is None or self._roster[0] != changes:
             try:
                 genesis, *others = [self.block(index) for index in (0, *changes)]
             except DamagedBlockError:
-                return  # who starts a node repairs it, and asks again
+                return  # node startup repairs that block and repeats this check
             self._roster = changes, roster_of_signed(genesis, others)
         check_sealed(last, self._roster[1])
 
     def _is_proven(self, txn: Transaction, item: Block | StoredParts) -> bool:
-        """Whether the newest block proves what was read, unless it was verified before."""
+        """Return True if `item` came from the cache or its Merkle path reaches the head."""
         if not isinstance(item, StoredParts):
             return True
         try:
             stored = verified_header(item.index, item.record)
         except DamagedBlockError:
-            return False  # which is found again, in its turn
+            return False  # the later full verification reports this error
         return self._proofs.proves(txn, self._head(txn), stored)
 
     def _check_in_chain(self, index: int, block_hash: bytes) -> None:
-        """Compare a block with what the links tell, where the tree does not lead to it.
+        """Verify a block through the hash links after its Merkle path failed.
 
-        Raises DamagedBlockError: with the block, or a later one without which nothing tells.
+        Raises DamagedBlockError for this block, or for a later block that must be repaired first.
         """
         newest = self._newest.tip
         is_there = self._proofs.has(newest.index, newest.hash)
-        self._keep_up(index, anew=not is_there)
+        self._refresh_head(index, rescan=not is_there)
         try:
             is_right = self._proofs.find_hash(self._head, index) == block_hash
         except DamagedBlockError:
             is_right = False
         if not is_right:
-            raise self._blamed(DamagedBlockError(index, NOT_OF_CHAIN))
+            raise self._root_cause(DamagedBlockError(index, NOT_OF_CHAIN))
 
-    def _blamed(self, error: DamagedBlockError) -> DamagedBlockError:
-        """Find out which hash a damaged block must have, before anybody asks for it on a loop.
+    def _root_cause(self, error: DamagedBlockError) -> DamagedBlockError:
+        """Return the error for the block that must be repaired first.
 
-        Where nothing tells until a later block is repaired, though the tree is damaged there and
-        not that block alone, the error with the later one.
+        That is a later block if the tree is damaged too and the expected hash depends on the later
+        block. The lookup also caches the expected hash, so the event loop need not compute it.
         """
         try:
             self._proofs.find_hash(self._head, error.index)
         except DamagedBlockError as later:
             if not self._environment.read(
-                lambda txn: self._proofs.is_tree_sound(txn, self._head(txn), error.index)
+                lambda txn: self._proofs.is_tree_valid(txn, self._head(txn), error.index)
             ):
                 return later
         return error
 
     def _write(self, parent: Tip, hard_state: HardState | None, blocks: Sequence[Block]) -> Tip:
-        """Make `parent` the tip, append the blocks to it, and return the tip that this leaves."""
+        """Truncate to `parent`, append `blocks`, and return the new tip."""
         last_index = self._tip.index
         news = None if hard_state == self._hard_state else hard_state
         changes = [index for index in self._changes if index <= parent.index]
@@ -652,7 +641,7 @@ class ChainStore:
         urgent = may_use_reserve(blocks)
         if urgent and not all(map(is_of_cluster, blocks)):
             half_bytes = self._environment.reserve_bytes // 2  # the other half is for votes
-            self._environment.check_room(needed_bytes + half_bytes, may_use_reserve=True)
+            self._environment.check_space(needed_bytes + half_bytes, may_use_reserve=True)
 
         def work(txn: Transaction) -> Tip:
             if parent.index < last_index:
@@ -674,20 +663,20 @@ class ChainStore:
         try:
             tip = self._environment.write(work, needed_bytes=needed_bytes, may_use_reserve=urgent)
         except NoSpaceError:
-            self._left = before  # the map was full, and could not grow: nothing was written
+            self._left = before  # the map was full and could not grow, so nothing was written
             self._newest = TrustedHead(self._tip, parts)
             raise
         self._changes = changes
         return tip
 
     def _put_write_marker(self, txn: Transaction) -> None:
-        """Every write says what it leaves, and this member's durable state."""
+        """Record the resulting durable state. Runs at the end of every write transaction."""
         hard_state, tip, changes = self._left
         is_restored = txn.get(RESTORED_KEY, db=self._databases[META]) is not None
         durable = (hard_state, tip.index, tip.hash, tuple(changes))
         marker = WriteMarker(txn.id(), *durable, is_restored=is_restored, owner=self.owner)
         put_write_marker(txn, self._databases, marker)
-        # Known before it is committed: whoever reads it then finds it here.
+        # Registered before the commit, so that every reader of this commit finds its head.
         self._heads[txn.id()] = self._newest = TrustedHead(tip, self._newest.parts)
         if len(self._heads) > _KEPT_HEADS:
             del self._heads[next(iter(self._heads))]
@@ -699,7 +688,7 @@ class ChainStore:
             return number(cursor.key())
 
     def _read_header(self, txn: Transaction, index: int) -> bytes:
-        """Read a header's record; raises BlockNotFoundError or DamagedBlockError."""
+        """Return a header's raw record. Raises BlockNotFoundError or DamagedBlockError."""
         raw = txn.get(NUMBER.pack(index), db=self._databases["headers"]) if index >= 0 else None
         if raw is None:
             last_index = self._read_last_index(txn)
@@ -715,7 +704,7 @@ class ChainStore:
             return None
 
     def _read_parts(self, txn: Transaction, index: int) -> StoredParts | None:
-        """Read a block that is not verified yet; None where the chain does not reach so far."""
+        """Read a block without verifying it. Return None if `index` is beyond the chain."""
         try:
             record = self._read_header(txn, index)
         except BlockNotFoundError:
@@ -727,9 +716,9 @@ class ChainStore:
 
 
 def _check_links_of(read: Sequence[Block], blocks: Sequence[Block]) -> None:
-    """Check those of some blocks in a row that were `read`; the last one is in the chain.
+    """Raise DamagedBlockError unless each block in `read` matches its child's link.
 
-    Raises DamagedBlockError.
+    `blocks` are consecutive and include `read`. The last of `blocks` is already verified.
     """
     named = {block.index - 1: block.previous_hash for block in blocks}
     for block in reversed(read):

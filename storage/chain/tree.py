@@ -1,8 +1,4 @@
-"""The tree over the chain's history as the chain's store keeps it: tips and proofs, each checked.
-
-Relies on `storage.chain.history` for how the tree is read, and on `storage.chain.rows` for what is
-stored.
-"""
+"""Reads tips and proofs from the stored history tree and verifies each result."""
 
 from __future__ import annotations
 
@@ -21,23 +17,25 @@ if TYPE_CHECKING:
 
 
 class StoredTree:
-    """Any method may raise BlockNotFoundError, DamagedBlockError or DamagedStoreError."""
+    """The stored history tree of one chain.
+
+    Any method may raise BlockNotFoundError, DamagedBlockError or DamagedStoreError.
+    """
 
     def __init__(
         self, environment: Environment, read_header: Callable[[Transaction, int], bytes]
     ) -> None:
-        """`read_header` reads the record of a header."""
         self._environment = environment
         self._read_header = read_header
 
     def read_tip(self, txn: Transaction, index: int) -> Tip:
-        """Return the tip after the block at `index`; its history leads to that block's root."""
+        """Return the tip as of block `index`, verified against that block's history root."""
         stored = verified_header(index, self._read_header(txn, index))
         read_node = self._node_reader(txn)
 
         def node(level: int, position: int) -> bytes:
             if (level, position) == (0, index - 1):
-                return leaf_hash(stored.header.previous_hash)  # whatever is stored there
+                return leaf_hash(stored.header.previous_hash)  # the stored parent may be damaged
             return read_node(level, position)
 
         before = compact_range(index, node)
@@ -50,7 +48,7 @@ class StoredTree:
     def prove_inclusion(
         self, txn: Transaction, index: int, size: int, root: bytes
     ) -> tuple[bytes, ...]:
-        """Return the proof that block `index` is among the first `size`, lowest hash first."""
+        """Return the inclusion proof for block `index` among the first `size` blocks."""
         node = self._node_reader(txn)
         proof = inclusion(index, size, node)
         if not verify_inclusion(
@@ -62,10 +60,7 @@ class StoredTree:
     def prove_consistency(
         self, txn: Transaction, old_size: int, new_size: int, roots: tuple[bytes, bytes]
     ) -> tuple[bytes, ...]:
-        """Return the proof that the first `old_size` blocks are the start of `new_size`.
-
-        `roots` are those of the two.
-        """
+        """Return the consistency proof between two tree sizes, whose roots are `roots`."""
         old_root, new_root = roots
         proof = consistency(old_size, new_size, self._node_reader(txn))
         if not verify_consistency(
@@ -94,5 +89,5 @@ class StoredTree:
         return node
 
     def _damaged(self, size: int) -> DamagedStoreError:
-        what = f"the tree over its first {size} blocks does not lead to their root"
+        what = f"the history tree over its first {size} blocks does not match their root"
         return DamagedStoreError(self._environment.path, what)

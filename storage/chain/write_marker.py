@@ -1,18 +1,16 @@
-"""The write marker: a row with the durable state after each write, under that write's number.
+"""The write marker: a row that records the durable state and LMDB transaction id of each write.
 
-A member is bound by its durable state: its hard state, and the last block that it acknowledged.
-If LMDB's pages are damaged these must be found again beyond doubt, or the member must not vote. So
-each write puts them, with the list of membership changes, LMDB's number of the write and the key of
-the member, into one row with a digest: found by its number anywhere in the file, it is known to be
-the last one.
+Raft requires a member to remember its hard state and the last block that it acknowledged. If LMDB's
+pages are damaged, the member must recover both with certainty or never vote again. Every write
+therefore stores them in one checksummed row, with the membership-change indexes, the transaction id
+and the member's key. The id identifies the latest marker in a raw file scan.
 
-A write that a crash cuts short before its meta page leaves a marker too, and LMDB gives its number
-to the next write. So the first save after a store was opened is preceded by a write that changes
-nothing but this row. Whichever of the two markers is found then, nothing is lost that was
-acknowledged under that number: the one that was cut short says what was asked of the member, as if
-the crash had come a moment later. If this write is cut short as well, the next start finds the same
-last write and takes the same number again. So an acknowledged save has a number that no marker had.
-Relies on msgpack.
+A write that crashes before its meta page is written also leaves a marker, and LMDB reuses its
+transaction id. The first save after opening a store is therefore preceded by a write that changes
+only this row. Recovery may find either of the two markers with that id, and neither loses
+acknowledged state: the interrupted marker is what a slightly later crash would have left. If the
+extra write is interrupted too, the next start reuses the id again. An acknowledged save therefore
+always has an id that no other marker has.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class WriteMarker(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What one write left: the chain's last block, the changes in it, and the hard state."""
+    """The state after one write: hard state, last block and membership-change indexes."""
 
     transaction: int
     hard_state: HardState
@@ -42,21 +40,21 @@ class WriteMarker(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     last_hash: bytes
     changes: tuple[int, ...]
     is_restored: bool = False
-    """Whether no node has taken the store up yet, see `storage.chain.rows`."""
+    """True if the store was restored and no node has claimed it yet."""
     owner: bytes | None = None
-    """The key of the member whose durable state this is; None where no node has said so yet."""
+    """Public key of the member that owns the store, or None if no node has claimed it."""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(WriteMarker)
 
 
 def put_write_marker(txn: Transaction, databases: Databases, marker: WriteMarker) -> None:
-    """Write the row; `marker.transaction` is the number of this very write."""
+    """Write the marker row. `marker.transaction` must be the id of `txn`."""
     value = _ENCODER.encode(marker)
     txn.put(WRITE_MARKER_KEY, sha256(value).digest() + value, db=databases[META])
 
 
 def decode_write_marker(raw: bytes) -> WriteMarker | None:
-    """Return what a row holds, None where it is not what was written."""
+    """Decode a marker row, or return None if its checksum does not match."""
     digest, value = raw[:_DIGEST_BYTES], raw[_DIGEST_BYTES:]
     return _DECODER.decode(value) if sha256(value).digest() == digest else None

@@ -1,1 +1,1 @@
-"""Derived look-ups over committed blocks."""
+"""The index: lookup tables derived from committed blocks."""

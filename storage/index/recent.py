@@ -1,14 +1,13 @@
-"""Look-ups over blocks that are applied but not yet in the index store, and both merged.
+"""An in-memory index of recently applied blocks, and lookups that merge it with the index store.
 
-The index store is written by another process, a moment behind. `RecentIndex` answers for that
-moment from memory, and `Lookup` answers for the whole chain: rows below the window come from the
-store, rows within it from memory. A block that a flush has just written is still in the window
-until `drop_through`, so the window alone decides who answers for a block: no row is given twice
-and none is missed. One thread uses these objects. Relies on the canonical layout of transactions
-(`consensus.block`).
+Another process writes the index store, slightly behind the applied index. `RecentIndex` covers the
+gap with a window of blocks in memory. `Lookup` covers the whole chain: it reads rows below the
+window from the store and rows inside the window from memory. A flushed block stays in the window
+until `drop_through`, so the window alone determines the source of a block, and no row is duplicated
+or missed. These classes are not thread-safe.
 
-A user's places stand with a *tag* of their kind, one byte that 255 other kinds may share. So who
-looks for a rare kind reads hardly any transaction in vain, and no table is needed for it.
+Each entry in a user's history has a *tag*, a one-byte hash of the transaction's kind. A query for a
+rare kind therefore reads few unrelated transactions and needs no separate table.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
 
-# A place as one number: cheaper to keep and to compare than a tuple, a hundred thousand times over.
+# A place is packed into one integer, which is cheaper to store and compare than a tuple.
 POSITION_BITS: Final = 16
 MAX_POSITION: Final = (1 << POSITION_BITS) - 1
 assert MAX_BLOCK_TRANSACTIONS <= MAX_POSITION
@@ -39,11 +38,11 @@ TAG_BITS: Final = 8
 TAG_MASK: Final = (1 << TAG_BITS) - 1
 
 DROPPED_AT_ONCE: Final = 2_000
-"""Transactions forgotten in one call, some half a millisecond: ten times as many are flushed."""
+"""Transactions evicted per call (about 0.5 ms). A flush covers ten times as many."""
 MAX_UNREAD_TRANSACTIONS: Final = 32_768
 MAX_UNREAD_BYTES: Final = 32 << 20
-"""Applied blocks whose users are looked at only when somebody asks for a history; as long as
-nobody does, most blocks reach the index store first. They are held in memory meanwhile."""
+"""Limits on blocks held with undecoded user ids. Decoding waits for a history query, so without
+such queries most blocks reach the index store first."""
 
 # Canonical msgpack of a transaction: array of 4 (1 byte), bin8 of 16 (2 bytes), the id, and then
 # the user id as a string of the shortest form.
@@ -55,17 +54,17 @@ _STR16 = 0xDA
 
 
 class Place(NamedTuple):
-    """Where a transaction stands: its block's index, and its position in the block from 0."""
+    """The location of a transaction: its block index and zero-based position in the block."""
 
-    index: int  # type: ignore[assignment]  # the field hides tuple.index(), which is of no use here
+    index: int  # type: ignore[assignment]  # the field shadows tuple.index(), which is unused
     position: int
 
 
 class PlaceSource(Protocol):
-    """What `Lookup` needs of the index store."""
+    """The part of the index store's interface that `Lookup` uses."""
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """The place of each id, None where it is unknown."""
+        """Return the place of each id, or None for an unknown id."""
 
     def history(
         self,
@@ -76,10 +75,9 @@ class PlaceSource(Protocol):
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """The places of a user's transactions, strictly beyond `after`.
+        """Return the places of a user's transactions, strictly beyond `after`.
 
-        With a `kind` those that may be of it, and some others: fewer than `limit` are not the end,
-        but none are.
+        The `kind` filter can return false positives and short pages. Only an empty page is the end.
         """
 
 
@@ -89,14 +87,14 @@ def ids_of(block: Block) -> list[bytes]:
 
 
 def id_of(raw: bytes) -> bytes:
-    """Return the id of canonical transaction bytes, which hold it at byte 3."""
+    """Return the id of a canonically encoded transaction, which starts at byte 3."""
     return raw[_ID_START:_USER_START]
 
 
 def user_of(raw: bytes) -> bytes:
-    """Return the user id, as UTF-8, of canonical transaction bytes, which hold it at byte 19.
+    """Return the UTF-8 user id of a canonically encoded transaction, which starts at byte 19.
 
-    This runs for each transaction on the event loop: slicing takes half as long as decoding.
+    This runs on the event loop for each transaction, and slicing is twice as fast as decoding.
     """
     mark = raw[_USER_START]
     if mark < _STR8:
@@ -111,7 +109,7 @@ def user_of(raw: bytes) -> bytes:
 
 
 class Outline(msgspec.Struct, array_like=True, gc=False):
-    """The beginning of a transaction."""
+    """The leading fields of a transaction, without the payload."""
 
     id: bytes
     user_id: str
@@ -124,22 +122,22 @@ _LENGTH_BYTES: Final = 4
 
 
 def outlines_of(transactions: Sequence[bytes]) -> list[Outline]:
-    """Return the ids and users of canonical transactions, in order: all by one call of C."""
+    """Decode the id, user and kind of each transaction, in a single msgspec call."""
     head = _ARRAY_32 + len(transactions).to_bytes(_LENGTH_BYTES, "big")
     return _OUTLINES.decode(head + b"".join(transactions))
 
 
 @lru_cache(maxsize=1024)
 def kind_tag(kind: str) -> int:
-    """Return the byte by which most other kinds are told from this one."""
+    """Return the one-byte hash of a transaction kind."""
     return crc32(kind.encode()) & TAG_MASK
 
 
 @dataclass(slots=True)
 class _Entry:
-    """What must be forgotten when a block leaves the window.
+    """One block in the window, with the keys to remove when it is evicted.
 
-    `users` are known once somebody asks for a history; until then the transactions are kept.
+    `transactions` is kept until the first history query decodes it into `users`.
     """
 
     index: int
@@ -150,42 +148,42 @@ class _Entry:
 
 
 class RecentIndex:
-    """Look-ups over a window of consecutive blocks held in memory."""
+    """An in-memory index over a window of consecutive blocks."""
 
     def __init__(self, *, dropped_at_once: int = DROPPED_AT_ONCE) -> None:
-        """`drop_through` goes on until it has forgotten `dropped_at_once` transactions."""
+        """`dropped_at_once` is the number of transactions after which `drop_through` pauses."""
         self.doubled: DuplicateTransactionError | None = None
-        """An id that the chain has twice, which must never be: its first place is the answer."""
+        """Set if an id occurs twice in the chain. Lookups then return its first place."""
         self._dropped_at_once = dropped_at_once
         self._places: dict[bytes, int] = {}
         self._histories: dict[str, list[int]] = {}
         """Places with their tags, by user."""
         self._entries: deque[_Entry] = deque()
         self._unread: deque[_Entry] = deque()
-        """The latest entries, of which nobody knows the users yet."""
+        """The newest entries, whose user ids are not decoded yet."""
         self._unread_transactions = 0
         self._unread_bytes = 0
 
     @property
     def first_index(self) -> int | None:
-        """The index of the oldest block in the window, None while it is empty."""
+        """The index of the oldest block in the window, or None if the window is empty."""
         return self._entries[0].index if self._entries else None
 
     @property
     def last_index(self) -> int | None:
-        """The index of the newest block in the window, None while it is empty."""
+        """The index of the newest block in the window, or None if the window is empty."""
         return self._entries[-1].index if self._entries else None
 
     @property
     def transactions(self) -> int:
-        """How many transactions the window holds."""
+        """The number of transactions in the window."""
         return len(self._places)
 
     def __contains__(self, transaction_id: bytes) -> bool:
         return transaction_id in self._places
 
     def add(self, block: Block) -> list[bytes]:
-        """Take the block after the last one, and return the ids in it."""
+        """Append the next block to the window and return its transaction ids."""
         assert self.last_index in {None, block.index - 1}, "the window has no gaps"
         ids = ids_of(block)
         start = block.index << POSITION_BITS
@@ -193,13 +191,13 @@ class RecentIndex:
         own, known = ids, len(self._places)
         firsts = list(map(self._places.setdefault, ids, places))
         if len(self._places) < known + len(ids):
-            own = self._note_doubled([*zip(ids, firsts, places, strict=True)])
+            own = self._record_duplicate([*zip(ids, firsts, places, strict=True)])
         entry = _Entry(block.index, own, block.size_bytes, block.transactions)
         self._entries.append(entry)
         self._unread.append(entry)
         self._unread_transactions += len(own)
         self._unread_bytes += entry.size_bytes
-        # Whoever asks for a history must not wait for more than some milliseconds of reading.
+        # Bound the backlog, so that a history query decodes for a few milliseconds at most.
         while (
             self._unread_transactions > MAX_UNREAD_TRANSACTIONS
             or self._unread_bytes > MAX_UNREAD_BYTES
@@ -208,9 +206,9 @@ class RecentIndex:
         return ids
 
     def drop_through(self, index: int) -> bool:
-        """Forget blocks up to and including `index`, which the index store answers for.
+        """Evict the blocks up to and including `index`, which the index store now covers.
 
-        True where that is all of them; it goes on with the next call.
+        Return False if the per-call limit was reached and another call is needed.
         """
         left = len(self._places) - self._dropped_at_once
         while self._entries and self._entries[0].index <= index:
@@ -231,14 +229,14 @@ class RecentIndex:
         return True
 
     def _take_unread(self) -> _Entry:
-        """Take the oldest block of which the users are not known yet."""
+        """Pop the oldest entry whose user ids are not decoded yet."""
         entry = self._unread.popleft()
         self._unread_transactions -= len(entry.ids)
         self._unread_bytes -= entry.size_bytes
         return entry
 
     def _read_users(self) -> None:
-        """Take up the users of the oldest block of which they are not known yet."""
+        """Decode the oldest undecoded block and add its transactions to the users' histories."""
         entry = self._take_unread()
         outlines = outlines_of(entry.transactions)
         entry.users = [outline.user_id for outline in outlines]
@@ -254,12 +252,12 @@ class RecentIndex:
                 history.append(tagged)
 
     def place(self, transaction_id: bytes) -> Place | None:
-        """Return where a transaction stands, or None where it is not in the window."""
+        """Return the place of a transaction, or None if it is not in the window."""
         packed = self._places.get(transaction_id)
         return None if packed is None else _unpack(packed)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, None where it is not in the window."""
+        """Return the place of each id, or None for an id that is not in the window."""
         if self._places.keys().isdisjoint(ids):
             return [None] * len(ids)
         return [self.place(transaction_id) for transaction_id in ids]
@@ -275,7 +273,7 @@ class RecentIndex:
     ) -> list[Place]:
         """Return at most `limit` places of a user's transactions, strictly beyond `after`.
 
-        With a `kind` those that may be of it.
+        The `kind` filter compares tags only, so it can return false positives.
         """
         while self._unread:
             self._read_users()
@@ -294,14 +292,14 @@ class RecentIndex:
         return [_unpack(tagged >> TAG_BITS) for tagged in page]
 
     def users(self, prefix: str, *, after: str, limit: int) -> list[str]:
-        """Return users whose names begin so and come after a name, in order, at most `limit`."""
+        """Return up to `limit` sorted user ids that start with `prefix` and follow `after`."""
         while self._unread:
             self._read_users()
         found = (user for user in self._histories if user > after and user.startswith(prefix))
         return nsmallest(limit, found)
 
-    def _note_doubled(self, rows: Sequence[tuple[bytes, int, int]]) -> list[bytes]:
-        """Take a block's ids, each with its first place and this one; return those that are new."""
+    def _record_duplicate(self, rows: Sequence[tuple[bytes, int, int]]) -> list[bytes]:
+        """Record the first duplicate among (id, first place, place) rows. Return the new ids."""
         doubled, first, second = next(row for row in rows if row[1] != row[2])
         self.doubled = DuplicateTransactionError(
             doubled, first=_unpack(first), second=_unpack(second)
@@ -310,9 +308,9 @@ class RecentIndex:
 
 
 class Lookup:
-    """Answers for the whole chain up to the last block added to `recent`.
+    """Index lookups over the whole chain, up to the last block added to `recent`.
 
-    Every block below the window must be in `store` before it is dropped from `recent`.
+    A block must be in `store` before it is evicted from `recent`.
     """
 
     def __init__(self, store: PlaceSource, recent: RecentIndex) -> None:
@@ -320,11 +318,11 @@ class Lookup:
         self._recent = recent
 
     def recent_users(self, prefix: str, *, after: str, limit: int) -> list[str]:
-        """Return those of the users in the window whose names begin so and come after a name."""
+        """Return the window's user ids that start with `prefix` and follow `after`."""
         return self._recent.users(prefix, after=after, limit=limit)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, None where it is not in the chain."""
+        """Return the place of each id, or None for an id that is not in the chain."""
         places = self._recent.places(ids)
         if not any(places):
             return self._store.places(ids)
@@ -346,9 +344,9 @@ class Lookup:
     ) -> list[Place]:
         """Return at most `limit` places of a user's transactions, strictly beyond `after`.
 
-        `after` is the last place of the page before, or None for the first page. With a `kind` they
-        are those that may be of it, and some others, so that no call looks at too many: go on after
-        the last one until there are none.
+        `after` is the last place of the previous page, or None for the first page. With `kind`, the
+        work per call is bounded, so a page can be short and contain false positives. Continue after
+        its last place until a page is empty.
         """
         recent = partial(self._recent.history, user_id, newest_first=newest_first, kind=kind)
         stored = partial(self._store.history, user_id, newest_first=newest_first, kind=kind)
@@ -360,10 +358,10 @@ class Lookup:
             page = recent(after=after, limit=limit)
             below = border if after is None else min(after, border)
             return page + stored(after=below, limit=limit - len(page))
-        # A flush may have written blocks that are still in the window: those rows are memory's.
+        # The store may already contain blocks of the window. Read those rows from memory only.
         page = [place for place in stored(after=after, limit=limit) if place < border]
         if kind is not None and page:
-            return page  # there may be more before the window
+            return page  # the store may have more matches below the window
         return page + recent(after=after, limit=limit - len(page))
 
 

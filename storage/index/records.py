@@ -1,7 +1,6 @@
-"""The records that an index keeps of transactions, thousands of them in a few calls of C.
+"""Builds index records from transactions in bulk, with a few calls into C.
 
-Where the compiled part is missing Python reads them, which takes twice as long. Relies on
-`storage.index.recent` for places and tags, and on the layout of transactions.
+Without the C library, a Python fallback takes twice as long.
 """
 
 from __future__ import annotations
@@ -36,37 +35,37 @@ if TYPE_CHECKING:
     from bitnexus.storage.sorted_runs.columns import Columns
 
 FEW: Final = 500
-"""So many transactions are read sooner in Python."""
+"""Up to this many transactions, the Python path is faster than the C library."""
 _KNOWN_USERS: Final = 50_000
 _HALF_BYTES: Final = 8
-"""Of a key, each a column."""
+"""Size of half a key. Each half is one column."""
 
 
 class Records(NamedTuple):
-    """What is indexed of some blocks that follow each other, in the order of the chain."""
+    """The index records of consecutive blocks, in chain order."""
 
     ids: list[bytes]
     id_records: Columns
     user_records: Columns
-    """By `user_key`, each place with the tag of its transaction's kind."""
+    """Keyed by `user_key`. Each place includes the tag of its transaction's kind."""
     names: set[str]
-    """All users."""
+    """All user ids in these blocks."""
 
 
 class Heads(NamedTuple):
-    """What is read of transactions."""
+    """The indexed fields of a batch of transactions."""
 
     ids: list[bytes]
     id_keys: Columns
     user_keys: Columns
-    """Both without places."""
+    """`id_keys` and `user_keys` hold keys only, without places."""
     tags: NDArray[np.uint64]
-    """Of their kinds."""
+    """The tag of each transaction's kind."""
     names: set[str]
 
 
 def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
-    """Return the records of all transactions of some blocks."""
+    """Return the index records for all transactions in `blocks`."""
     counts = np.array(list(map(count_of, blocks)), np.int64)
     count = int(counts.sum())
     heads = None
@@ -76,7 +75,7 @@ def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
         read = read_in_python([raw for block in blocks for raw in block.transactions])
     else:
         read = read_columns(heads)
-    # A place is the number of the transaction among all of these, and what its block adds to that.
+    # A place is the transaction's position in the batch plus an offset for its block.
     firsts = np.array([block.index for block in blocks], np.int64) << POSITION_BITS
     added = np.repeat(firsts - (counts.cumsum() - counts), counts)
     places = (np.arange(count) + added).astype(np.uint64)
@@ -89,11 +88,11 @@ def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
 
 
 def read_in_python(transactions: Sequence[bytes]) -> Heads:
-    """Read canonical transactions without the compiled part."""
+    """Extract the indexed fields of canonical transactions without the C library."""
     outlines = outlines_of(transactions)
     users = [outline.user_id for outline in outlines]
     kinds = [outline.kind for outline in outlines]
-    # Most users and nearly all kinds come many times.
+    # Most users and nearly all kinds repeat, so hash each only once.
     keys = {user: user_key(user) for user in set(users)}
     tags = {kind: kind_tag(kind) for kind in set(kinds)}
     ids = [outline.id for outline in outlines]
@@ -107,7 +106,7 @@ def read_in_python(transactions: Sequence[bytes]) -> Heads:
 
 
 def read_columns(heads: CompiledHeads) -> Heads:
-    """Return what the compiled part has read as columns."""
+    """Convert the C library's output to columns."""
     hashes = np.frombuffer(heads.user_hashes, ">u8").reshape(-1, HASH_BYTES // _HALF_BYTES)
     user_keys = hashes.T[: KEY_BYTES // _HALF_BYTES].astype(np.uint64)
     kinds = np.frombuffer(heads.kind_sums, np.uint32)
@@ -121,7 +120,7 @@ def read_columns(heads: CompiledHeads) -> Heads:
 
 
 def _names_of(users: Users, user_keys: Columns) -> set[str]:
-    """Decode each user's id once."""
+    """Decode each distinct user id once."""
     numbers = np.arange(user_keys.shape[1], dtype=np.uint64)
     high, low, ordered = in_order(np.vstack((user_keys, numbers)))
     is_other = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
@@ -132,5 +131,5 @@ def _names_of(users: Users, user_keys: Columns) -> set[str]:
 
 @lru_cache(maxsize=_KNOWN_USERS)
 def user_key(user_id: str) -> bytes:
-    """Return what users are looked up by: that two users have one key is all but impossible."""
+    """Return the index key of a user: a 128-bit hash, for which collisions are negligible."""
     return sha256(user_id.encode()).digest()[:KEY_BYTES]

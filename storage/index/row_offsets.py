@@ -1,23 +1,21 @@
-"""One transaction out of a block, verified without the rest of it.
+"""Offset tables, which allow reading and verifying one transaction without its whole block.
 
-A block is verified by its Merkle root, which takes a millisecond for a thousand transactions, and
-its header by the newest one: a page of a history may have rows in a hundred blocks. So the index
-keeps a table for each block, of its *pieces*: whole transactions that follow each other, 4 KiB
-of them or a little more. For n pieces it holds, big-endian:
+Verifying a block's Merkle root takes 1 ms per 1,000 transactions, and one page of a history can
+span 100 blocks. The index therefore splits each block into *pieces* of consecutive transactions,
+each about 4 KiB. The table for n pieces contains, big-endian:
 
-    (n + 1) x u16  the positions of their first transactions, and how many transactions there are
-    (n + 1) x u32  where they begin in the body, and where it ends
-    n x 8 bytes    their sums, which also cover what the table and its key say of each
+    (n + 1) x u16  the position of each piece's first transaction, then the transaction count
+    (n + 1) x u32  each piece's offset in the body, then the body's length
+    n x 8 bytes    each piece's MAC, which also covers its table entry and the block index
     32 bytes       the block's hash
-    u64            its timestamp
+    u64            the block's timestamp
 
-So a piece is read without the block's header, and by one sum. Sums are keyed
-(`storage.index.keyed_sums`), and a table is handed on behind the key of its sums, which is not
-stored. What does not fit is no answer: the whole block is read then, and verified by its root.
+Reading a piece needs one MAC check (`storage.index.keyed_sums`) and no header. In memory, a table
+is prefixed with its MAC key, which is not stored. After any mismatch, the caller reads the whole
+block and verifies its root.
 
-A sum in each record of the index would be written again in every merge, and the hashes of a block's
-tree take as much room as small transactions do. Relies on the canonical layout of a body
-(`consensus.block`), and on `storage.chain.rows` for how blocks are stored.
+A MAC in every index record would be rewritten by every merge, and a block's Merkle tree would take
+as much space as small transactions.
 """
 
 from __future__ import annotations
@@ -45,15 +43,15 @@ if TYPE_CHECKING:
 PIECE_BYTES: Final = 4096
 
 _FEW: Final = 16
-"""So many transactions are measured sooner in Python."""
+"""Up to this many transactions, computing offsets in Python is faster than in C."""
 _POSITION_BYTES: Final = 2
 _OFFSET_BYTES: Final = 4
 _NUMBERS_BYTES: Final = _POSITION_BYTES + _OFFSET_BYTES
 _ENTRY_BYTES: Final = _NUMBERS_BYTES + SUM_BYTES
 _PLACES: Final = Struct(">QHHII")
-"""The index of a block, and what its table says of one piece."""
+"""The block index and one piece's table entry, as covered by the piece's MAC."""
 _END: Final = Struct(f">{HASH_BYTES}sQ")
-# Canonical msgpack: what stands before an array of so many, and before so many bytes.
+# Size thresholds and headers of canonical msgpack arrays and byte strings.
 _FIXED_ARRAY: Final = 16
 _BIN_8: Final = 1 << 8
 _BIN_16: Final = 1 << 16
@@ -63,7 +61,7 @@ _TRANSACTIONS: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
 class StoredRow(NamedTuple):
-    """A verified transaction, and what is told of its block with it."""
+    """A verified transaction with the hash and timestamp of its block."""
 
     transaction: bytes
     block_hash: bytes
@@ -71,19 +69,19 @@ class StoredRow(NamedTuple):
 
 
 class _Piece(NamedTuple):
-    """Where a transaction is to be looked for: as a table says, which is not verified yet."""
+    """One unverified entry of an offset table."""
 
     first: int
     next_first: int
-    """The positions of the first transaction in it, and of the one behind the last."""
+    """The piece holds the transactions at positions `first` to `next_first - 1`."""
     start: int
     end: int
-    """Where it is in the body."""
+    """The piece occupies `body[start:end]`."""
     sum: bytes
 
 
 def row_offsets_of(block: Block | StoredBody, key: bytes = NO_KEY) -> bytes | None:
-    """Return the table of a block behind its key, None where it has no transactions."""
+    """Return a block's offset table prefixed with `key`, or None for an empty block."""
     body, transactions = block.body, count_of(block)
     if not transactions:
         return None
@@ -91,7 +89,7 @@ def row_offsets_of(block: Block | StoredBody, key: bytes = NO_KEY) -> bytes | No
     if LIBRARY is not None and transactions > _FEW:
         starts = find_starts(LIBRARY, body, transactions)
     starts = starts or starts_in_python(block.transactions)
-    assert starts[-1] == len(body), "a body is its transactions"
+    assert starts[-1] == len(body), "the transactions must fill the body exactly"
     firsts = [0]
     while starts[firsts[-1]] < len(body):
         firsts.append(min(bisect_left(starts, starts[firsts[-1]] + PIECE_BYTES), len(starts) - 1))
@@ -108,7 +106,7 @@ def row_offsets_of(block: Block | StoredBody, key: bytes = NO_KEY) -> bytes | No
 
 
 def starts_in_python(transactions: Sequence[bytes]) -> list[int]:
-    """Return where these transactions begin in their body, and where it ends."""
+    """Return the offset of each transaction in its body, followed by the body's length."""
     sizes = [
         len(raw) + (2 if len(raw) < _BIN_8 else 3 if len(raw) < _BIN_16 else 5)
         for raw in transactions
@@ -117,11 +115,10 @@ def starts_in_python(transactions: Sequence[bytes]) -> list[int]:
 
 
 def read_row(environment: Environment, place: Place, table: bytes) -> StoredRow | None:
-    """Read one transaction of a chain by the table of its block, None where anything does not fit.
+    """Read one transaction through its block's offset table. Return None on any mismatch.
 
-    The table stands behind its key, as `row_offsets_of` returns it.
-
-    Raises what `Environment.read` raises.
+    `table` is prefixed with its key, as `row_offsets_of` returns it. Raises the same errors as
+    `Environment.read`.
     """
     key, table = table[:KEY_BYTES], table[KEY_BYTES:]
     end = table[-_END.size :]
@@ -143,7 +140,7 @@ def read_row(environment: Environment, place: Place, table: bytes) -> StoredRow 
 
 
 def _find(table: bytes, position: int) -> _Piece | None:
-    """Find the piece that holds a position, None where there is none."""
+    """Return the piece that contains `position`, or None."""
     count, rest = divmod(len(table) + SUM_BYTES - _END.size, _ENTRY_BYTES)
     if rest or count <= 1:
         return None

@@ -1,29 +1,24 @@
-"""Derived look-ups over committed blocks, in LMDB: id to place, and user to places.
+"""The on-disk index in LMDB, which maps transaction ids and users to places in the chain.
 
-Everything here can be made again from the chain, so an index that is of another cluster, of another
-chain, damaged, or in another format is deleted and rebuilt by its owner. How far it reaches is
-written in the same transaction as what it describes. Sub-databases:
+The index is derived from the chain. Its node deletes and rebuilds it if it is damaged, has another
+format, or belongs to another cluster or chain. The applied index is written in the same
+transaction as the rows that it covers. Sub-databases:
 
-    meta    "cluster" -> 32 bytes; "applied" -> u64 number of blocks || hash of the last one;
-            "salt" -> 16 random bytes, if the sums are made with a node's secret
-    ids     sorted runs (`storage.sorted_runs.runs`): the 16 bytes of a transaction's id, its place
-    users   sorted runs: the first 16 bytes of SHA-256(user id), the place of a transaction with
-            the tag of its kind (`storage.index.recent`): u40 index || u16 position || u8 tag
-    names   sorted runs of names (`storage.sorted_runs.names`): all users; made beside the running
-            node where many blocks were to be indexed at its start, and not whole until then
-    stretches  u64 index of a block that has transactions -> what verifies a part of it
-               (`storage.index.row_offsets`)
+    meta    "cluster" -> 32 bytes; "applied" -> u64 number of blocks || hash of the last block;
+            "salt" -> 16 random bytes, if the MAC keys are derived from a node's secret
+    ids     sorted runs (`storage.sorted_runs.runs`): 16-byte transaction id -> place
+    users   sorted runs: first 16 bytes of SHA-256(user id) -> place with the kind's tag
+            (`storage.index.recent`): u40 index || u16 position || u8 tag
+    names   sorted runs of all user ids (`storage.sorted_runs.names`); after a large backlog at
+            startup, this table is filled in the background and is incomplete until then
+    stretches  u64 index of a non-empty block -> its offset table (`storage.index.row_offsets`)
 
-Any other place is u48 index || u16 position, big-endian. Who reads a history compares the users of
-what it reads: that two have one digest cannot be made to happen with less than 2**64 attempts.
+All other places are u48 index || u16 position, big-endian. A collision of user keys takes about
+2**64 attempts, and readers of a history also check the user id of each transaction.
 
-Sums are made with keys that are derived from a secret of the node and from the salt, so nobody else
-can change or hide a row, or put back one of an index that the node had before. Without the secret
-`applied` can be read as it stands there, and rows can be compared with the chain, and nothing else.
-An index that was made without a secret has sums that anybody can make, and no node takes it.
-
-Relies on `storage.lmdb.environment`, and on `storage.index.recent` for places and for the layout of
-transactions.
+MAC keys are derived from the node's secret and the salt, so an attacker cannot change or hide a
+row or replay a row from an earlier index. Without the secret, a caller can only read `applied`
+unverified and compare rows with the chain. A node rejects an index created without a secret.
 """
 
 from __future__ import annotations
@@ -60,11 +55,11 @@ from bitnexus.storage.lmdb.environment import (
 )
 from bitnexus.storage.lmdb.free_space import check_free
 from bitnexus.storage.sorted_runs.columns import bytes_of, in_order
-from bitnexus.storage.sorted_runs.merging import RunWriter, refuse_doubled
+from bitnexus.storage.sorted_runs.merging import RunWriter, reject_duplicates
 from bitnexus.storage.sorted_runs.names import NameWriter
 from bitnexus.storage.sorted_runs.runs import (
+    APPLIED_KEY,
     KEY_BYTES,
-    REACH_KEY,
     DoubledKeyError,
     MisplacedChunkError,
     RunReader,
@@ -83,16 +78,16 @@ if TYPE_CHECKING:
 
 DEFAULT_MAP_BYTES: Final = 64 * MIB
 DEFAULT_RESERVE_BYTES: Final = 32 * MIB
-"""Less than the chain's, so that what was committed can still be indexed as the disk fills up."""
+"""Smaller than the chain's reserve, so that committed blocks are indexed as the disk fills."""
 
 INDEXED_BYTES: Final = 256
-"""What a transaction takes of a large index at most: it may be alone in its block, which has a
-table, and runs that are being merged are there twice."""
+"""Upper bound on index bytes per transaction. It allows for one offset table per transaction and
+for the second copy of runs that are being merged."""
 
 _IDS: Final = "ids"
 _USERS: Final = "users"
 _NAMES: Final = "names"
-_ROW_OFFSETS: Final = "stretches"  # as indexes on disk have it
+_ROW_OFFSETS: Final = "stretches"  # the name in existing index files
 _TABLES: Final = (*databases_of(_IDS), *databases_of(_USERS), _NAMES, _ROW_OFFSETS)
 _LAYOUT: Final = Layout("index", 9, _TABLES)
 _CLUSTER_KEY: Final = b"cluster"
@@ -104,26 +99,26 @@ _POSITION_BYTES: Final = 2
 _CHECKED_LEVEL: Final = 1
 _MAX_INDEX: Final = (1 << 8 * _INDEX_BYTES - TAG_BITS) - 1
 SEARCHED_PLACES: Final = 4_000
-"""Of a user, for those of one kind, in one call: it takes the loop a millisecond or so."""
+"""Rows that one history call scans for a kind. This blocks the event loop for about 1 ms."""
 _KNOWN_NAMES: Final = 250_000
-"""Of users that need not be written again, some 25 MB: one that is costs some microseconds."""
+"""Size of the cache of written user ids (about 25 MB). A miss costs a few microseconds."""
 _EMPTY_BYTES: Final = 128 << 10
-"""More than an index of nothing takes."""
+"""Upper bound on the size of an empty index."""
 _Work = TypeVar("_Work")
 _Result = TypeVar("_Result")
 assert TRANSACTION_ID_BYTES == KEY_BYTES, "an id is a key"
 
 
 class IndexSecretMissingError(StorageError):
-    """The index was opened without its node's secret: nobody can tell whether its rows are true."""
+    """The index was opened without its node's secret, so its rows cannot be authenticated."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(f"{path}: the index cannot be believed without its node's key")
+        super().__init__(f"{path}: the index cannot be verified without its node's key")
         self.path = path
 
 
 class _Keys(NamedTuple):
-    """The keys of the sums in each table."""
+    """The MAC key of each table."""
 
     ids: bytes
     users: bytes
@@ -140,13 +135,10 @@ _OPEN_KEYS: Final = _Keys(NO_KEY, NO_KEY, NO_KEY, NO_KEY)
 
 
 class IndexStore:
-    """The look-ups of one node. One process writes; others may read."""
+    """The on-disk index of one node. One process writes, and other processes may read."""
 
     def __init__(self, environment: Environment, keys: _Keys | None) -> None:
-        """Take up an open environment; for `open`, which tells what it raises.
-
-        Without `keys` no sum is compared, and no row told.
-        """
+        """Use `open`. Without `keys`, MACs are not verified and lookups are refused."""
         self._environment = environment
         self._databases = environment.databases
         self._keys = keys
@@ -157,9 +149,9 @@ class IndexStore:
         names_key = NO_KEY if keys is None else keys.names
         self._names = NameWriter(_NAMES, self._databases, sum_key=names_key)
         self.lists_users = True
-        """Whether `apply` adds users to their list, as long as that is whole."""
+        """If true, `apply` adds to the user list whenever that list is up to date."""
         self._written_names: set[str] = set()
-        """Some of those that need not be added again."""
+        """Cache of user ids that are already in the user list."""
 
     @classmethod
     def open(
@@ -172,16 +164,16 @@ class IndexStore:
         reserve_bytes: int = DEFAULT_RESERVE_BYTES,
         readonly: bool = False,
     ) -> Self:
-        """Open the index in the folder `path`, or make an empty one where there is none.
+        """Open the index in the directory `path`, or create an empty index if it is missing.
 
-        `secret` is what only the index's node knows, 64 bytes at most. Without it an index that was
-        made with one can only be opened `readonly`, and tells no rows.
+        `secret` is the node's secret, at most 64 bytes. An index that was created with a secret can
+        be opened without it only if `readonly`, and then refuses lookups.
 
         Raises:
-            IndexUnusableError: it must be deleted and rebuilt.
-            StoreMissingError: there is none, and `readonly` forbids to make one.
-            NoSpaceError: there is none, and no room to make one.
-            StorageFailedError: the system does not let us.
+            IndexUnusableError: the index must be deleted and rebuilt.
+            StoreMissingError: the index is missing and `readonly` is set.
+            NoSpaceError: the index is missing and the disk is too full to create it.
+            StorageFailedError: an I/O or LMDB call failed.
         """
         if not has_environment(path):
             if readonly:
@@ -203,41 +195,40 @@ class IndexStore:
 
     @property
     def applied_index(self) -> int:
-        """The index of the last block applied, -1 before genesis."""
-        return self._look(self._environment.read, self._read_applied)[0]
+        """The index of the last applied block, or -1 before genesis."""
+        return self._lookup(self._environment.read, self._read_applied)[0]
 
     @property
     def applied_hash(self) -> bytes:
-        """The hash of the last block applied, all zero before genesis."""
-        return self._look(self._environment.read, self._read_applied)[1]
+        """The hash of the last applied block, or all zeros before genesis."""
+        return self._lookup(self._environment.read, self._read_applied)[1]
 
     def expect(self, index: int) -> None:
-        """Take it for damage from now on if the index does not reach `index`.
+        """From now on, treat an applied index below `index` as corruption.
 
-        Whoever was told so has forgotten the rows below that.
+        Call this when the in-memory rows up to `index` are evicted, because a rollback would hide
+        them.
         """
         reach = (index + 1).to_bytes(_NUMBER_BYTES, "big")
         for table in (self._ids, self._users):
-            table.least_reach = max(table.least_reach, reach)
+            table.min_applied = max(table.min_applied, reach)
 
     def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
-        """Index the blocks that follow the last one applied, in one durable transaction.
+        """Index the blocks that follow the last applied block, in one durable transaction.
 
-        The list of users is left for `apply_names` where it was left before, or `lists_users` is
-        false.
+        If the user list is behind or `lists_users` is false, `apply_names` must update it later.
 
         Raises:
-            DuplicateTransactionError: an id is in the chain twice, it was seen now; nothing was
-                written.
-            NoSpaceError: the disk is nearly full; nothing was written.
-            IndexUnusableError, DamagedStoreError: it must be deleted and rebuilt.
-            StorageFailedError: the disk or LMDB failed; the process must end.
+            DuplicateTransactionError: an id occurs twice in the chain. Nothing was written.
+            NoSpaceError: the disk is nearly full. Nothing was written.
+            IndexUnusableError, DamagedStoreError: the index must be deleted and rebuilt.
+            StorageFailedError: the disk or LMDB failed, and the process must exit.
         """
         if not blocks:
             return
         for index, block in enumerate(blocks, self.applied_index + 1):
             assert block.index == index, "blocks are applied in order, each once"
-        assert blocks[-1].index <= _MAX_INDEX, "a place has room for its tag"
+        assert blocks[-1].index <= _MAX_INDEX, "the block index must fit in a tagged place"
         try:
             read = records_of(blocks)
             id_records = self._refuse_duplicates(read.ids, read.id_records)
@@ -253,17 +244,17 @@ class IndexStore:
 
     @property
     def named_index(self) -> int:
-        """The last block whose users are in the list of users; -1 before genesis."""
-        return self._look(self._environment.read, self._names.manifest).blocks - 1
+        """The last block whose users are in the user list, or -1 before genesis."""
+        return self._lookup(self._environment.read, self._names.manifest).blocks - 1
 
     def apply_names(self, blocks: Sequence[Block | StoredBody]) -> None:
-        """Add the users of the applied blocks that follow `named_index`; raises as `apply`."""
+        """Add the users of the applied blocks after `named_index`. Raises like `apply`."""
         assert blocks[0].index == self.named_index + 1, "blocks are applied in order"
-        assert blocks[-1].index <= self.applied_index, "ids come first"
+        assert blocks[-1].index <= self.applied_index, "ids are indexed before user names"
         names = {one.user_id for block in blocks for one in outlines_of(block.transactions)}
         reach = blocks[-1].index + 1
         try:
-            plan = self._look(
+            plan = self._lookup(
                 self._environment.read,
                 lambda txn: self._names.plan(txn, self._new_names(names), blocks=reach),
             )
@@ -278,9 +269,9 @@ class IndexStore:
         self._remember_names(names)
 
     def users(self, prefix: str, *, after: str, limit: int) -> list[str] | None:
-        """Return users whose names begin so and come after a name, in order, at most `limit`.
+        """Return up to `limit` sorted user ids that start with `prefix` and follow `after`.
 
-        None while the list is being made.
+        Return None while the user list is incomplete.
         """
         self._proven_keys()
         wanted = prefix.encode()
@@ -294,7 +285,7 @@ class IndexStore:
             )
             return [name.decode() for name in islice(names, limit)]
 
-        return self._look(self._environment.read, work)
+        return self._lookup(self._environment.read, work)
 
     def _new_names(self, names: set[str]) -> list[bytes]:
         return [name.encode() for name in names - self._written_names]
@@ -305,12 +296,9 @@ class IndexStore:
         self._written_names |= names
 
     def check(self, blocks: Sequence[Block]) -> None:
-        """Compare the rows of these blocks, as far as they are applied, with what they should be.
+        """Raise IndexMistakenError if an index row of these blocks is missing or wrong.
 
-        That needs no secret, but for the tables of pieces, which are then left out.
-
-        Raises:
-            IndexMistakenError: one is missing or wrong.
+        Blocks that are not applied yet are skipped. Without the secret, offset tables are skipped.
         """
         applied_index = self.applied_index
         applied = [block for block in blocks if block.index <= applied_index]
@@ -324,7 +312,7 @@ class IndexStore:
         found = self._find_places([one for block in applied for one in ids_of(block)])
         for place, at in zip(own, found, strict=True):
             if place != at:
-                what = f"an id of block {place.index} is not where it should be"
+                what = f"the entry for a transaction id in block {place.index} is missing or wrong"
                 raise IndexMistakenError(what)
         self._check_users(applied)
         if self._keys is None:
@@ -332,26 +320,27 @@ class IndexStore:
         tables = self.row_offsets(block.index for block in applied)
         for block in applied:
             if tables.get(block.index) != row_offsets_of(block, self._keys.row_offsets):
-                raise IndexMistakenError(f"the pieces of block {block.index} are others")
+                raise IndexMistakenError(f"the offset table of block {block.index} is wrong")
 
     def _check_users(self, blocks: Sequence[Block]) -> None:
         records = in_order(records_of(blocks).user_records)
-        missing = self._look(
+        missing = self._lookup(
             self._environment.read_buffers, lambda txn: self._users.find_missing(txn, records)
         )
         if missing is not None:
             place = _untagged(missing[KEY_BYTES:])
             block = next(block for block in blocks if block.index == place.index)
             user = outlines_of(block.transactions)[place.position].user_id
-            raise IndexMistakenError(f"a row of {user!r} for block {block.index} is not right")
+            what = f"the entry for user {user!r} in block {block.index} is missing or wrong"
+            raise IndexMistakenError(what)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, None where it is not in the index."""
+        """Return the place of each id, or None for an id that is not in the index."""
         self._proven_keys()
         return self._find_places(ids)
 
     def _find_places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        found = self._look(self._environment.read_buffers, lambda txn: self._ids.find(txn, ids))
+        found = self._lookup(self._environment.read_buffers, lambda txn: self._ids.find(txn, ids))
         if not found:
             return [None] * len(ids)
         return [_place(found[one]) if one in found else None for one in ids]
@@ -367,9 +356,9 @@ class IndexStore:
     ) -> list[Place]:
         """Return at most `limit` places of a user's transactions, strictly beyond `after`.
 
-        Beyond is later in the chain, or earlier where `newest_first`; None begins at the end. With
-        a `kind` they are those that may be of it; where many others were passed by, the last of
-        these ends the list, to go on after. So only at the end there are none.
+        The order is chain order, or its reverse with `newest_first`. The `kind` filter can return
+        false positives. After `SEARCHED_PLACES` rows, the scan stops and returns its last row as a
+        cursor, so only the final page is empty.
         """
         self._proven_keys()
         key = user_key(user_id)
@@ -381,12 +370,12 @@ class IndexStore:
                 rows = _of_kind(rows, kind_tag(kind))
             return [_untagged(row) for row in islice(rows, limit)]
 
-        return self._look(self._environment.read, work)
+        return self._lookup(self._environment.read, work)
 
     def row_offsets(self, indexes: Iterable[int]) -> dict[int, bytes]:
-        """Return the tables of those of the blocks that have one; any thread may ask.
+        """Return the existing offset tables of these blocks by block index. Thread-safe.
 
-        Each stands behind the key that its sums need (`storage.index.row_offsets`).
+        Each table is prefixed with its MAC key (see `storage.index.row_offsets`).
         """
         key = self._proven_keys().row_offsets
 
@@ -399,33 +388,33 @@ class IndexStore:
 
     @property
     def path(self) -> Path:
-        """The folder it is in."""
+        """The index's directory."""
         return self._environment.path
 
     def old_readers(self) -> list[Reader]:
-        """Who reads an old commit of it now; raises StorageFailedError."""
+        """Return the open read transactions on an old commit. Raises StorageFailedError."""
         return self._environment.old_readers()
 
     def close(self) -> None:
-        """Let go of the files; harmless when done twice."""
+        """Close the index's files. Calling this twice is safe."""
         self._environment.close()
 
     def _check_cluster(self, cluster_id: bytes) -> None:
         found = self._environment.read(lambda txn: txn.get(_CLUSTER_KEY, db=self._databases[META]))
-        self._look(self._environment.read, self._read_applied)
+        self._lookup(self._environment.read, self._read_applied)
         if found != cluster_id:
             raise IndexUnusableError(self._environment.path, "it belongs to another cluster")
 
     def _read_applied(self, txn: Transaction) -> tuple[int, bytes]:
-        raw = txn.get(REACH_KEY, b"", db=self._databases[META])
+        raw = txn.get(APPLIED_KEY, b"", db=self._databases[META])
         if len(raw) != _NUMBER_BYTES + HASH_BYTES:
-            raise DamagedStoreError(self._environment.path, "how far it reaches is missing")
+            raise DamagedStoreError(self._environment.path, "its applied index is missing")
         for table in (self._ids, self._users):
-            table.manifest(txn)  # whose sum covers it
+            table.manifest(txn)  # the manifest's MAC covers the applied index
         return int.from_bytes(raw[:_NUMBER_BYTES], "big") - 1, raw[_NUMBER_BYTES:]
 
     def _proven_keys(self) -> _Keys:
-        """Return the keys; raises IndexSecretMissingError."""
+        """Return the MAC keys, or raise IndexSecretMissingError."""
         if self._keys is None:
             raise IndexSecretMissingError(self._environment.path)
         return self._keys
@@ -444,7 +433,7 @@ class IndexStore:
             if (table := row_offsets_of(block, key)) is not None
         ]
         tables = tuple(zip(self._writers, records, strict=True))
-        plans = self._look(
+        plans = self._lookup(
             self._environment.read, lambda txn: [writer.plan(txn, new) for writer, new in tables]
         )
 
@@ -452,14 +441,14 @@ class IndexStore:
         new_names: set[str] = set()
         if self.lists_users and named == blocks[0].index:
             named, new_names = last.index + 1, names
-        names_plan = self._look(
+        names_plan = self._lookup(
             self._environment.read,
             lambda txn: self._names.plan(txn, self._new_names(new_names), blocks=named),
         )
 
         def work(txn: Transaction) -> None:
             applied = (last.index + 1).to_bytes(_NUMBER_BYTES, "big") + last.hash
-            txn.put(REACH_KEY, applied, db=self._databases[META])
+            txn.put(APPLIED_KEY, applied, db=self._databases[META])
             for writer, plan in zip(self._writers, plans, strict=True):
                 writer.write(txn, plan)
             self._names.write(txn, names_plan)
@@ -477,15 +466,14 @@ class IndexStore:
         self._names.forget()
 
     def _refuse_duplicates(self, ids: Sequence[bytes], records: Columns) -> Columns:
-        """Raise DuplicateTransactionError where an id is in here twice, or was there of late.
+        """Return the records sorted, or raise if an id repeats within them or in the newest runs.
 
-        The leader has looked at all of the chain. Here the newest runs are, and an older one is
-        found when it is merged with this: to look at all again would cost more than all else.
-        Returns the records in order.
+        The leader has already checked the whole chain, and repeating that check would dominate the
+        cost of indexing. A duplicate in an older run is detected when the runs are merged.
         """
         ordered = in_order(records)
-        refuse_doubled(ordered)
-        found = self._look(
+        reject_duplicates(ordered)
+        found = self._lookup(
             self._environment.read_buffers,
             lambda txn: self._ids.find(txn, ids, max_level=_CHECKED_LEVEL),
         )
@@ -494,8 +482,8 @@ class IndexStore:
             raise _duplicate(key + first, bytes_of(records[:, at : at + 1])[KEY_BYTES:])
         return ordered
 
-    def _look(self, read: Callable[[_Work], _Result], work: _Work) -> _Result:
-        """Look something up in a transaction of `read`; raises what that does."""
+    def _lookup(self, read: Callable[[_Work], _Result], work: _Work) -> _Result:
+        """Run `work` through `read`, converting a corrupt chunk to DamagedStoreError."""
         try:
             return read(work)
         except MisplacedChunkError as error:
@@ -503,13 +491,13 @@ class IndexStore:
 
 
 def _create(path: Path, cluster_id: bytes, secret: bytes | None, map_bytes: int) -> None:
-    """Make an index of nothing, not even of genesis."""
-    # LMDB maps its files without asking for room, and a signal would end the process.
-    check_free(path, _EMPTY_BYTES, folder=path.parent)
+    """Create an empty index, in which even genesis is not applied."""
+    # LMDB maps its files without reserving space, so a full disk would cause a fatal signal.
+    check_free(path, _EMPTY_BYTES, directory=path.parent)
 
     def fill(txn: Transaction, databases: Databases) -> None:
         txn.put(_CLUSTER_KEY, cluster_id, db=databases[META])
-        txn.put(REACH_KEY, bytes(_NUMBER_BYTES) + ZERO_HASH, db=databases[META])
+        txn.put(APPLIED_KEY, bytes(_NUMBER_BYTES) + ZERO_HASH, db=databases[META])
         keys = _OPEN_KEYS
         if secret is not None:
             salt = token_bytes(_SALT_BYTES)
@@ -523,7 +511,7 @@ def _create(path: Path, cluster_id: bytes, secret: bytes | None, map_bytes: int)
 
 
 def _read_keys(environment: Environment, secret: bytes | None) -> _Keys | None:
-    """Return the keys of an index, None where `secret` is missing; raises IndexUnusableError."""
+    """Return the MAC keys, or None if read-only without the secret. Raises IndexUnusableError."""
     salt = environment.read(lambda txn: txn.get(_SALT_KEY, db=environment.databases[META]))
     if secret is not None and salt is not None:
         return _Keys.of(secret, salt)
@@ -531,11 +519,11 @@ def _read_keys(environment: Environment, secret: bytes | None) -> _Keys | None:
         return _OPEN_KEYS
     if secret is None and environment.readonly:
         return None
-    raise IndexUnusableError(environment.path, "its sums are made with another secret, or none")
+    raise IndexUnusableError(environment.path, "it was not created with this node's key")
 
 
 def _writers(databases: Databases, keys: _Keys) -> tuple[RunWriter, RunWriter]:
-    """Return who writes ids, and who writes users."""
+    """Return the writers of the id table and the user table."""
     return (
         RunWriter(_IDS, databases, filtered=True, sum_key=keys.ids),
         RunWriter(_USERS, databases, filtered=False, sum_key=keys.users),
@@ -543,7 +531,7 @@ def _writers(databases: Databases, keys: _Keys) -> tuple[RunWriter, RunWriter]:
 
 
 def remove_index(path: Path) -> None:
-    """Delete an index, or whatever stands in its place, if anything does."""
+    """Delete the index directory, or a file at its path, if either exists."""
     try:
         if path.is_dir():
             shutil.rmtree(path)
@@ -554,7 +542,7 @@ def remove_index(path: Path) -> None:
 
 
 def _duplicate(first: bytes, second: bytes) -> DuplicateTransactionError:
-    """Tell of a record, and of the place where its id stands again."""
+    """Build the error for the record `first`, whose id occurs again at the place `second`."""
     return DuplicateTransactionError(
         first[:KEY_BYTES], first=_place(first[KEY_BYTES:]), second=_place(second)
     )
@@ -565,17 +553,17 @@ def _block_key(index: int) -> bytes:
 
 
 def _untagged(raw: bytes) -> Place:
-    """Decode where a user's transaction stands."""
+    """Decode a tagged place and discard the tag."""
     return _place(b"\0" + raw[:-1])
 
 
 def _border(place: Place, *, newest_first: bool) -> bytes:
-    """Return what all records beyond a place are beyond, whatever their tags are."""
+    """Return the scan bound that excludes `place` regardless of its tag."""
     return _packed(place)[1:] + (b"\x00" if newest_first else b"\xff")
 
 
 def _of_kind(rows: Iterator[bytes], tag: int) -> Iterator[bytes]:
-    """Yield the rows with a tag; after too many others the last of these, as the end."""
+    """Yield the rows with `tag`. Stop at row `SEARCHED_PLACES` and yield it as a cursor."""
     for passed, row in enumerate(rows, 1):
         if row[-1] == tag or passed == SEARCHED_PLACES:
             yield row
@@ -584,12 +572,10 @@ def _of_kind(rows: Iterator[bytes], tag: int) -> Iterator[bytes]:
 
 
 def _packed(place: Place) -> bytes:
-    """Encode where a transaction stands."""
     return (place.index << 8 * _POSITION_BYTES | place.position).to_bytes(_NUMBER_BYTES, "big")
 
 
 def _place(raw: bytes) -> Place:
-    """Decode where a transaction stands."""
     return Place(
         int.from_bytes(raw[:_INDEX_BYTES], "big"), int.from_bytes(raw[_INDEX_BYTES:], "big")
     )

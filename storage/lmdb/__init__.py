@@ -1,1 +1,1 @@
-"""LMDB environments: opened safely, grown in time, checked page by page."""
+"""LMDB support: opening and growing environments safely, and checking their pages."""

@@ -1,22 +1,18 @@
-"""One LMDB environment: made whole, checked before it is mapped, grown before it is full.
+"""An LMDB environment that is created atomically, checked before mapping and grown on demand.
 
-What LMDB leaves to its users stands here, for the chain and for the index alike:
+The chain store and the index share these policies:
 
-- Default durability (`sync` and `metasync` on): a write is on the disk when `write` returns. A
-  write that failed is never tried again, since after a failed fsync nobody knows what is on disk.
-- The map grows by doubling. One map of a tebibyte would be simpler still, but it is refused where
-  address space is limited (`ulimit -v`, some containers), and a full map must be survived anyhow.
-  A map can be replaced only while this process reads nothing from it, so a plain lock is held
-  around every read transaction and around the replacement. It costs 0.1 µs a read where nobody
-  else reads; readers wait for each other's copying (a block of 1 MiB: 0.1 ms), and for a
-  replacement (one munmap and mmap). A write never holds it while it syncs.
-- What an older version of the program wrote is brought up to date when it is opened to be written:
-  one step for each version, each one write transaction, so that a crash leaves a whole version.
-- A file shorter than its own pages would end the process by SIGBUS, so its length is compared with
-  its meta page before it is mapped.
-
-Relies on lmdb. Data are of its 0.9 format, named outright so that a library's new default cannot
-change the files.
+- Durability is LMDB's default (`sync` and `metasync`), so data is on disk when `write` returns. A
+  failed write is never retried, because the state of the disk is unknown after a failed fsync.
+- The map grows by doubling. A fixed 1 TiB map would be simpler, but it fails if address space is
+  limited (`ulimit -v`, some containers), and a full map must be handled anyway. Remapping requires
+  that this process has no open reads, so one lock covers every read transaction and the remap. The
+  uncontended lock costs 0.1 µs. Readers wait for each other's copies (0.1 ms for a 1 MiB block)
+  and for a remap (one munmap and mmap). A write never holds the lock during its fsync.
+- Opening an older format for writing migrates it, in one write transaction per version, so a crash
+  always leaves a consistent version.
+- A truncated file would cause SIGBUS, so its length is checked against its meta page first.
+- The LMDB 0.9 file format is set explicitly, so a new library default cannot change the files.
 """
 
 from __future__ import annotations
@@ -63,10 +59,10 @@ _FORMAT_09: Final = 0
 _FILE: Final = "data.mdb"
 _MODE: Final = 0o644
 _SUFFIX: Final = ".new"
-# What any write may take beyond its own data: inner pages of the trees, the list of free ones.
+# Pages that a write may need beyond its data, for B-tree branches and the free list.
 _SPARE_PAGES: Final = 64
 _WRITES_PER_CHECK: Final = 64
-_OLD_DATABASES: Final = 8  # what migrations may open beside what there is in the end
+_OLD_DATABASES: Final = 8  # extra sub-databases that migrations may open
 # LMDB 0.9, 64 bit: a page header of 16 bytes, then magic, version, address, map size, two records
 # of 48 bytes (the first begins with the page size), the last page's number, the transaction's id.
 _META: Final = struct.Struct("=16x I I 8x 8x I 44x 48x Q Q")
@@ -75,7 +71,7 @@ _DATA_VERSION: Final = 1
 _SMALLEST_PAGE: Final = 256
 _VERIFY: Final[Callable[[str], list[str]]] = lmdb.verify.verify  # published without types
 _DAMAGE: Final = (
-    lmdb.BadTxnError,  # what a transaction says once it has met a damaged page
+    lmdb.BadTxnError,  # raised after a transaction has read a damaged page
     lmdb.CorruptedError,
     lmdb.InvalidError,
     lmdb.NotFoundError,
@@ -86,28 +82,28 @@ _DAMAGE: Final = (
 
 
 class Migration(Protocol):
-    """Rewrites what is in an environment from one version of its format to the next.
+    """Converts an environment from one format version to the next.
 
-    It runs in the write transaction that also sets the version. It must leave nothing behind but
-    what it does there: it is run again where the map turns out to be full.
+    A migration runs in the write transaction that updates the version. It must have no side effects
+    outside that transaction, because it is run again if the map fills up.
     """
 
     def __call__(self, txn: Transaction, database: OpenDatabase) -> None:
-        """Rewrite; `database` opens a sub-database by name, and makes it where there is none."""
+        """Convert the data. `database` opens a sub-database by name and creates it if missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What an environment is: its kind, the version of its format, and its sub-databases.
+    """The schema of an environment: its kind, format version and sub-databases.
 
-    Every kind has the sub-database `META` besides, which holds kind and version.
+    Every environment also has the sub-database `META`, which stores the kind and the version.
     """
 
     kind: str
     version: int
     databases: tuple[str, ...]
     migrations: Mapping[int, Migration] = field(default_factory=dict)
-    """By version, what makes it one of the next version."""
+    """Maps each version to the migration that produces the next version."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -116,15 +112,15 @@ class Layout:
 
 
 class Room(NamedTuple):
-    """What was found when somebody looked for room."""
+    """The result of a free-space check."""
 
     free_bytes: int
     shortage: NoSpaceError | None
-    """What keeps users' transactions from being taken for now; None where there is room."""
+    """The error that blocks user transactions, or None if there is enough space."""
 
 
 class _MetaPage(NamedTuple):
-    """What a meta page says of the file; the page of the later transaction holds."""
+    """Fields of an LMDB meta page. The page with the higher transaction id is current."""
 
     page_bytes: int
     last_page: int
@@ -132,7 +128,7 @@ class _MetaPage(NamedTuple):
 
 
 class Environment:
-    """An open LMDB environment and its sub-databases. One thread writes, any thread reads."""
+    """An open LMDB environment with its sub-databases. One thread writes, and any may read."""
 
     def __init__(
         self,
@@ -144,31 +140,31 @@ class Environment:
         max_map_bytes: int | None = None,
         locked: bool = True,
     ) -> None:
-        """Open what is there; `reserve_bytes` of the disk are kept free by `write`.
+        """Open an existing environment. `write` keeps `reserve_bytes` of the disk free.
 
-        `max_map_bytes` bounds the file as a smaller disk would; None leaves that to the disk. Only
-        what nobody writes to any more may be read without being `locked`; that changes no file.
+        `max_map_bytes` limits the file size like a smaller disk. `locked=False` changes no file,
+        but is safe only if no process writes to the environment.
 
         Raises:
-            StoreMissingError: there is no folder, or nothing in it.
-            FormatVersionError: it was written in another version of the format.
-            DamagedStoreError: there is something else, or a damaged environment.
-            StorageFailedError: the system does not let us open it.
+            StoreMissingError: the directory is missing or empty.
+            FormatVersionError: the format version is not supported.
+            DamagedStoreError: the directory holds other files or a damaged environment.
+            StorageFailedError: an I/O or LMDB call failed.
         """
         self.path = path
         self.readonly = readonly
         self.reserve_bytes = reserve_bytes
         self.max_map_bytes = max_map_bytes
-        """As given; any thread may set another while the environment is open."""
+        """The file size limit. Any thread may change it while the environment is open."""
         self._remap = threading.Lock()
         self._failure: StorageFailedError | None = None
         self._writes = 0
-        self.migrated_from: int | None = None  # the version of the format until it was opened
+        self.migrated_from: int | None = None  # the format version before migration
         self.on_write: Callable[[Transaction], None] | None = None
-        """Puts what every write must leave behind, as its last part."""
+        """Hook that runs at the end of every write transaction."""
         _check_file(path)
         try:
-            # Map size 0: as large as it has ever been grown to.
+            # A map size of 0 selects the largest size that the map has had.
             self._lmdb = lmdb.open(
                 str(path),
                 map_size=0,
@@ -180,7 +176,7 @@ class Environment:
             )
         except lmdb.Error as error:
             if not (path / _FILE).exists():
-                raise StoreMissingError(path) from error  # removed since it was looked at
+                raise StoreMissingError(path) from error  # removed since the check above
             raise _typed(path, error) from error
         try:
             self._lmdb.reader_check()  # frees the slots of readers that were killed
@@ -195,15 +191,14 @@ class Environment:
 
     @property
     def map_bytes(self) -> int:
-        """The size of the map now."""
+        """The current size of the memory map."""
         return self._lmdb.info()["map_size"]
 
     def read(self, work: Callable[[Transaction], _Result]) -> _Result:
-        """Run `work` in a read transaction; it should copy what it needs and return soon.
+        """Run `work` in a read transaction. `work` should copy what it needs and return quickly.
 
-        Raises:
-            DamagedStoreError: LMDB finds its own pages damaged.
-            StorageFailedError: LMDB refuses for another reason.
+        Raises DamagedStoreError if LMDB finds a damaged page, and StorageFailedError for any other
+        LMDB error.
         """
         with self._remap:
             try:
@@ -213,7 +208,7 @@ class Environment:
                 raise _typed(self.path, error) from error
 
     def read_buffers(self, work: Callable[[BufferTransaction], _Result]) -> _Result:
-        """Run `work` as `read` does, on memory of the map itself: it must keep none of it."""
+        """Like `read`, but pass zero-copy views into the map, which `work` must not keep."""
         with self._remap:
             try:
                 with self._begin_read(lambda: self._lmdb.begin(buffers=True)) as transaction:
@@ -224,20 +219,20 @@ class Environment:
     def write(
         self, work: Callable[[Transaction], _Result], *, needed_bytes: int, may_use_reserve: bool
     ) -> _Result:
-        """Run `work` in a write transaction, and return once it is durable.
+        """Run `work` in a write transaction and return when the commit is durable.
 
-        `work` must leave nothing behind but its puts and deletes: it is run again where the map
-        turns out to be full. `needed_bytes` is what it writes, at a guess.
+        `work` must have no side effects other than its puts and deletes, because it is run again if
+        the map fills up. `needed_bytes` is an estimate of the size of the write.
 
         Raises:
-            NoSpaceError: the disk is nearly full; nothing was written.
-            StorageFailedError: the disk or LMDB failed, now or at an earlier write.
+            NoSpaceError: the disk is nearly full. Nothing was written.
+            StorageFailedError: the disk or LMDB failed, in this write or an earlier write.
         """
         if self._failure is not None:
             raise self._failure
         self._clear_readers()
         needed_bytes += _SPARE_PAGES * self._page_bytes
-        self.check_room(needed_bytes, may_use_reserve=may_use_reserve)
+        self.check_space(needed_bytes, may_use_reserve=may_use_reserve)
         try:
             self._grow_for(needed_bytes)
             while True:
@@ -254,24 +249,24 @@ class Environment:
             raise self._failure from error
 
     def old_readers(self) -> list[Reader]:
-        """Who reads an old commit of it now, in any process; raises StorageFailedError."""
+        """Return all processes' read transactions on an old commit. Raises StorageFailedError."""
         try:
-            with self._remap:  # which commit is the newest is read from the map
+            with self._remap:  # the newest transaction id is read from the map
                 return find_old_readers(self._lmdb)
         except lmdb.Error as error:
             raise StorageFailedError(self.path, error) from error
 
-    def check_room(self, needed_bytes: int, *, may_use_reserve: bool = False) -> None:
-        """Raise NoSpaceError where there is no room for `needed_bytes` beside the reserve.
+    def check_space(self, needed_bytes: int, *, may_use_reserve: bool = False) -> None:
+        """Raise NoSpaceError unless `needed_bytes` fit in addition to the reserve.
 
-        Room is what the disk has free, and what the file may grow by. Raises StorageFailedError.
+        Both the disk and `max_map_bytes` limit the space. Raises StorageFailedError.
         """
         shortage = self.look_for_room(needed_bytes, may_use_reserve=may_use_reserve).shortage
         if shortage is not None:
             raise shortage
 
     def look_for_room(self, needed_bytes: int, *, may_use_reserve: bool = False) -> Room:
-        """As `check_room`, but tells what it finds; any thread may look."""
+        """Like `check_space`, but return the result instead of raising. Thread-safe."""
         free_bytes = self.free_bytes()
         if not may_use_reserve:
             needed_bytes += self.reserve_bytes
@@ -281,24 +276,24 @@ class Environment:
         return Room(free_bytes, shortage)
 
     def free_bytes(self) -> int:
-        """By how much the file can grow, as far as the disk and the limit of the map let it.
+        """Return how much the file can grow, limited by the disk and by `max_map_bytes`.
 
-        Pages within the file that are free again do not count. Raises StorageFailedError.
+        Free pages inside the file are not counted. Raises StorageFailedError.
         """
         free_bytes = free_bytes_at(self.path)
-        max_map_bytes = self.max_map_bytes  # read once: it may be set meanwhile
+        max_map_bytes = self.max_map_bytes  # read once, because another thread may change it
         if max_map_bytes is None:
             return free_bytes
         with self._remap:  # the size is read from the map
             return max(0, min(free_bytes, max_map_bytes - self._used_bytes()))
 
     def close(self) -> None:
-        """Let go of the files; harmless when done twice."""
+        """Close the environment. Calling this twice is safe."""
         with self._remap:
             self._lmdb.close()
 
     def _open_databases(self, layout: Layout) -> Databases:
-        """Open the sub-databases, once it is certain that this is the kind and the version."""
+        """Check the kind and the version, migrate if necessary, and open the sub-databases."""
         meta = self._lmdb.open_db(META.encode(), create=False)
         found = self.read(lambda transaction: transaction.get(FORMAT_KEY, db=meta))
         kind, _, version = (found or b"").decode("ascii", "replace").partition("/")
@@ -312,7 +307,7 @@ class Environment:
         return {META: meta, **others}
 
     def _migrate(self, layout: Layout, found: str, meta: lmdb._Database) -> None:
-        """Bring what is there up to date, or raise FormatVersionError."""
+        """Migrate the environment to the current version, or raise FormatVersionError."""
         version = int(found) if found.isdecimal() else layout.version
         steps = range(version, layout.version)
         if self.readonly or not steps or not all(step in layout.migrations for step in steps):
@@ -323,7 +318,7 @@ class Environment:
                 layout.migrations[step](txn, partial(self._open_or_make, txn))
                 txn.put(FORMAT_KEY, f"{layout.kind}/{step + 1}".encode("ascii"), db=meta)
 
-            # At most everything is written anew.
+            # In the worst case, a migration rewrites every page.
             size_bytes = (self._lmdb.info()["last_pgno"] + 1) * self._page_bytes
             self.write(work, needed_bytes=size_bytes, may_use_reserve=False)
         self.migrated_from = version
@@ -336,20 +331,20 @@ class Environment:
             try:
                 return begin()
             except lmdb.MapResizedError:
-                # Another process has grown the map: take its size.
+                # Another process grew the map, so adopt its size.
                 self._lmdb.set_mapsize(0)
 
     def _clear_readers(self) -> None:
-        """Now and then free the slots of readers that were killed: they keep old pages in use."""
+        """Periodically free the slots of killed readers, which would pin old pages."""
         self._writes += 1
         if self._writes % _WRITES_PER_CHECK == 0:
             self._lmdb.reader_check()
 
     def _grow_for(self, needed_bytes: int) -> None:
-        """Double the map until the write will leave a tenth of it free.
+        """Double the map until a tenth of it stays free after the write.
 
-        The file itself grows with what is written. To fill it with zeros beforehand makes a commit
-        3 to 8 % faster, and a submit 1 to 2 %.
+        The file grows only as data is written. Preallocating it with zeros would speed up a commit
+        by 3 to 8 % and a submit by only 1 to 2 %.
         """
         info = self._lmdb.info()
         present_bytes = map_bytes = info["map_size"]
@@ -359,8 +354,8 @@ class Environment:
             self._resize(map_bytes)
 
     def _double(self, needed_bytes: int) -> None:
-        """Make room in a map that a write has filled, if the disk has any."""
-        self.check_room(needed_bytes, may_use_reserve=True)
+        """Double a full map. Raises NoSpaceError if the disk is full too."""
+        self.check_space(needed_bytes, may_use_reserve=True)
         self._resize(2 * self.map_bytes)
 
     def _used_bytes(self) -> int:
@@ -372,12 +367,12 @@ class Environment:
 
 
 def is_damage(error: BaseException) -> bool:
-    """Tell whether LMDB has found its own pages damaged."""
+    """Return True if `error` is an LMDB error that indicates damaged pages."""
     return isinstance(error, _DAMAGE)
 
 
 def has_environment(path: Path) -> bool:
-    """Tell whether there is anything in the folder, be it good or damaged."""
+    """Return True if `path` exists and is not an empty directory. The content is not checked."""
     try:
         return path.exists() and not (path.is_dir() and next(path.iterdir(), None) is None)
     except OSError as error:
@@ -391,15 +386,15 @@ def create_environment(
     map_bytes: int,
     fill: Callable[[Transaction, Databases], None],
 ) -> None:
-    """Make an environment with its first data, durable and whole, or leave nothing at `path`.
+    """Atomically create a durable environment at `path`, with the data written by `fill`.
 
-    It is built beside its place and moved there, so that a crash never leaves half of one. Raises
-    StorageFailedError.
+    The environment is built in a sibling directory and then renamed, so a crash never leaves a
+    partial environment. Raises StorageFailedError.
     """
     building = path.with_name(path.name + _SUFFIX)
     try:
         if building.exists():
-            shutil.rmtree(building)  # what a crash has left
+            shutil.rmtree(building)  # left over from a crash
         building.mkdir(parents=True)
         handle = lmdb.open(
             str(building),
@@ -414,7 +409,7 @@ def create_environment(
                 form = f"{layout.kind}/{layout.version}".encode("ascii")
                 transaction.put(FORMAT_KEY, form, db=databases[META])
                 fill(transaction, databases)
-        # LMDB syncs its file, but not the folder that names it.
+        # LMDB syncs its file but not the directory entry.
         sync_folder(building)
         building.rename(path)
         sync_folder(path.parent)
@@ -423,20 +418,20 @@ def create_environment(
 
 
 def _typed(path: Path, error: lmdb.Error) -> StorageError:
-    """Tell damage to the file from a refusal of the system."""
+    """Convert an LMDB error to DamagedStoreError or StorageFailedError."""
     if is_damage(error):
         return DamagedStoreError(path, str(error))
     return StorageFailedError(path, error)
 
 
 def _check_file(path: Path) -> None:
-    """Check that the data file is as long as its meta page says, before anything maps it."""
+    """Check the data file's length against its meta page before the file is mapped."""
     if not has_environment(path):
         raise StoreMissingError(path)
     try:
         with (path / _FILE).open("rb") as file:
             page_bytes, pages = _newest_meta(path, file)
-            # Read after the meta page: a writer lengthens the file first.
+            # Read the size after the meta page, because a writer extends the file first.
             file_bytes = os.fstat(file.fileno()).st_size
     except (FileNotFoundError, NotADirectoryError) as error:
         raise DamagedStoreError(path, f"{_FILE} is missing") from error
@@ -447,7 +442,7 @@ def _check_file(path: Path) -> None:
 
 
 def _newest_meta(path: Path, file: BinaryIO) -> tuple[int, int]:
-    """Return the page size and the number of pages by the newer of the two meta pages."""
+    """Return the page size and the page count according to the newer meta page."""
     first = _read_meta(path, file)
     if first.page_bytes < _SMALLEST_PAGE or first.page_bytes.bit_count() != 1:
         raise DamagedStoreError(path, f"{_FILE} has a page size of {first.page_bytes}")
@@ -458,10 +453,10 @@ def _newest_meta(path: Path, file: BinaryIO) -> tuple[int, int]:
 
 
 def _read_meta(path: Path, file: BinaryIO) -> _MetaPage:
-    """Decode the meta page that begins here."""
+    """Decode the meta page at the current file position."""
     raw = file.read(_META.size)
     if len(raw) < _META.size:
-        raise DamagedStoreError(path, f"{_FILE} ends within its first pages")
+        raise DamagedStoreError(path, f"{_FILE} is truncated within its meta pages")
     magic, version, *rest = _META.unpack(raw)
     if (magic, version) != (_MAGIC, _DATA_VERSION):
         raise DamagedStoreError(path, f"{_FILE} is not an LMDB file of format {_DATA_VERSION}")
@@ -469,10 +464,10 @@ def _read_meta(path: Path, file: BinaryIO) -> _MetaPage:
 
 
 def _check_pages(path: Path, shortage: str) -> None:
-    """Look at every page of a file that is shorter than its last page's number says.
+    """Verify every page of a file that is shorter than its meta page specifies.
 
-    Such a file is whole if the pages that lie beyond its end are free ones, which LMDB need not
-    write. That is rare, so the slow check by a walk over all pages is made only here.
+    Such a file is intact if all pages beyond its end are free, because LMDB need not write free
+    pages. This case is rare, so the slow full walk is acceptable.
     """
     try:
         verify_pages(path)
@@ -481,20 +476,20 @@ def _check_pages(path: Path, shortage: str) -> None:
 
 
 def verify_pages(path: Path) -> None:
-    """Walk over all pages of a file, without LMDB; raises DamagedStoreError at the first fault.
+    """Walk all pages of a file without mapping it in LMDB. Raises DamagedStoreError.
 
-    It takes 1.3 s for each gigabyte.
+    This takes 1.3 s per gigabyte.
     """
     try:
         problems = _VERIFY(str(path))
-    except (lmdb.verify.VerifyError, FileNotFoundError) as error:  # a deletion may end half-way
+    except (lmdb.verify.VerifyError, FileNotFoundError) as error:  # a partly deleted store
         problems = [str(error)]
     if problems:
         raise DamagedStoreError(path, problems[0])
 
 
 def sync_folder(path: Path) -> None:
-    """Make the names in a folder durable."""
+    """Fsync a directory to make its entries durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

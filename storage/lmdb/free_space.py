@@ -1,4 +1,4 @@
-"""What a disk has free, for whoever must find room before it writes. Relies on the system."""
+"""Checks the free disk space before a write."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def free_bytes_at(folder: Path) -> int:
-    """Return what whoever is not root may still write there; raises StorageFailedError."""
+def free_bytes_at(directory: Path) -> int:
+    """Return the bytes available to non-root users in `directory`. Raises StorageFailedError."""
     try:
-        disk = os.statvfs(folder)
+        disk = os.statvfs(directory)
     except OSError as error:
-        raise StorageFailedError(folder, error) from error
+        raise StorageFailedError(directory, error) from error
     return disk.f_bavail * disk.f_frsize
 
 
-def check_free(path: Path, needed_bytes: int, *, folder: Path, purpose: str = "") -> None:
-    """Raise NoSpaceError, which names `path` and the purpose, where that folder has less free.
+def check_free(path: Path, needed_bytes: int, *, directory: Path, purpose: str = "") -> None:
+    """Raise NoSpaceError for `path` if `directory` has less than `needed_bytes` free.
 
-    Raises StorageFailedError where nobody can tell.
+    Raises StorageFailedError if the free space cannot be determined.
     """
-    free_bytes = free_bytes_at(folder)
+    free_bytes = free_bytes_at(directory)
     if free_bytes < needed_bytes:
         raise NoSpaceError(path, free_bytes=free_bytes, needed_bytes=needed_bytes, purpose=purpose)

@@ -1,9 +1,8 @@
-"""The pages of an LMDB file, read without LMDB: nothing that stands in them can end the process.
+"""Parses the pages of an LMDB file without LMDB, so that corrupt data cannot crash the process.
 
-LMDB trusts its own pages: a damaged one may be answered by an error, by garbage or by a signal.
-What must be read of a file that may be damaged is therefore read here, by its bytes alone, and
-whoever reads verifies what he gets. Only what LMDB writes in its format 0.9 on a 64-bit
-little-endian machine is understood. Relies on nothing of LMDB's.
+LMDB trusts its pages, and a damaged page can cause an error, wrong data or a fatal signal. Files
+that may be damaged are therefore read here, and the caller verifies the results. Only the LMDB 0.9
+format of 64-bit little-endian machines is supported.
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ _BIG: Final = 0x01
 _SUB_DATABASE: Final = 0x02
 _DEEPEST: Final = 32
 _LARGEST_BYTES: Final = 16 << 20
-"""A value that is said to be larger is damaged: no row comes near it, and it would take memory."""
+"""No valid row is nearly this large, so a larger size is treated as damage and not read."""
 _FILE: Final = "data.mdb"
 _PAGE_SIZES: Final = tuple(1 << bits for bits in range(8, 16))
 
 
 class Meta(NamedTuple):
-    """What a meta page says: the root of the main tree, the last page, the transaction."""
+    """Fields of a meta page: the main tree's root page, the last page and the transaction id."""
 
     root: int
     last_page: int
@@ -49,7 +48,7 @@ class Meta(NamedTuple):
 
 
 class Item(NamedTuple):
-    """A key and its value in a leaf; where that is too large, `value` is the number of its page."""
+    """A key-value pair in a leaf page. For a large value, `value` is its overflow page number."""
 
     key: bytes
     value: bytes
@@ -58,59 +57,57 @@ class Item(NamedTuple):
 
     @property
     def is_large(self) -> bool:
-        """Whether the value stands in overflow pages."""
+        """True if the value is stored in overflow pages."""
         return bool(self.flags & _BIG)
 
 
 class PageFile:
-    """A data file, as it is on the disk now."""
+    """A read-only memory map of an LMDB data file."""
 
-    def __init__(self, folder: Path) -> None:
-        """Maps the file in `folder`.
+    def __init__(self, directory: Path) -> None:
+        """Map the data file in `directory`.
 
-        Raises:
-            DamagedStoreError: it has not even two pages.
-            StorageFailedError: it cannot be read.
+        Raises DamagedStoreError if it is missing or empty, or StorageFailedError if unreadable.
         """
         try:
-            with (folder / _FILE).open("rb") as file:
-                # No more is mapped than the file has now, so that no page is missing behind it.
+            with (directory / _FILE).open("rb") as file:
+                # Map only the current file size, so that every mapped page exists.
                 self.raw = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         except ValueError as error:
-            raise DamagedStoreError(folder, f"{_FILE} is empty") from error
+            raise DamagedStoreError(directory, f"{_FILE} is empty") from error
         except (FileNotFoundError, NotADirectoryError) as error:
-            raise DamagedStoreError(folder, f"{_FILE} is missing") from error
+            raise DamagedStoreError(directory, f"{_FILE} is missing") from error
         except OSError as error:
-            raise StorageFailedError(folder, error) from error
+            raise StorageFailedError(directory, error) from error
         self.page_bytes = self._find_page_bytes()
 
     @property
     def count(self) -> int:
-        """How many whole pages there are."""
+        """The number of complete pages in the file."""
         return len(self.raw) // self.page_bytes
 
     def meta(self, number: int) -> Meta | None:
-        """What meta page 0 or 1 says, None where it is not one."""
+        """Decode meta page 0 or 1, or return None if it is invalid."""
         start = number * self.page_bytes
         if self.flags(number) != META_PAGE or len(self.raw) < start + _PAGE.size + _META.size:
             return None
         magic, version, page_bytes, root, last_page, transaction = _META.unpack_from(
             self.raw, start + _PAGE.size
         )
-        is_sound = (magic, version, page_bytes) == (_MAGIC, _VERSION, self.page_bytes)
-        # The first transaction is 1, and each goes to the page of its last bit.
-        is_sound = is_sound and (transaction == 0 or transaction & 1 == number)
-        return Meta(root, last_page, transaction) if is_sound else None
+        is_valid = (magic, version, page_bytes) == (_MAGIC, _VERSION, self.page_bytes)
+        # Transaction ids start at 1, and the id's lowest bit selects the meta page.
+        is_valid = is_valid and (transaction == 0 or transaction & 1 == number)
+        return Meta(root, last_page, transaction) if is_valid else None
 
     def flags(self, number: int) -> int:
-        """What kind of page that is; 0 where it is none."""
+        """Return a page's type flags, or 0 if the page is out of range or misnumbered."""
         if not 0 <= number < self.count:
             return 0
         found, _, flags, _, _ = _PAGE.unpack_from(self.raw, number * self.page_bytes)
         return int(flags) if found == number else 0
 
     def items(self, number: int) -> Iterator[Item]:
-        """Yield the items of a leaf, as far as they lie within it."""
+        """Yield the items of a leaf page, skipping any that extend beyond the page."""
         start, end = number * self.page_bytes, (number + 1) * self.page_bytes
         for offset in self._offsets(number):
             low, high, flags, key_bytes = _NODE.unpack_from(self.raw, start + offset)
@@ -122,7 +119,7 @@ class PageFile:
                 yield Item(key, self.raw[at : at + taken], size_bytes, flags)
 
     def value(self, item: Item) -> bytes:
-        """The bytes of an item, which may stand in overflow pages; none where that cannot be."""
+        """Return an item's value, following overflow pages. An implausible size gives b""."""
         if not item.is_large:
             return item.value
         if item.size_bytes > _LARGEST_BYTES:
@@ -132,7 +129,7 @@ class PageFile:
         return self.raw[start : start + item.size_bytes]
 
     def below(self, number: int) -> list[int]:
-        """The pages that a page names: children, overflow pages, roots of sub-databases."""
+        """Return the pages that a page references: children, overflow pages, database roots."""
         named: list[int] = []
         if self.flags(number) == BRANCH:
             for offset in self._offsets(number):
@@ -149,7 +146,7 @@ class PageFile:
         return named
 
     def find(self, root: int, path: tuple[bytes, ...]) -> bytes | None:
-        """The value under the keys of `path`, through sub-databases; None where it is not found."""
+        """Look up `path`, a series of sub-database names and a key. Return None if not found."""
         for depth, key in enumerate(path, 1):
             item = self._find(root, key)
             if item is None:
@@ -180,7 +177,7 @@ class PageFile:
         return None
 
     def _offsets(self, number: int) -> list[int]:
-        """Where the nodes of a page are, as far as that can be."""
+        """Return the node offsets of a page, skipping any that are out of bounds."""
         start = number * self.page_bytes
         (_, _, _, lower, _) = _PAGE.unpack_from(self.raw, start)
         lower = min(lower, self.page_bytes)
@@ -192,7 +189,7 @@ class PageFile:
         return [offset for offset in offsets if _PAGE.size <= offset <= last]
 
     def _find_page_bytes(self) -> int:
-        """The size of a page by the first meta page, or by where the second one is."""
+        """Detect the page size from the first meta page, or from the position of the second."""
         for size in _PAGE_SIZES:
             for start in (0, size):
                 at = start + _PAGE.size

@@ -1,10 +1,9 @@
-"""Who reads an environment: those that hold on to old pages for long are told.
+"""Detects long-running LMDB read transactions, which make the data file grow.
 
-LMDB never writes over a page that some reader may still look at, so each write takes new pages
-while a reader stays at an old commit, and the file grows. One at the newest keeps nothing that is
-not in use anyway. Our own reads are short. A reader that was killed is cleared by
-`Environment.write`; one of another process that lives on, be it a tool that somebody left open, can
-only be told, by its process id. Relies on LMDB's table of readers.
+LMDB never reuses a page that a reader can still see. While a reader stays on an old commit, every
+write therefore allocates new pages. A reader on the newest commit pins no extra pages. The node's
+own reads are short, and `Environment.write` clears the slots of killed readers. A reader in another
+live process, such as a tool that was left open, can only be reported by its process id.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ if TYPE_CHECKING:
     import lmdb
 
 LONG_S: Final = 15.0
-"""A read that takes longer is none of ours: they take milliseconds."""
+"""Threshold for reporting a reader. The node's own reads take milliseconds."""
 _FIELDS: Final = 3
 _IDLE: Final = "-"
 
 
 class Reader(NamedTuple):
-    """A read transaction that is open: of which process and thread, and of which commit."""
+    """An open read transaction: its process, its thread and the commit that it reads."""
 
     process_id: int
     thread: str
@@ -33,19 +32,19 @@ class Reader(NamedTuple):
 
 
 class Read(Protocol):
-    """An environment that others may read."""
+    """A store whose readers can be monitored."""
 
     @property
     def path(self) -> Path:
-        """Its folder."""
+        """The store's directory."""
 
     def old_readers(self) -> list[Reader]:
-        """Who reads an old commit of it now."""
+        """Return the open read transactions on an old commit."""
 
 
 @dataclass(frozen=True, slots=True)
 class LongReader:
-    """A reader that stays at an old commit, and for how long it has been old."""
+    """A reader that has stayed on an old commit for `seconds`."""
 
     path: Path
     process_id: int
@@ -53,25 +52,24 @@ class LongReader:
 
     def __str__(self) -> str:
         return (
-            f"process {self.process_id} has read an old state of {self.path} for "
-            f"{self.seconds:.0f} s in one transaction: the file grows with each write until it ends"
+            f"process {self.process_id} has kept a read transaction on {self.path} open for "
+            f"{self.seconds:.0f} s; the file grows with each write until that transaction ends"
         )
 
 
 class ReaderWatch:
-    """Notices readers that were at the same old commit at every look for `LONG_S`.
+    """Finds readers that stay on the same old commit in every poll for `LONG_S` seconds.
 
-    Only of an old commit is it certain that this is one read: whoever begins another gets the
-    newest, which is the same again and again while nobody writes.
+    Only an old commit identifies a single long read. Every new read gets the newest commit, which
+    does not change while the store is idle.
     """
 
     def __init__(self, *watched: Read) -> None:
-        """Watch these environments."""
         self._watched = watched
         self._since: dict[tuple[Path, Reader], float] = {}
 
     def look(self, now_s: float) -> list[LongReader]:
-        """Return who has read for long; raises StorageFailedError."""
+        """Poll the reader tables and return the long readers. Raises StorageFailedError."""
         found = {(one.path, reader) for one in self._watched for reader in one.old_readers()}
         self._since = {key: self._since.get(key, now_s) for key in found}
         return [
@@ -82,15 +80,15 @@ class ReaderWatch:
 
 
 def find_old_readers(environment: lmdb.Environment) -> list[Reader]:
-    """Return who reads what is no longer the newest commit; clears the slots of killed readers."""
+    """Clear the slots of killed readers and return the readers on an old commit."""
     environment.reader_check()
-    newest = environment.info()["last_txnid"]  # asked first: who begins meanwhile is not older
+    newest = environment.info()["last_txnid"]  # read first, so new readers never count as old
     readers = parse_readers(environment.readers().splitlines())
     return [reader for reader in readers if reader.commit < newest]
 
 
 def parse_readers(lines: Iterable[str]) -> list[Reader]:
-    """Read LMDB's table of readers: the open transactions in there."""
+    """Parse LMDB's reader table and return the open transactions."""
     rows = [line.split() for line in lines]
     return [
         Reader(int(row[0]), row[1], int(row[2]))

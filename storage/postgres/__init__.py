@@ -1,1 +1,1 @@
-"""The copy of the chain in PostgreSQL."""
+"""The PostgreSQL copy of the chain."""

@@ -1,11 +1,11 @@
-"""Checkpoints in PostgreSQL: committed blocks, appended in order and exactly once.
+"""Appends committed blocks to PostgreSQL in order and exactly once.
 
-One SQL transaction copies blocks and their transactions and moves the row that says how far: what
-a crash leaves is all of it or nothing. The move is guarded by the index and the hash it starts
-from, so that of two writers one loses, whatever happened to the lock that keeps them apart. That
-lock belongs to the transaction: a pooler may give the next one another session. A database holds
-one cluster. A read model: it can always be rebuilt from the chain, and nothing here ever overwrites
-a row. Relies on psycopg and on the tables of `storage.postgres.schema`; knows nothing of nodes.
+One SQL transaction copies the blocks and their transactions and updates the progress row, so a
+crash leaves all of them or none. The update is a compare-and-swap on the previous index and hash,
+so one of two concurrent writers fails even if the advisory lock does not separate them. The lock is
+transaction-scoped, because a pooler can assign each transaction a different session. A database
+holds one cluster. It is a read model that can be rebuilt from the chain, and block and transaction
+rows are never overwritten.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ if TYPE_CHECKING:
 _CONNECTION_DEFAULTS = {
     "connect_timeout": "5",
     "application_name": "bitnexus-checkpoint",
-    # A network that swallows everything must show as an error within a minute, not after hours.
+    # Detect a network that silently drops packets within a minute instead of hours.
     "keepalives_idle": "30",
     "keepalives_interval": "10",
     "keepalives_count": "3",
     "tcp_user_timeout": "30000",
 }
-"""What a DSN may say otherwise."""
+"""Connection parameters that the DSN can override."""
 _LOCK = """
     SELECT pg_try_advisory_xact_lock(%s, %s),
         set_config('lock_timeout', '10s', true),
@@ -64,10 +64,10 @@ _LOCK = """
         set_config('tcp_keepalives_interval', '10', true),
         set_config('tcp_keepalives_count', '3', true)
 """
-"""The settings end with the transaction. By them the server drops the lock of a node that vanished,
-and no writer waits for ever."""
+"""Takes the writer lock. The transaction-local settings make the server release a dead node's lock
+and keep writers from waiting indefinitely."""
 _STATEMENT_POOLING = "statement pooling"
-"""What PgBouncer says where it allows no transaction."""
+"""Part of PgBouncer's error message when its pool mode forbids transactions."""
 
 COPY_BLOCKS = f"COPY bitnexus.blocks ({', '.join(BLOCK_COLUMNS)}) FROM STDIN (FORMAT BINARY)"
 COPY_TRANSACTIONS = (
@@ -78,7 +78,7 @@ _MOVE = """
     WHERE cluster_id = %s AND index = %s AND hash = %s
     RETURNING bitnexus.make_partitions(index)
 """
-"""The rows that follow have a partition to go to, made in their own transaction."""
+"""Advances the progress row and creates the partitions that the new rows need."""
 
 
 class CheckpointClusterError(CheckpointError):
@@ -93,7 +93,7 @@ class CheckpointClusterError(CheckpointError):
 
 
 class CheckpointMismatchError(CheckpointError):
-    """What the database holds at `index` is not the chain's block there; nothing was changed."""
+    """The database's block at `index` differs from the chain's block. Nothing was changed."""
 
     def __init__(self, index: int, what: str) -> None:
         super().__init__(f"PostgreSQL differs from the chain at block {index}: {what}")
@@ -102,62 +102,61 @@ class CheckpointMismatchError(CheckpointError):
 
 
 class CheckpointMovedError(CheckpointError):
-    """Another writer was first; nothing was changed. Read the progress anew and go on."""
+    """Another writer advanced the progress. Nothing was changed. Reread the progress and retry."""
 
 
 class CheckpointLockedError(CheckpointError):
-    """Another writer is copying; nothing was changed."""
+    """Another writer holds the lock. Nothing was changed."""
 
     def __init__(self) -> None:
         super().__init__("another node is copying to the database")
 
 
 class PoolerError(CheckpointError):
-    """Between this program and the database is a pooler that allows no transactions."""
+    """A connection pooler in front of the database does not allow transactions."""
 
     def __init__(self) -> None:
         super().__init__(
-            "the connection pooler allows no transactions, which the copy needs: set "
+            "the connection pooler allows no transactions, but checkpoints need them. Set "
             "`pool_mode = transaction` for this database in pgbouncer.ini, or connect to "
-            "PostgreSQL itself"
+            "PostgreSQL directly"
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The last block that is copied."""
+    """The index and hash of the last block copied to PostgreSQL."""
 
     index: int
     hash: bytes
 
 
 class BlockReader(Protocol):
-    """Where blocks come from: a node, or a chain on disk."""
+    """A source of committed blocks: a running node or a chain on disk."""
 
     async def committed_blocks(self, first: int, max_bytes: int) -> Sequence[Block]:
-        """Return committed blocks from index `first`: about `max_bytes`, but at least one.
+        """Return about `max_bytes` of committed blocks from index `first`, at least one block.
 
-        Raises LookupError where there is none.
+        Raises LookupError if block `first` does not exist.
         """
         ...
 
 
 class CheckpointStore:
-    """One connection to a database of checkpoints of the cluster `cluster_id`.
+    """A connection to the checkpoint database of the cluster `cluster_id`.
 
-    Every method raises psycopg.Error as the database does; OperationalError and InterfaceError
-    mean that it is out of reach, and the connection of no further use.
+    Every method can raise psycopg.Error. After OperationalError or InterfaceError, the database is
+    unreachable and the connection is unusable.
     """
 
     def __init__(self, connection: AsyncConnection, cluster_id: bytes) -> None:
-        """Use `connect`."""
         assert len(cluster_id) == len(ZERO_HASH)
         self.connection = connection
         self.cluster_id = cluster_id
 
     @classmethod
     async def connect(cls, dsn: str, *, cluster_id: bytes) -> Self:
-        """Connect; needs no table to be there yet. Raises psycopg.Error."""
+        """Connect to the database, whose tables need not exist yet. Raises psycopg.Error."""
         return cls(await _connect(dsn), cluster_id)
 
     async def close(self) -> None:
@@ -165,7 +164,6 @@ class CheckpointStore:
         await self.connection.close()
 
     async def __aenter__(self) -> Self:
-        """Nothing: it is connected already."""
         return self
 
     async def __aexit__(
@@ -174,13 +172,12 @@ class CheckpointStore:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Close."""
         await self.close()
 
     async def try_lock(self) -> bool:
-        """Take the writers' lock for the open transaction, without waiting; say whether it is ours.
+        """Try to take the writer lock for the open transaction. Return True on success.
 
-        It also excludes the nodes of older versions, which hold it for a session.
+        The lock also excludes nodes of older releases, which hold it for a whole session.
         """
         cursor = await self.connection.execute(_LOCK, LOCK_KEY)
         row = await cursor.fetchone()
@@ -189,9 +186,9 @@ class CheckpointStore:
 
     @asynccontextmanager
     async def _writing(self) -> AsyncIterator[None]:
-        """One SQL transaction that has the writers' lock.
+        """Open an SQL transaction that holds the writer lock.
 
-        Raises CheckpointLockedError, PoolerError, MissingRightError.
+        Raises CheckpointLockedError, PoolerError or MissingRightError.
         """
         try:
             async with self.connection.transaction():
@@ -206,9 +203,9 @@ class CheckpointStore:
             raise
 
     async def ensure_schema(self) -> None:
-        """Make the tables where there are none, or bring them up to date.
+        """Create the tables, or migrate them to the newest version.
 
-        Raises CheckpointSchemaError, CheckpointClusterError, and as `_writing`.
+        Raises CheckpointSchemaError, CheckpointClusterError and the errors of `_writing`.
         """
         async with self._writing():
             await migrate(self.connection)
@@ -220,9 +217,9 @@ class CheckpointStore:
             await self.progress()
 
     async def progress(self) -> Progress | None:
-        """Return how far the chain is copied; None before genesis or where there are no tables.
+        """Return the last copied block, or None if no block or no table exists yet.
 
-        Raises CheckpointSchemaError, CheckpointClusterError and MissingRightError.
+        Raises CheckpointSchemaError, CheckpointClusterError or MissingRightError.
         """
         try:
             if await installed_version(self.connection) is None:
@@ -241,7 +238,7 @@ class CheckpointStore:
         return Progress(index, block_hash) if index >= 0 else None
 
     async def block_hash(self, index: int) -> bytes | None:
-        """Return the hash of the block that is copied at `index`, None where there is none."""
+        """Return the hash of the copied block at `index`, or None if it does not exist."""
         cursor = await self.connection.execute(
             "SELECT hash FROM bitnexus.blocks WHERE index = %s", (index,)
         )
@@ -249,12 +246,11 @@ class CheckpointStore:
         return None if row is None else bytes(row[0])
 
     async def append(self, blocks: Sequence[Block]) -> None:
-        """Copy blocks that follow the progress and each other, in one SQL transaction.
+        """Durably copy the consecutive blocks that follow the progress, in one SQL transaction.
 
-        When it returns they are durable; when it raises, nothing has changed, except that a
-        connection lost during the commit leaves that open until the progress is read anew. Raises
-        CheckpointMovedError where another writer was first, CheckpointMismatchError where the
-        database holds other blocks than the chain, UnstorableBlockError, and as `_writing`.
+        After an error nothing has changed, unless the connection was lost during the commit. The
+        outcome is then unknown until the progress is read again. Raises CheckpointMovedError,
+        CheckpointMismatchError, UnstorableBlockError and the errors of `_writing`.
         """
         assert blocks
         for parent, block in pairwise(blocks):
@@ -269,13 +265,13 @@ class CheckpointStore:
             raise CheckpointMismatchError(blocks[0].index, _one_line(error)) from error
         except (errors.DataError, OverflowError) as error:
             raise UnstorableBlockError(
-                f"a block from {blocks[0].index} on: {_one_line(error)}"
+                f"cannot store the batch that starts at block {blocks[0].index}: {_one_line(error)}"
             ) from error
 
     async def _move(self, cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
-        """Move the progress from before the first block to the last one, or raise.
+        """Advance the progress row to the last of `blocks`, or raise if it has changed.
 
-        Comes before any row: its row lock makes a second writer wait and then lose.
+        This runs before any insert, so that its row lock makes a second writer wait and then fail.
         """
         first, last = blocks[0], blocks[-1]
         values = (last.index, last.hash, self.cluster_id, first.index - 1, first.previous_hash)
@@ -285,16 +281,16 @@ class CheckpointStore:
         found = await self.progress()
         index = -1 if found is None else found.index
         if index != first.index - 1:
-            raise CheckpointMovedError(f"the progress is {index}, not {first.index - 1}")
+            raise CheckpointMovedError(f"the last copied block is {index}, not {first.index - 1}")
         found_hash = ZERO_HASH if found is None else found.hash
         detail = f"its hash is {found_hash.hex()}, not {first.previous_hash.hex()}"
         raise CheckpointMismatchError(index, detail)
 
 
 async def prepare(dsn: str, *, role: str | None) -> None:
-    """Make the tables, or bring them up to date, for a node that may not; let `role` copy to them.
+    """Create or migrate the tables for a node that lacks the privilege, and grant `role` access.
 
-    Raises CheckpointSchemaError, psycopg.Error.
+    Raises CheckpointSchemaError or psycopg.Error.
     """
     async with await _connect(dsn) as connection, connection.transaction():
         await migrate(connection)
@@ -303,12 +299,11 @@ async def prepare(dsn: str, *, role: str | None) -> None:
 
 
 async def _connect(dsn: str) -> AsyncConnection:
-    """Open a connection that notices, and is noticed, when its other end is gone."""
+    """Open a connection with timeouts and TCP keepalives."""
     return await connect(dsn, defaults=_CONNECTION_DEFAULTS)
 
 
 async def _copy_blocks(cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
-    """Copy the rows of the blocks themselves."""
     async with cursor.copy(COPY_BLOCKS) as copy:
         copy.set_types(BLOCK_TYPES)
         for block in blocks:
@@ -316,15 +311,15 @@ async def _copy_blocks(cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
 
 
 async def _copy_transactions(cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
-    """Copy the rows of the blocks' transactions, packing some while the server stores others."""
+    """Copy the transaction rows, encoding each slice while the server stores the previous slice."""
     async with cursor.copy(COPY_TRANSACTIONS) as copy:
         await copy.write(COPY_HEADER)
         for packed in transaction_slices(blocks):
             await copy.write(packed)
-            await asyncio.sleep(0)  # the node's loop has other things to do
+            await asyncio.sleep(0)  # yield to the node's event loop
         await copy.write(COPY_TRAILER)
 
 
 def _one_line(error: Exception) -> str:
-    """Return an error's first line; the database adds further ones."""
+    """Return the first line of an error, without PostgreSQL's detail lines."""
     return str(error).partition("\n")[0]

@@ -1,9 +1,8 @@
-"""Compare what PostgreSQL holds with the chain, row by row, and name the first difference.
+"""Compares the PostgreSQL copy with the chain row by row and reports the first difference.
 
-Both sides are read as one ordered stream of rows and walked in step, as `comm` does with sorted
-files, so that memory stays bounded however long the chain is, or however much was planted. The
-columns of a transaction are derived anew from the chain's bytes. Everything is read in one
-snapshot: a checkpointer may go on copying meanwhile. Relies on `storage.postgres.checkpoint`.
+Both sides are read as ordered streams and compared like `comm` compares sorted files, so memory use
+is bounded for any chain length and any number of extra rows. Transaction columns are recomputed
+from the chain's bytes. All reads use one snapshot, so checkpointing can continue.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ if TYPE_CHECKING:
 _READ_BYTES = 4 << 20
 _READ_BLOCKS = 1_000
 _FETCHED_ROWS = 500
-"""At most 500 times 64 KiB in memory."""
+"""Rows per fetch. A row holds at most 64 KiB, which bounds memory use."""
 
 _COMPARED_COLUMNS = (*BLOCK_COLUMNS, "sealed_at")
 _BLOCKS = f"""
@@ -48,8 +47,8 @@ _BLOCKS = f"""
             AT TIME ZONE 'UTC'
     FROM bitnexus.blocks
     WHERE index <= %(last)s OR index > %(progress)s ORDER BY index
-"""  # noqa: S608 - our own names of columns
-"""What the tables derive by themselves is true where it is right: how, an owner may change."""
+"""  # noqa: S608 - interpolates only constant column names
+"""Also checks the generated column `sealed_at`, because a table owner can redefine it."""
 _TRANSACTIONS = """
     SELECT id, block_index, position, user_id, kind, payload::text, raw FROM bitnexus.transactions
     WHERE block_index <= %(last)s OR block_index > %(progress)s ORDER BY block_index, position
@@ -58,12 +57,12 @@ _TRANSACTIONS = """
 _PAYLOAD_DECODER = msgspec.msgpack.Decoder()
 _JSON_ENCODER = msgspec.json.Encoder(order="sorted", decimal_format="number")
 _JSON_DECODER = msgspec.json.Decoder(float_hook=Decimal)
-"""Floats would take many numbers for the same one, and the column has decimals."""
+"""Decodes numbers as Decimal, because distinct jsonb numbers can round to the same float."""
 
 
 @unique
 class DifferenceKind(StrEnum):
-    """What is wrong with a row."""
+    """The way in which a PostgreSQL row differs from the chain."""
 
     MISSING = "missing"
     EXTRA = "extra"
@@ -72,10 +71,10 @@ class DifferenceKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first row that is not as the chain has it.
+    """A PostgreSQL row that differs from the chain.
 
-    `position` is None for a block's own row and for the progress; `column` is set where the row
-    is CHANGED. `transaction_id` is set by `changed_in` alone.
+    `position` is None for a block row and for the progress row. `column` is set if the kind is
+    CHANGED. Only `changed_in` sets `transaction_id`.
     """
 
     kind: DifferenceKind
@@ -85,7 +84,6 @@ class Difference:
     transaction_id: UUID | None = None
 
     def __str__(self) -> str:
-        """Say it on one line."""
         row = f"block {self.index}"
         if self.position is not None:
             row += f", transaction {self.position}"
@@ -96,10 +94,10 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """What `compare` found; `difference` is None where all is equal.
+    """The result of `compare`. `difference` is None if all rows match.
 
-    Blocks 0 to `through` were compared: -1 for none, and less than was asked for where PostgreSQL
-    lags behind, as `checkpointed_index` tells.
+    Blocks 0 to `through` were compared, and -1 means none. `through` is lower than requested if
+    PostgreSQL has only reached `checkpointed_index`.
     """
 
     through: int
@@ -110,7 +108,7 @@ class Comparison:
 
 
 class Place(NamedTuple):
-    """Where a row stands in the one order of all rows: a block, then its transactions."""
+    """A row's sort key, which orders each block row before the block's transaction rows."""
 
     block_index: int
     is_transaction: bool
@@ -118,20 +116,20 @@ class Place(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A row of either table: its place, and its values in the order of the table's columns."""
+    """A block or transaction row: its sort key and its values in column order."""
 
     place: Place
     values: tuple[object, ...]
 
 
 class SavedBlocks:
-    """The blocks of a chain on disk, as the comparison reads them."""
+    """Adapts an on-disk chain store to the `BlockReader` interface."""
 
     def __init__(self, chain: ChainStore) -> None:
         self._chain = chain
 
     async def committed_blocks(self, first: int, max_bytes: int) -> Sequence[Block]:
-        """Blocks from `first` on. What PostgreSQL holds is committed, so all saved ones will do."""
+        """Return saved blocks from `first`. Only checkpointed, thus committed, blocks are used."""
         return self._chain.blocks(first, max_blocks=_READ_BLOCKS, max_bytes=max_bytes)
 
 
@@ -142,11 +140,11 @@ async def compare(
     through: int,
     on_block: Callable[[int], None] | None = None,
 ) -> Comparison:
-    """Compare the stored rows of blocks 0 to `through` with the chain, and look for rows beyond.
+    """Compare the rows of blocks 0 to `through` with the chain, and check for extra rows.
 
-    Rows beyond the progress are EXTRA wherever they are. `on_block` hears the index of each block
-    that is compared. Raises CheckpointSchemaError where there are no checkpoints, psycopg.Error,
-    and what `chain` raises.
+    Any row beyond the recorded progress is EXTRA. `on_block` is called with the index of each
+    compared block. Raises CheckpointSchemaError if the tables are missing, psycopg.Error, and any
+    error from `chain`.
     """
     connection = store.connection
     async with connection.transaction():
@@ -167,10 +165,10 @@ async def compare(
 
 
 def changed_in(stored: tuple[Any, ...], *, position: int) -> Difference | None:
-    """Name the column of a transaction's row that says something else than its exact bytes do.
+    """Return the first column of a transaction row that contradicts its `raw` bytes, or None.
 
-    `stored` has the values of TRANSACTION_COLUMNS, the payload as text; `position` is its place
-    among the rows of its block. Whether the bytes in `raw` are the recorded ones is not asked here.
+    `stored` has the values of TRANSACTION_COLUMNS, with the payload as text. `position` is the
+    row's position among the rows of its block. The `raw` bytes are not compared with the chain.
     """
     found_id, block_index, found_position, *_, raw = stored
     column: str | None = "raw"
@@ -184,7 +182,7 @@ def changed_in(stored: tuple[Any, ...], *, position: int) -> Difference | None:
 
 
 class _Walk:
-    """Two streams of rows, walked in step."""
+    """Compares the stored rows with the chain's rows in lockstep."""
 
     def __init__(self, progress: Progress | None, on_block: Callable[[int], None] | None) -> None:
         self.blocks = 0
@@ -209,7 +207,7 @@ class _Walk:
         return None
 
     async def _compare_block(self, stored: AsyncIterator[Row], block: Block) -> Difference | None:
-        """Compare the rows of one block with what is stored there."""
+        """Compare the expected rows of one block with the next stored rows."""
         for expected in _rows_of(block):
             row = self._next
             if row is None or row.place > expected.place:
@@ -245,7 +243,7 @@ async def _chain_blocks(chain: BlockReader, last: int) -> AsyncGenerator[Block]:
 async def stored_rows(
     connection: AsyncConnection, bounds: Mapping[str, int]
 ) -> AsyncGenerator[Row]:
-    """Yield the rows of both tables in one order, reading a bounded number of them at a time."""
+    """Yield the rows of both tables in `Place` order, fetching them in bounded batches."""
     async with (
         connection.cursor("compared_blocks", binary=True) as blocks,
         connection.cursor("compared_transactions", binary=True) as transactions,
@@ -289,11 +287,11 @@ def _transaction_row(block_index: int, position: int, raw: bytes) -> Row:
 
 
 def _changed_column(expected: Row, stored: Row) -> str | None:
-    """Name the first column whose value is not the expected one, if there is any."""
+    """Return the name of the first column with an unexpected value, or None."""
     columns = TRANSACTION_COLUMNS if expected.place.is_transaction else _COMPARED_COLUMNS
     for column, value, found in zip(columns, expected.values, stored.values, strict=True):
         if isinstance(value, msgspec.Raw):
-            # Anything else stands there only where somebody has altered the table.
+            # The value is a string unless the table definition was altered.
             is_same = isinstance(found, str) and _is_same_payload(value, found)
         else:
             is_same = value == found
@@ -303,22 +301,22 @@ def _changed_column(expected: Row, stored: Row) -> str | None:
 
 
 def _is_same_payload(payload: msgspec.Raw, text: str) -> bool:
-    """Say whether a payload's msgpack and the text of a jsonb value are the same value.
+    """Return True if a msgpack payload and a jsonb text represent the same value.
 
-    Nearly always both come out as the same JSON. They do not where jsonb writes a float without
-    its exponent, as it does 1e300; then the values are walked.
+    Both almost always encode to the same JSON. The exception is a float such as 1e300, which jsonb
+    writes without an exponent. The values are then compared recursively.
     """
     try:
         if payload_json(payload) == _JSON_ENCODER.encode(_JSON_DECODER.decode(text)):
             return True
         found: object = json.loads(text, parse_float=Decimal)
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        return False  # what a payload cannot hold: planted
+        return False  # not a valid payload, so the row was tampered with
     return _is_same(_PAYLOAD_DECODER.decode(payload), found)
 
 
 def _is_same(expected: object, found: object) -> bool:
-    """Compare two payloads; unlike `==` it keeps true and 1 apart, and 1 and 1.0."""
+    """Compare two payloads. Unlike `==`, distinguish true from 1 and 1 from 1.0."""
     if isinstance(expected, dict):
         if not isinstance(found, dict) or expected.keys() != found.keys():
             return False
@@ -328,12 +326,11 @@ def _is_same(expected: object, found: object) -> bool:
             return False
         return all(map(_is_same, expected, found))
     if type(expected) is float:
-        # jsonb writes 2.0**63 as 9223372036854776000: the decimal of the fewest digits.
+        # jsonb writes 2.0**63 as 9223372036854776000, the shortest decimal that round-trips.
         return type(found) in {int, Decimal} and Decimal(repr(expected)) == found
     return type(expected) is type(found) and expected == found
 
 
 def _difference(kind: DifferenceKind, place: Place, column: str | None = None) -> Difference:
-    """Describe a difference at a row's place."""
     position = place.position if place.is_transaction else None
     return Difference(kind, place.block_index, position, column)

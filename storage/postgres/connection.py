@@ -1,17 +1,15 @@
-"""Connections to PostgreSQL, and what is said of them: never a password, nor a part of one.
+"""Opens every PostgreSQL connection, and keeps passwords out of error messages.
 
-libpq and psycopg quote what they could not read, and a password that is not written as it must be
-ends up in any part of a connection string: as the port, as a host, as the next keyword. So a string
-that cannot be read is described in words of our own, and one that reads as if a password had gone
-astray is refused before a name server hears of it. What is said of a connection that failed is
-passed on, unless it has four characters in a row of a password. Every connection is made here.
-Relies on psycopg.
+libpq and psycopg quote input that they cannot parse, and a badly escaped password can be parsed as
+a port, a host or a keyword. Parse errors are therefore replaced with fixed messages, and a string
+with an apparently misplaced password is rejected before any DNS lookup. A connection error is
+passed on unless it contains four consecutive characters of a password.
 
-A connection may lead to a pooler, which gives each transaction whatever session is free. So nothing
-here or above is kept in a session: no setting, no lock, and no prepared statement.
+A pooler can assign each transaction a different session, so callers must not keep settings, locks
+or prepared statements in a session.
 
-A connection string may also stand elsewhere: `env:NAME` is the environment variable NAME, and
-`file:/PATH` the text of a file.
+A connection string can be indirect: `env:NAME` reads the environment variable NAME, and
+`file:/PATH` reads a file.
 """
 
 from __future__ import annotations
@@ -40,36 +38,36 @@ _EMBEDDED_SECRET: Final = re.compile(
 )
 """A password inside another value. libpq reads `sslmode= password=x` as one value of `sslmode`."""
 _RUN: Final = 4
-"""So many characters in a row of a password are a part of it; fewer are in any text by chance."""
+"""This many consecutive password characters count as a leak. Fewer can match by chance."""
 
 _HOST: Final = re.compile(r"[\w.:%-]*|[/@].*", re.DOTALL)
-"""A name, an address, or the folder of a socket; a name may be in any script."""
+"""A host name in any script, an IP address or a socket directory."""
 _PORT: Final = re.compile(r"[0-9]{0,5}")
 _LAST_PORT: Final = 65_535
 _NAME: Final = re.compile(r"\w+", re.ASCII)
 _IN_URI: Final = (
-    "in a user name or password of a URI every character but letters, digits and -._~ is written "
-    "as % and its code: @ is %40, / is %2F, % is %25"
+    "percent-encode every character except letters, digits and -._~ in a URI's user name and "
+    "password: @ is %40, / is %2F, % is %25"
 )
 _IN_VALUE: Final = (
-    "a value with a space or a quote stands in single quotes, with \\' for a quote in it and \\\\ "
-    "for a backslash"
+    "put single quotes around a value that contains a space or a quote, and write \\' for a quote "
+    "and \\\\ for a backslash"
 )
 _FAULTS: Final = (
-    ('missing "="', "a word is followed by no ="),
+    ('missing "="', "a keyword is not followed by ="),
     ("unterminated quoted", "a quote is not closed"),
-    ("invalid connection option", "there is a keyword that libpq does not know"),
-    ("invalid URI query", "there is a keyword after ? that libpq does not know"),
-    ("missing key/value", "a keyword after ? is followed by no ="),
+    ("invalid connection option", "it contains an unknown keyword"),
+    ("invalid URI query", "it contains an unknown keyword after ?"),
+    ("missing key/value", "a keyword after ? is not followed by ="),
     ("extra key/value", "a keyword after ? is followed by more than one ="),
-    ("invalid percent", "a % is followed by no code of a character"),
-    ("forbidden value", "%00 is no character of a connection string"),
-    ("unexpected spaces", "there is a space in a URI"),
+    ("invalid percent", "a % is not followed by two hex digits"),
+    ("forbidden value", "%00 is not allowed"),
+    ("unexpected spaces", "the URI contains a space"),
     ("end of string", "the ] of an IPv6 address is missing"),
     ("IPv6 host address", "there is no address between [ and ]"),
-    ("unexpected character", "there is something between ] and the port"),
+    ("unexpected character", "there is an unexpected character between ] and the port"),
 )
-"""How libpq begins, which is the same for every string, and what we say instead."""
+"""Pairs of a libpq parse error's fixed prefix and the message to show instead."""
 _CAUSES: Final = (
     "Connection refused",
     "No such file or directory",
@@ -86,34 +84,33 @@ _CAUSES: Final = (
     "shutting down",
     "too many",
 )
-"""What is told of a failure whose own words have a part of a password in them."""
+"""Phrases that are safe to report from an error message that contains part of a password."""
 
 
 class ConnectionStringError(ProgrammingError):
-    """A connection string that cannot be used; the message quotes nothing of it."""
+    """The connection string is unusable. The message never quotes the string."""
 
 
 def parameters_of(given: str) -> dict[str, str]:
-    """The parameters in a connection string, or in what stands where it says.
+    """Parse a connection string, after resolving `env:` or `file:`, into its parameters.
 
-    Raises:
-        ConnectionStringError: there is none, or it cannot be read.
+    Raises ConnectionStringError if the string is missing or invalid.
     """
     text = _text_of(given)
     is_uri = text.startswith(_URI_PREFIXES)
     try:
         parameters = _parsed(text)
-        # An @ that is part of a value stands as %40 in a URI: any other in these has gone astray.
+        # A URI escapes a literal @ as %40, so any other @ in these values is misplaced.
         marked = _parsed(text.replace("%40", "_")) if is_uri else {}
     except ProgrammingError as error:
         fault = next((ours for theirs, ours in _FAULTS if str(error).startswith(theirs)), "")
         if not is_uri and _ANY_URI.match(text):
-            fault = "a URI begins with postgresql://"
+            fault = "a URI must begin with postgresql://"
     else:
         fault = _misplaced(parameters, marked)
         if not fault:
             return parameters
-    # Raised here and not above: what libpq said would be this error's context.
+    # Raised outside the `except` block, so that libpq's message is not attached as context.
     hint = _IN_URI if is_uri else _IN_VALUE
     raise ConnectionStringError(
         f"the PostgreSQL connection string cannot be read{': ' if fault else ''}{fault} ({hint})"
@@ -121,9 +118,9 @@ def parameters_of(given: str) -> dict[str, str]:
 
 
 def without_passwords(given: str) -> str:
-    """A connection string as it may be shown; raises ConnectionStringError.
+    """Return the connection string without its secrets. Raises ConnectionStringError.
 
-    One that stands elsewhere is shown as it was given.
+    An `env:` or `file:` reference is returned unchanged.
     """
     if given.startswith((_ENVIRONMENT_PREFIX, FILE_PREFIX)):
         _refuse_secret_in_location(given)
@@ -134,35 +131,32 @@ def without_passwords(given: str) -> str:
 
 
 async def connect(given: str, *, defaults: Mapping[str, str] | None = None) -> AsyncConnection:
-    """Connect, without a transaction of its own.
+    """Connect in autocommit mode. The connection string overrides `defaults`.
 
-    `defaults` are parameters that the connection string may say otherwise.
-
-    Raises:
-        ConnectionStringError: the PostgreSQL connection string cannot be read.
-        psycopg.Error: it did not work, in words that may be shown.
+    Raises ConnectionStringError for an invalid string, or psycopg.Error with a message that is safe
+    to display.
     """
     parameters = {**(defaults or {}), **parameters_of(given), "client_encoding": "UTF8"}
     try:
         return await AsyncConnection.connect(
             make_conninfo(**parameters), autocommit=True, prepare_threshold=None
         )
-    except UnicodeError:  # the resolver's word for a host that cannot be one, as `a..b`
-        failure = _told(OperationalError("the host is no name"), parameters)
+    except UnicodeError:  # the resolver raises this for a malformed name such as `a..b`
+        failure = _sanitized(OperationalError("the host name is invalid"), parameters)
     except Error as error:
-        failure = _told(error, parameters)
-    raise failure  # not above, where it would keep the first one as its context
+        failure = _sanitized(error, parameters)
+    raise failure  # outside `except`, so that the original error is not attached as context
 
 
 def _text_of(given: str) -> str:
-    """The connection string itself; raises ConnectionStringError."""
+    """Resolve `env:` or `file:` to the connection string. Raises ConnectionStringError."""
     if given.startswith(_ENVIRONMENT_PREFIX):
         name = given.removeprefix(_ENVIRONMENT_PREFIX)
-        if not _NAME.fullmatch(name):  # the string itself, perhaps
+        if not _NAME.fullmatch(name):  # do not quote it, because it may be a connection string
             raise ConnectionStringError("env: takes the name of an environment variable")
         text = os.environ.get(name, "")
         if not text.strip():
-            raise ConnectionStringError(f"the environment variable {name} is not set, or empty")
+            raise ConnectionStringError(f"the environment variable {name} is not set, or is empty")
         return text
     if not given.startswith(FILE_PREFIX):
         return given
@@ -175,7 +169,7 @@ def _text_of(given: str) -> str:
     except OSError as error:
         raise ConnectionStringError(f"{file}: {error.strerror}") from error
     except UnicodeDecodeError:
-        text = ""  # the error would have the bytes with it
+        text = ""  # do not raise this error, because it contains the file's bytes
     if not text:
         raise ConnectionStringError(f"{file}: is empty, or not UTF-8 text")
     return text
@@ -188,8 +182,8 @@ def _refuse_secret_in_location(given: str) -> None:
 
 
 def _parsed(text: str) -> dict[str, str]:
-    """What libpq reads; raises ProgrammingError."""
-    if "\0" in text:  # it would stop there
+    """Parse a connection string with libpq. Raises ProgrammingError."""
+    if "\0" in text:  # libpq would ignore the rest
         raise ProgrammingError
     try:
         return {name: str(value) for name, value in conninfo_to_dict(text).items()}
@@ -198,7 +192,7 @@ def _parsed(text: str) -> dict[str, str]:
 
 
 def _misplaced(parameters: Mapping[str, str], marked: Mapping[str, str]) -> str:
-    """Name the parameter that cannot be one, and may be part of a password; empty for none."""
+    """Describe an invalid parameter that may contain part of a password, or return ""."""
     for name, value in parameters.items():
         if name not in _SECRET_KEYWORDS and _EMBEDDED_SECRET.search(value):
             return (
@@ -208,22 +202,22 @@ def _misplaced(parameters: Mapping[str, str], marked: Mapping[str, str]) -> str:
     if "@" in marked.get("host", "") + marked.get("dbname", ""):
         return "there is an @ after the one that ends the password"
     if not all(_HOST.fullmatch(host) for host in parameters.get("host", "").split(",")):
-        return "the host is no name, address or folder"
+        return "the host is not a valid name, address or socket directory"
     for port in parameters.get("port", "").split(","):
         if not _PORT.fullmatch(port) or int(port or 0) > _LAST_PORT:
-            return "the port is no port's number"
+            return "the port is not a number from 0 to 65535"
     return ""
 
 
-def _told(error: Error, parameters: Mapping[str, str]) -> Error:
-    """The error in one line that may be shown; of several hosts with what each of them said."""
+def _sanitized(error: Error, parameters: Mapping[str, str]) -> Error:
+    """Return a one-line copy of `error` without secrets, including each host's failure."""
     lines = str(error).splitlines() or [type(error).__name__]
     attempts = [line.removeprefix("- ") for line in lines if line.startswith("- host: ")]
     text = "; ".join(attempts) or lines[0]
     place = _place(parameters)
     if not attempts and "connection to server" not in text:
         text = f"{place}: {text}"
-    used = getattr(error.pgconn, "password", None) or b""  # also where a file or a service had it
+    used = getattr(error.pgconn, "password", None) or b""  # may come from a passfile or service
     secrets = [parameters.get(name, "") for name in _SECRET_KEYWORDS]
     secrets.append(used.decode(errors="replace"))
     if _reveals(secrets, text):
@@ -239,7 +233,7 @@ def _place(parameters: Mapping[str, str]) -> str:
 
 
 def _reveals(secrets: Iterable[str], text: str) -> bool:
-    """Return whether a text has part of a secret, or a password inside another value.
+    """Return True if `text` contains part of a secret, or a password inside another value.
 
     Such a value can come from the environment or a service file, which only libpq reads.
     """

@@ -1,6 +1,6 @@
--- What a node's role needs to copy, and no more: it adds rows and moves the one row that says how
--- far. It cannot change or delete a row that is there, and makes no tables; partitions are made for
--- it by `bitnexus.make_partitions`, with the rights of the tables' owner. Run by that owner.
+-- The minimum privileges for writing checkpoints. Run this as the owner of the tables. The role can
+-- insert rows and update the progress row, but cannot change or delete other rows or create tables.
+-- `bitnexus.make_partitions` creates partitions with the owner's privileges.
 
 REVOKE ALL ON ALL TABLES IN SCHEMA bitnexus FROM {role};
 GRANT USAGE ON SCHEMA bitnexus TO {role};

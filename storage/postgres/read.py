@@ -1,10 +1,9 @@
-"""The chain read back from PostgreSQL alone: every block, as the bytes it was made of.
+"""Reconstructs the exact bytes of blocks from the PostgreSQL copy alone.
 
-The tables hold each field of a header, its signature, and the canonical bytes of each transaction:
-all that a block is. The columns that only SQL readers use (user, kind, payload) make no part of it;
-where they say something else than those bytes, the caller is told. Nothing read here is trusted: a
-block is put together as one from a stranger, and the caller verifies it. Relies on
-`storage.postgres.checkpoint`.
+The tables contain every header field, the signature and the canonical bytes of each transaction.
+The user, kind and payload columns exist only for SQL queries. They are not part of a block, and the
+caller is notified if they contradict the canonical bytes. The data is untrusted, so the caller must
+verify each block.
 """
 
 from __future__ import annotations
@@ -33,17 +32,17 @@ if TYPE_CHECKING:
     from bitnexus.storage.postgres.compare import Difference
 
 _NO_END: Final = (1 << 63) - 1
-"""No block has an index beyond."""
+"""An upper bound on block indexes."""
 _BLOCK: Final = f"""
     SELECT {", ".join(BLOCK_COLUMNS)} FROM bitnexus.blocks WHERE index = %s
-"""  # noqa: S608 - our own names of columns
+"""  # noqa: S608 - interpolates only constant column names
 _ITS_TRANSACTIONS: Final = """
     SELECT raw FROM bitnexus.transactions WHERE block_index = %s ORDER BY position
 """
 
 
 class StoredBlockError(CheckpointError):
-    """What the database holds at `index` is no block."""
+    """The database rows at `index` do not form a valid block."""
 
     def __init__(self, index: int, what: str) -> None:
         super().__init__(f"block {index}: {what}")
@@ -52,11 +51,9 @@ class StoredBlockError(CheckpointError):
 
 
 async def open_checkpoints(dsn: str) -> CheckpointStore:
-    """Connect to a database of checkpoints, whatever cluster they are of.
+    """Connect to a checkpoint database and adopt the cluster id that it stores.
 
-    Raises:
-        CheckpointSchemaError: it holds none.
-        psycopg.Error: as the database does.
+    Raises CheckpointSchemaError if it has no checkpoints, or psycopg.Error.
     """
     store = await CheckpointStore.connect(dsn, cluster_id=ZERO_HASH)
     try:
@@ -69,14 +66,11 @@ async def open_checkpoints(dsn: str) -> CheckpointStore:
 async def stored_blocks(
     store: CheckpointStore, *, through: int, on_change: Callable[[Difference], None]
 ) -> AsyncGenerator[Block]:
-    """Yield blocks 0 to `through` as they are stored, in one snapshot.
+    """Yield the stored blocks 0 to `through` from one snapshot.
 
-    `on_change` hears of each transaction's row with a column that its exact bytes contradict,
-    before its block is yielded or refused.
-
-    Raises:
-        StoredBlockError: one is missing or makes no block, or has another hash than is stored.
-        psycopg.Error: as the database does.
+    `on_change` is called for each transaction row whose columns contradict its `raw` bytes, before
+    the block is yielded or rejected. Raises StoredBlockError if a block is missing, is malformed or
+    does not match its stored hash, or psycopg.Error.
     """
     connection = store.connection
     async with connection.transaction():
@@ -85,7 +79,7 @@ async def stored_blocks(
             following = 0
             async for row, transactions in rows:
                 if row[0] != following:
-                    what = "is missing" if row[0] > following else "is planted"
+                    what = "is missing" if row[0] > following else "is an unexpected extra row"
                     raise StoredBlockError(min(row[0], following), what)
                 for position, transaction in enumerate(transactions):
                     change = changed_in(transaction, position=position)
@@ -98,7 +92,7 @@ async def stored_blocks(
 
 
 async def stored_block(store: CheckpointStore, index: int) -> Block:
-    """Return the one block at `index` as it is stored; raises as `stored_blocks`."""
+    """Return the stored block at `index`. Raises the same errors as `stored_blocks`."""
     async with store.connection.transaction():
         blocks = await store.connection.cursor(binary=True).execute(_BLOCK, (index,))
         row = await blocks.fetchone()
@@ -120,34 +114,34 @@ async def _stored_cluster(store: CheckpointStore) -> bytes:
 async def _rows_by_block(
     connection: AsyncConnection, through: int
 ) -> AsyncGenerator[tuple[tuple[Any, ...], list[tuple[Any, ...]]]]:
-    """Yield each block's row with those of its transactions."""
+    """Yield each block row together with its transaction rows."""
     block: tuple[Any, ...] | None = None
     found: list[tuple[Any, ...]] = []
-    homeless: int | None = None
+    orphan_index: int | None = None
     async with aclosing(stored_rows(connection, {"last": through, "progress": _NO_END})) as rows:
         async for place, row in rows:
             if place.is_transaction and (block is None or place.block_index != block[0]):
-                homeless = place.block_index if homeless is None else homeless
+                orphan_index = place.block_index if orphan_index is None else orphan_index
             elif place.is_transaction:
                 found.append(row)
             else:
                 if block is not None:
                     yield block, found
-                if homeless is not None:
-                    raise StoredBlockError(homeless, "has transactions and no row of its own")
-                block, found = row[:-1], []  # without what the tables derive by themselves
+                if orphan_index is not None:
+                    raise StoredBlockError(orphan_index, "has transaction rows but no block row")
+                block, found = row[:-1], []  # without the check of `sealed_at`
     if block is not None:
         yield block, found
 
 
 def _block_of(row: tuple[Any, ...], transactions: list[bytes]) -> Block:
-    """Put a block together; raises StoredBlockError where its row makes none."""
+    """Assemble a block from its rows. Raises StoredBlockError if they are invalid."""
     if None in row:
         raise StoredBlockError(row[0], "a column is NULL")
     values = dict(zip(BLOCK_COLUMNS, row, strict=True))
     stored_hash, signature = values.pop("hash"), values.pop("signature")
     try:
-        values["nonce"] = int(values["nonce"])  # a numeric, for 64 bits without a sign; or NaN
+        values["nonce"] = int(values["nonce"])  # numeric holds the u64 but can also be NaN
         block = block_from_parts(
             msgspec.msgpack.encode(Header(**values)),
             signature,
@@ -156,6 +150,6 @@ def _block_of(row: tuple[Any, ...], transactions: list[bytes]) -> Block:
     except (ValueError, OverflowError) as error:  # an InvalidBlockError is a ValueError
         raise StoredBlockError(row[0], str(error)) from error
     if block.hash != stored_hash:
-        what = f"hash: the row has {stored_hash.hex()}, its header makes {block.hash.hex()}"
+        what = f"hash: the row has {stored_hash.hex()}, but its header hashes to {block.hash.hex()}"
         raise StoredBlockError(row[0], what)
     return block

@@ -1,8 +1,7 @@
-"""The rows of a block, in the bytes of PostgreSQL's binary COPY.
+"""Encodes blocks as rows for PostgreSQL's binary COPY format, without any I/O.
 
-Transactions are many, so their rows are packed here, at half the cost of the driver's own
-row writer; they come in slices, because converting a whole block at once would hold up an event
-loop. Pure: no connection, no clock. Relies on msgspec and on "Binary Format" of PostgreSQL's COPY.
+Transaction rows are packed here at half the cost of psycopg's row writer. They are produced in
+slices, because encoding a whole block at once would block the event loop.
 """
 
 from __future__ import annotations
@@ -42,17 +41,17 @@ BLOCK_TYPES = (
 TRANSACTION_COLUMNS = ("id", "block_index", "position", "user_id", "kind", "payload", "raw")
 
 COPY_HEADER = b"PGCOPY\n\xff\r\n\x00" + bytes(8)
-"""The signature, no flags, no extension."""
+"""The binary COPY signature, with no flags and no header extension."""
 COPY_TRAILER = b"\xff\xff"
 
 _SLICE_ROWS = 256
 _SLICE_BYTES = 128 * 1024
-"""A slice ends with the row that reaches either: well below 1 ms of work."""
+"""A slice ends when it reaches either limit, which keeps its encoding well below 1 ms."""
 
 # The number of columns; id, block_index and position with their lengths; the length of user_id.
 _ROW = struct.Struct(">hi16siqiii")
 _LENGTH = struct.Struct(">i")
-# The length of a jsonb value and the version that stands before its text.
+# The length of a jsonb value and the version byte that precedes its text.
 _JSONB = struct.Struct(">ib")
 _JSONB_VERSION = 1
 
@@ -61,7 +60,7 @@ _JSON_ENCODER = msgspec.json.Encoder(order="sorted")
 
 
 class UnstorableBlockError(StorageError):
-    """A block that the tables cannot hold, such as one with an index beyond 63 bits."""
+    """A block does not fit the tables, for example because its index exceeds 63 bits."""
 
 
 def block_row(block: Block) -> tuple[Any, ...]:
@@ -77,10 +76,10 @@ def payload_json(payload: bytes | msgspec.Raw) -> bytes:
 
 
 def transaction_slices(blocks: Sequence[Block]) -> Iterator[bytes]:
-    """Yield the COPY rows of all transactions of `blocks`, a slice of bounded work at a time.
+    """Yield the COPY rows of all transactions in `blocks`, in slices of bounded size.
 
-    A slice goes on over the end of a block: each costs the loop a turn, and blocks may be small.
-    COPY_HEADER and COPY_TRAILER go around them. Raises UnstorableBlockError.
+    A slice can span blocks, because each slice costs an event-loop iteration and blocks can be
+    small. The caller adds COPY_HEADER and COPY_TRAILER. Raises UnstorableBlockError.
     """
     parts: list[bytes] = []
     rows = size_bytes = 0
@@ -101,7 +100,6 @@ def transaction_slices(blocks: Sequence[Block]) -> Iterator[bytes]:
 
 
 def _pack_row(block_index: int, position: int, raw: bytes) -> tuple[bytes, ...]:
-    """Pack the row of a transaction."""
     transaction = decode_transaction(raw)
     user_id = transaction.user_id.encode()
     kind = transaction.kind.encode()

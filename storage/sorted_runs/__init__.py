@@ -1,1 +1,1 @@
-"""Sorted runs: large look-up tables whose cost does not grow with the chain."""
+"""Sorted runs: log-structured lookup tables that stay fast as the chain grows."""

@@ -1,9 +1,8 @@
-"""The records of sorted runs as columns of numbers: thousands of them in one call of C.
+"""Sorted-run records as numpy columns, for sorting and merging in bulk.
 
-A loop of Python over records costs a microsecond and more for each of them in each merge; here it
-is some hundredth of one. Columns are the two halves of the keys and the places, in the machine's
-byte order. Relies on numpy, and on the layout of a record (`storage.sorted_runs.runs`): 24 bytes,
-big-endian.
+A Python loop costs over 1 µs per record in each merge, and numpy about a hundredth of that. The
+three columns are the two key halves and the place, in native byte order. A stored record is 24
+bytes, big-endian (see `storage.sorted_runs.runs`).
 """
 
 from __future__ import annotations
@@ -18,30 +17,30 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     Columns = NDArray[np.uint64]
-    """Three rows, and a column for each record."""
+    """An array of shape (3, number of records)."""
 
 _STORED: Final = ">u8"
 _COLUMNS: Final = 3
 
 
 def no_records() -> Columns:
-    """Return columns without any."""
+    """Return an empty set of records."""
     return np.empty((_COLUMNS, 0), np.uint64)
 
 
 def columns_of(records: bytes) -> Columns:
-    """Return records that follow each other as columns."""
+    """Convert concatenated stored records to columns."""
     rows = np.frombuffer(records, _STORED).reshape(-1, _COLUMNS)
     return np.ascontiguousarray(rows.T, np.uint64)
 
 
 def columns_of_keys(keys: Sequence[bytes]) -> Columns:
-    """Return the two halves of keys, without places."""
+    """Convert keys to two columns, one for each half, without places."""
     return np.frombuffer(b"".join(keys), _STORED).reshape(-1, 2).T.astype(np.uint64)
 
 
 def columns_at(keys: Sequence[bytes], places: Iterable[Sequence[int]]) -> Columns:
-    """Return records of keys and of the places, which follow each other in parts."""
+    """Build records from `keys` and the concatenation of the sequences in `places`."""
     numbers = [
         np.arange(some.start, some.stop, dtype=np.uint64)
         if isinstance(some, range)
@@ -52,42 +51,42 @@ def columns_at(keys: Sequence[bytes], places: Iterable[Sequence[int]]) -> Column
 
 
 def bytes_of(records: Columns) -> bytes:
-    """Return records as they are stored."""
+    """Convert columns to concatenated stored records."""
     return records.T.astype(_STORED, order="C").tobytes()
 
 
 def joined(parts: Sequence[Columns]) -> Columns:
-    """Put records behind each other."""
+    """Concatenate several sets of records."""
     return np.concatenate(parts, axis=1)
 
 
 def in_order(records: Columns) -> Columns:
-    """Sort records by their keys; those of one key stay in the order in which they are given."""
+    """Sort records by key. The sort is stable."""
     high, low, _ = records
     ordered = records
     if (high[1:] < high[:-1]).any():
-        # Runs that are sorted already are only merged by this.
+        # The stable sort only needs to merge runs that are already sorted.
         ordered = records.take(np.argsort(high, kind="stable"), axis=1)
     high_after, low_after, _ = ordered
     is_tie = high_after[1:] == high_after[:-1]
     if (is_tie & (low_after[1:] < low_after[:-1])).any():
-        # Ids of one millisecond begin with the same half.
+        # Time-based ids from the same millisecond share their first half.
         ordered = records.take(np.lexsort((low, high)), axis=1)
     return ordered
 
 
 def count_through(records: Columns, border: Columns) -> int:
-    """Count the records, which are in order, that are no greater than the one in `border`."""
+    """Count the sorted `records` that are less than or equal to the record `border`."""
     start, end = 0, len(records[0])
     for row, last in zip(records, border[:, 0], strict=True):
-        ties = row[start:end]  # equal to the border so far, and so in order by this row
+        ties = row[start:end]  # equal to the border in earlier fields, so sorted by this field
         end = start + int(ties.searchsorted(last, "right"))
         start += int(ties.searchsorted(last, "left"))
     return end
 
 
-def find_doubled(records: Columns) -> int | None:
-    """Return where the first of two neighbours with one key stands, None where there are none."""
+def find_duplicate(records: Columns) -> int | None:
+    """Return the position of the first record whose successor has the same key, or None."""
     high, low, _ = records
     doubled = np.flatnonzero((high[1:] == high[:-1]) & (low[1:] == low[:-1]))
     return int(doubled[0]) if len(doubled) else None

@@ -1,10 +1,9 @@
-"""Filters of sorted runs: they rule out 199 of 200 keys that are not in a run.
+"""Blocked Bloom filters for sorted runs, with a false-positive rate of about 0.5 %.
 
-A key sets up to 6 of the 64 bits of one cell, by two masks, and there is a cell for every four
-records; cells are in the machine's byte order, and are stored in parts of 512 KiB. Few keys are
-looked for one by one, many by single calls of C, which cost as much as some sixty. One filter for
-all runs would be one test instead of some ten, and each commit would change its pages at random.
-Relies on `storage.sorted_runs.columns` for how records are held.
+A key sets up to 6 bits of one 64-bit cell, chosen by two masks. There is one cell per four records.
+Cells are stored in native byte order, in parts of 512 KiB. Small key sets are tested in Python.
+Large sets use numpy, whose fixed overhead equals about 60 single tests. A single filter for all
+runs would need one test instead of about ten, but every commit would dirty random pages.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ if TYPE_CHECKING:
 
     Cells = NDArray[np.uint64]
     Sieve = Callable[[int, Callable[[int], bytes]], list[bytes]]
-    """Takes the number of a filter's cells, and what gives its parts by their numbers."""
+    """Takes a filter's cell count and a reader of its parts, and returns the keys that pass."""
 
 MANY_KEYS: Final = 64
 PART_CELLS: Final = 1 << 16
-"""The binding of LMDB touches every page of a value that it gives out: in one piece, the filter of
-four million ids took 14 µs for each id that was looked for."""
+"""Cells per stored part. The LMDB binding touches every page of a value that it returns, so an
+unsplit filter of four million ids cost 14 µs per lookup."""
 
 _CELL: Final = Struct("=Q")
 _CELL_RECORDS: Final = 4
@@ -44,9 +43,9 @@ _KEY_HALVES: Final = Struct(">QQ")
 
 
 def _make_mask(number: int) -> int:
-    """Make a mask of 3 bits of a cell.
+    """Return a mask with 3 bits set.
 
-    Filters are on disk: masks of another Python's `random` would hide ids that are there.
+    The bits come from SHA-256 because filters are stored, and `random` can change between versions.
     """
     bits = dict.fromkeys(byte % 64 for byte in sha256(number.to_bytes(2, "big")).digest())
     return sum(1 << bit for bit in islice(bits, 3))
@@ -61,38 +60,38 @@ def _mask_array() -> Cells:
 
 
 def count_cells(records: int) -> int:
-    """Return how many cells the filter of so many records has."""
+    """Return the number of cells in the filter for `records` records."""
     return records // _CELL_RECORDS + 1
 
 
 def new_filter(records: int) -> Cells:
-    """Return the cells of an empty filter for so many records."""
+    """Return an empty filter sized for `records` records."""
     return np.zeros(count_cells(records), np.uint64)
 
 
 def parts_of(cells: Cells) -> list[bytes]:
-    """Return a filter as it is stored."""
+    """Split a filter into its stored parts."""
     return [
         cells[start : start + PART_CELLS].tobytes() for start in range(0, len(cells), PART_CELLS)
     ]
 
 
 def mark(cells: Cells, records: Columns) -> None:
-    """Enter records in a filter."""
+    """Add the keys of `records` to a filter."""
     chosen, masks = _choose(records)
     np.bitwise_or.at(cells, chosen % np.uint64(len(cells)), masks)
 
 
 @cache
 def _numpy_loader() -> Thread:
-    """Begin to import numpy in a thread, so that no event loop has to stand still for it."""
+    """Start importing numpy in a thread, so that the import does not block the event loop."""
     thread = Thread(target=import_module, args=("numpy",), name="numpy", daemon=True)
     thread.start()
     return thread
 
 
 def make_sieve(keys: Sequence[bytes]) -> Sieve:
-    """Return what tells which of these keys a filter does not rule out."""
+    """Return a function that selects the `keys` that a given filter may contain."""
     if len(keys) >= MANY_KEYS and not _numpy_loader().is_alive():
         return _sieve_many(keys)
     return _sieve_few(keys)
@@ -133,9 +132,9 @@ def _sieve_many(keys: Sequence[bytes]) -> Sieve:
 
 
 def _choose(records: Columns) -> tuple[NDArray[np.uint64], Cells]:
-    """Return for each key a number for the choice of a cell, and the bits to set in there.
+    """Return, for each key, a number that selects its cell and the bits to set in that cell.
 
-    Random ids differ anywhere, ids by time and machine at the front, counters at the back.
+    Both key halves are mixed, because time-based ids differ at the start and counters at the end.
     """
     high, low, *_ = records
     mixed = high >> np.uint64(32) ^ high ^ low

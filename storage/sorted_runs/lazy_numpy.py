@@ -1,7 +1,7 @@
-"""numpy, imported when something of it is used first.
+"""A proxy module that imports numpy on first use.
 
-A node itself needs it only to look up many ids at once, and its import is a third of a node's start
-and some 20 MB. Relies on numpy.
+The node process needs numpy only for bulk id lookups, and the import costs a third of the startup
+time and about 20 MB.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from numpy import *  # noqa: F403 - what the type checker sees is numpy itself
+    from numpy import *  # noqa: F403 - gives the type checker numpy's names
 
 
 def __getattr__(name: str) -> object:
-    """Import numpy, and keep what was asked for: it is found here the next time."""
-    import numpy as np  # noqa: PLC0415 - what this file is for
+    """Import numpy and cache the requested attribute in this module."""
+    import numpy as np  # noqa: PLC0415 - the lazy import is this module's purpose
 
     found = globals()[name] = getattr(np, name)
     return found

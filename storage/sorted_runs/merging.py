@@ -1,12 +1,12 @@
-"""Writes sorted runs (`storage.sorted_runs.runs`): a run for each commit, and merges in slices.
+"""Writes sorted runs (`storage.sorted_runs.runs`): one run per commit, merged incrementally.
 
-No commit waits for a whole merge: one of n records goes on with each merge that is under way by
-some 4n records. So it is over before the next of its level is due, where commits are of like size,
-and not much sooner: what is merged in a hurry takes the machine from the loops of the nodes. What
-is under way is known in memory only: where it was interrupted, its half of a run is scrap, and it
-is begun anew. Scrap is deleted in slices too.
+No commit waits for a whole merge. A commit of n records advances each active merge by about 4n
+records. With commits of similar size, a merge then ends shortly before the next merge of its level
+is due. Merging faster would take CPU from the nodes' event loops. Merge state is kept in memory
+only, so an interrupted merge restarts and its partial run becomes garbage (`scrap`). Garbage is
+also deleted incrementally.
 
-A commit is planned in a read transaction, which may take its time, and then written.
+Each commit is planned in a read transaction, which may be slow, and then written.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from bitnexus.storage.sorted_runs.columns import (
     bytes_of,
     columns_of,
     count_through,
-    find_doubled,
+    find_duplicate,
     in_order,
     joined,
     no_records,
 )
 from bitnexus.storage.sorted_runs.filters import mark, new_filter, parts_of
 from bitnexus.storage.sorted_runs.runs import (
+    APPLIED_KEY,
     CHUNK_RECORDS,
     NUMBER,
-    REACH_KEY,
     RECORD_BYTES,
     DoubledKeyError,
     Manifest,
@@ -51,8 +51,8 @@ if TYPE_CHECKING:
 
 MERGED_RUNS: Final = 4
 SMALL_RUN: Final = 6 * CHUNK_RECORDS
-"""A last run of fewer records is written anew with those that come: a quiet ledger commits single
-transactions, and would else have a run for each of them."""
+"""If the newest run is smaller than this, it is rewritten together with the new records. Otherwise
+a lightly loaded ledger would create one run per transaction."""
 
 _MERGED_PER_RECORD: Final = 4
 _MERGED_AT_LEAST: Final = 4_000
@@ -66,7 +66,7 @@ _Row = tuple[bytes, bytes]
 
 @dataclass(slots=True)
 class Plan:
-    """What one commit changes in one table."""
+    """The changes that one commit makes to one table."""
 
     chunks: list[_Row] = field(default_factory=list)
     filters: list[_Row] = field(default_factory=list)
@@ -76,12 +76,12 @@ class Plan:
 
     @property
     def size_bytes(self) -> int:
-        """How much is put."""
+        """The total size of the values to write."""
         return sum(len(value) for rows in (self.chunks, self.filters) for _, value in rows)
 
 
 class _Target:
-    """A run in the making: records in ascending order become chunks and a filter."""
+    """Builds the chunks and the filter of a new run from records in ascending order."""
 
     def __init__(self, number: int, records: int, sum_key: bytes, *, filtered: bool) -> None:
         self.number = number
@@ -100,7 +100,7 @@ class _Target:
         if not records.size:
             return
         if self._filter is not None:
-            refuse_doubled(joined((self._last, records)))
+            reject_duplicates(joined((self._last, records)))
             mark(self._filter, records)
         self._places += [int(records[2].min()), int(records[2].max())]
         raw = self._pending + bytes_of(records)
@@ -137,7 +137,7 @@ class _Target:
 
 
 class _Source:
-    """A run that is being read to its end."""
+    """A sequential reader of one run."""
 
     def __init__(self, reader: RunReader, run: Run) -> None:
         self.records = no_records()
@@ -147,7 +147,7 @@ class _Source:
         self._next_key = NUMBER.pack(run.number)
 
     def fill(self, cursor: lmdb.Cursor[bytes]) -> None:
-        """Read some chunks if all that was read is taken."""
+        """Read the next chunks if the buffer is empty."""
         if self.records.size or not self.has_more:
             return
         keys = _keys_from(cursor, self._next_key, self._run.number)
@@ -159,7 +159,7 @@ class _Source:
         self.has_more = next(keys, None) is not None
 
     def take_through(self, border: Columns | None) -> Columns:
-        """Take the records that are no greater than `border`; all where there is none."""
+        """Remove and return the buffered records up to `border`, or all if it is None."""
         size = self.records.shape[1]
         count = size if border is None else count_through(self.records, border)
         taken, self.records = self.records[:, :count], self.records[:, count:]
@@ -167,7 +167,7 @@ class _Source:
 
 
 class _Merge:
-    """Runs of one level that become one."""
+    """An incremental merge of several runs of one level into one run."""
 
     def __init__(self, reader: RunReader, runs: tuple[Run, ...], target: _Target) -> None:
         self.runs = runs
@@ -178,8 +178,8 @@ class _Merge:
     def level(self) -> int:
         return self.runs[0].level
 
-    def go_on(self, cursor: lmdb.Cursor[bytes], quota: int, plan: Plan) -> Run | None:
-        """Merge some `quota` records; return the merged run if that was the rest."""
+    def advance(self, cursor: lmdb.Cursor[bytes], quota: int, plan: Plan) -> Run | None:
+        """Merge about `quota` records. Return the merged run if the merge is complete."""
         while quota > 0:
             merged = self._take(cursor)
             self.target.add(merged, plan)
@@ -192,22 +192,22 @@ class _Merge:
         """Take the next records of all sources, in order."""
         for source in self._sources:
             source.fill(cursor)
-        # Beyond the least of these there may be lesser ones that were not read yet.
+        # Stop at the smallest buffered maximum, because unread records could sort before the rest.
         lasts = [one.records[:, -1:] for one in self._sources if one.has_more]
         border = min(lasts, key=bytes_of, default=None)
         return in_order(joined([source.take_through(border) for source in self._sources]))
 
 
 class RunWriter(RunReader):
-    """Adds to one table, which nobody else may write."""
+    """The single writer of one table."""
 
     def __init__(
         self, table: str, databases: Databases, *, filtered: bool, sum_key: bytes = NO_KEY
     ) -> None:
-        """Write the table of this name.
+        """Open the table named `table` for writing.
 
-        Where it is `filtered`, keys are unique and mostly looked up in vain. That they are unique
-        is seen wherever two come to stand beside each other.
+        A `filtered` table has unique keys and a Bloom filter per run, for lookups that mostly miss.
+        Duplicate keys are detected when a sort or merge makes them adjacent.
         """
         super().__init__(table, databases, sum_key=sum_key)
         self._write_key = sum_key
@@ -215,20 +215,20 @@ class RunWriter(RunReader):
         self._merges: list[_Merge] = []
 
     def begin(self, txn: Transaction) -> None:
-        """Make an empty table."""
+        """Initialize an empty table."""
         self._put_manifest(txn, Manifest())
 
     def plan(self, txn: Transaction, records: Columns) -> Plan:
-        """Make a run of records, later than all that are there, and go on with the merges.
+        """Plan a new run for `records` and advance the active merges.
 
-        The plan is to be written next, or `forget` to be called. Raises MisplacedChunkError, and
-        DoubledKeyError where a key stands beside itself.
+        The records must come later in the chain than all stored records. The caller must next call
+        `write` or `forget`. Raises MisplacedChunkError, or DoubledKeyError for a duplicate key.
         """
         plan = Plan()
         manifest = self.manifest(txn)
         runs, scrap, number = list(manifest.runs), list(manifest.scrap), manifest.next_number
         with txn.cursor(self.chunks) as cursor:
-            # First, for what is added now cannot be read yet.
+            # Start merges first, because the run added below is not readable yet.
             number = self._begin_merges(runs, scrap, number)
             if records.size:
                 records = in_order(joined((self._take_small(cursor, runs, scrap), records)))
@@ -236,7 +236,7 @@ class RunWriter(RunReader):
                 number += 1
             quota = _MERGED_PER_RECORD * records.shape[1] + _MERGED_AT_LEAST
             for merge in tuple(self._merges):
-                merged = merge.go_on(cursor, quota, plan)
+                merged = merge.advance(cursor, quota, plan)
                 if merged is not None:
                     self._finish(merge, merged, runs, scrap)
             with txn.cursor(self.filters) as filters:
@@ -245,9 +245,9 @@ class RunWriter(RunReader):
         return plan
 
     def write(self, txn: Transaction, plan: Plan) -> None:
-        """Put what was planned, and nothing else, so that it can be done again.
+        """Write a plan. This has no other side effects, so it can be retried.
 
-        How far the tables reach must have been put before.
+        The caller must write `applied` first, because the manifest's MAC covers it.
         """
         for database, rows, deleted in (
             (self.chunks, plan.chunks, plan.deleted_chunks),
@@ -260,19 +260,19 @@ class RunWriter(RunReader):
         self._put_manifest(txn, plan.manifest)
 
     def forget(self) -> None:
-        """Begin all merges anew: what was planned last was not written."""
+        """Abandon the active merges, because the last plan was not written."""
         self._merges.clear()
 
     def _put_manifest(self, txn: Transaction, manifest: Manifest) -> None:
-        reach = txn.get(REACH_KEY, b"", db=self.meta)
-        value = encode_manifest(manifest, reach=reach, sum_key=self._write_key)
+        applied = txn.get(APPLIED_KEY, b"", db=self.meta)
+        value = encode_manifest(manifest, applied=applied, sum_key=self._write_key)
         txn.put(self.key, value, db=self.meta)
 
     def _new_target(self, number: int, records: int) -> _Target:
         return _Target(number, records, self._write_key, filtered=self._filtered)
 
     def _take_small(self, cursor: lmdb.Cursor[bytes], runs: list[Run], scrap: list[int]) -> Columns:
-        """Take the last run out if it is a small one; return its records."""
+        """If the newest run is small, remove it from `runs` and return its records."""
         if not (runs and _is_small(runs[-1])):
             return no_records()
         small = runs.pop()
@@ -292,7 +292,7 @@ class RunWriter(RunReader):
         return target.finish(plan, level=0)
 
     def _begin_merges(self, runs: list[Run], scrap: list[int], number: int) -> int:
-        """Begin what is due, one merge for each level at a time; return the next free number."""
+        """Start the due merges, at most one per level, and return the next free run number."""
         busy = {merge.level for merge in self._merges}
         for level in {run.level for run in runs} - busy:
             due = [run for run in runs if run.level == level and not _is_small(run)]
@@ -300,12 +300,12 @@ class RunWriter(RunReader):
                 oldest = tuple(due[:MERGED_RUNS])
                 target = self._new_target(number, sum(run.records for run in oldest))
                 self._merges.append(_Merge(self, oldest, target))
-                scrap.append(number)  # until it is whole
+                scrap.append(number)  # garbage until the merge completes
                 number += 1
         return number
 
     def _finish(self, merge: _Merge, merged: Run, runs: list[Run], scrap: list[int]) -> None:
-        """Let the merged run take the place of those it was made of."""
+        """Replace the source runs with the merged run."""
         self._merges.remove(merge)
         start = runs.index(merge.runs[0])
         runs[start : start + len(merge.runs)] = [merged]
@@ -319,20 +319,20 @@ class RunWriter(RunReader):
         scrap: list[int],
         plan: Plan,
     ) -> list[int]:
-        """Delete some of the scrap; return what is left of it."""
+        """Plan the deletion of some garbage runs and return the numbers of the remaining runs."""
         left = [merge.target.number for merge in self._merges]
-        room = _DELETED_CHUNKS
+        budget = _DELETED_CHUNKS
         for number in scrap:
             if number in left:
                 continue
             first = NUMBER.pack(number)
-            keys = list(islice(_keys_from(cursor, first, number), room + 1))
-            plan.deleted_chunks += keys[:room]
-            if len(keys) > room:
+            keys = list(islice(_keys_from(cursor, first, number), budget + 1))
+            plan.deleted_chunks += keys[:budget]
+            if len(keys) > budget:
                 left.append(number)
             else:
                 plan.deleted_filters += _keys_from(filters, first, number)
-            room -= min(room, len(keys))
+            budget -= min(budget, len(keys))
         return left
 
 
@@ -340,9 +340,9 @@ def _is_small(run: Run) -> bool:
     return run.level == 0 and run.records < SMALL_RUN
 
 
-def refuse_doubled(records: Columns) -> None:
-    """Raise DoubledKeyError where two neighbours have one key."""
-    at = find_doubled(records)
+def reject_duplicates(records: Columns) -> None:
+    """Raise DoubledKeyError if two adjacent records have the same key."""
+    at = find_duplicate(records)
     if at is not None:
         raise DoubledKeyError(
             bytes_of(records[:, at : at + 1]), bytes_of(records[:, at + 1 : at + 2])
@@ -351,12 +351,11 @@ def refuse_doubled(records: Columns) -> None:
 
 def _check_count(number: int, found: int, expected: int) -> None:
     if found != expected:
-        what = f"{found} records were read of {expected}"
-        raise MisplacedChunkError(f"run {number} would not be whole: {what}")
+        raise MisplacedChunkError(f"run {number} has {found} records, but {expected} are expected")
 
 
 def _keys_from(cursor: lmdb.Cursor[bytes], key: bytes, number: int) -> Iterator[bytes]:
-    """Walk over the rows of one run, beginning with that key; the cursor stands on each."""
+    """Iterate over one run's row keys from `key`, positioning the cursor on each row."""
     if not cursor.set_range(key):
         return iter(())
     return takewhile(NUMBER.pack(number + 1).__gt__, cursor.iternext(values=False))

@@ -1,16 +1,15 @@
-"""Names in their order, by which those with one prefix are found.
+"""A sorted set of names that supports prefix search.
 
-As in `storage.sorted_runs.runs` each commit adds a run, and four runs of one level are merged into
-one of the next, some thousand names with each commit. A name may stand in several runs: whoever
-adds one need not look whether it is there. Numbers are big-endian:
+As in `storage.sorted_runs.runs`, each commit adds a run, and four runs of one level are merged into
+one run of the next level, a few thousand names per commit. A name may occur in several runs, so
+adding a name needs no lookup. Numbers are big-endian:
 
-    <table>  u32 number of a run || u32 number of a chunk -> names, ascending, with NUL between them
-             u32 number of a run || ffffffff -> its directory: first name and sum of each chunk
-    meta     <table> -> sum of `applied` and of what follows || the manifest
+    <table>  u32 run number || u32 chunk number -> names, ascending, separated by NUL
+             u32 run number || ffffffff -> the run's directory: first name and MAC of each chunk
+    meta     <table> -> MAC of `applied` and the manifest || the manifest
 
-Nobody can change or hide a name without the key of the sums: the manifest has the sum of each
-directory, and fits one state of `applied`. Relies on LMDB's transactions for all that must change
-at once.
+Changing or hiding a name requires the MAC key, because the manifest contains each directory's MAC
+and is bound to one value of `applied`.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ import msgspec
 
 from bitnexus.storage.index.keyed_sums import NO_KEY, SUM_BYTES, keyed_sum
 from bitnexus.storage.lmdb.environment import META
-from bitnexus.storage.sorted_runs.runs import NUMBER, REACH_KEY, MisplacedChunkError
+from bitnexus.storage.sorted_runs.runs import APPLIED_KEY, NUMBER, MisplacedChunkError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
 
 MERGED_RUNS: Final = 4
 SMALL_RUN: Final = 1_000
-"""A last run of fewer names is written anew with those that come."""
+"""If the newest run has fewer names than this, it is rewritten together with the new names."""
 _CHUNK_BYTES: Final = 4_000
 _MERGED_PER_NAME: Final = 8
 _MERGED_AT_LEAST: Final = 4_000
@@ -47,7 +46,7 @@ _Entries = list[tuple[bytes, bytes]]
 
 
 class NameRun(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A run that holds."""
+    """The manifest entry of a complete run of names."""
 
     number: int
     level: int
@@ -56,10 +55,10 @@ class NameRun(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 class NameManifest(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Which runs make up a table; `scrap` are numbers that hold nothing."""
+    """The runs that make up a name table. `scrap` lists the run numbers that await deletion."""
 
     blocks: int = 0
-    """How many blocks of the chain the names are from."""
+    """The number of blocks whose names are in the table."""
     next_number: int = 0
     runs: tuple[NameRun, ...] = ()
     scrap: tuple[int, ...] = ()
@@ -72,7 +71,7 @@ _DIRECTORIES: Final = msgspec.msgpack.Decoder(_Entries)
 
 @dataclass(slots=True)
 class NamePlan:
-    """What one commit changes."""
+    """The changes that one commit makes to a name table."""
 
     rows: list[tuple[bytes, bytes]] = field(default_factory=list)
     deleted: list[bytes] = field(default_factory=list)
@@ -80,15 +79,14 @@ class NamePlan:
 
     @property
     def size_bytes(self) -> int:
-        """How much is put."""
+        """The total size of the values to write."""
         return sum(len(value) for _, value in self.rows)
 
 
 class NameReader:
-    """Reads one table. For one thread at a time."""
+    """Reads one name table. Not thread-safe."""
 
     def __init__(self, table: str, databases: Databases, *, sum_key: bytes = NO_KEY) -> None:
-        """Read the table of this name, whose sums are made with `sum_key`."""
         self._key = table.encode()
         self._rows = databases[table]
         self._meta = databases[META]
@@ -96,18 +94,18 @@ class NameReader:
         self._directories: dict[bytes, _Entries] = {}
 
     def manifest(self, txn: Transaction) -> NameManifest:
-        """Return the manifest; raises MisplacedChunkError."""
-        reach = txn.get(REACH_KEY, b"", db=self._meta)
+        """Return the verified manifest. Raises MisplacedChunkError."""
+        applied = txn.get(APPLIED_KEY, b"", db=self._meta)
         raw = txn.get(self._key, b"", db=self._meta)
         found, value = raw[:SUM_BYTES], raw[SUM_BYTES:]
-        if found != keyed_sum(self._sum_key, reach + value):
-            raise MisplacedChunkError("its list of users has another sum")
+        if found != keyed_sum(self._sum_key, applied + value):
+            raise MisplacedChunkError("its list of users fails its checksum")
         return _MANIFESTS.decode(value)
 
     def names_from(
         self, txn: Transaction, start: bytes, runs: Sequence[NameRun] | None = None
     ) -> Iterator[bytes]:
-        """Yield each name that is no less than `start`, ascending; raises MisplacedChunkError."""
+        """Yield the distinct names from `start` in order. Raises MisplacedChunkError."""
         last = None
         runs = self.manifest(txn).runs if runs is None else runs
         for name in merge(*(self._walk(txn, run, start) for run in runs)):
@@ -119,28 +117,30 @@ class NameReader:
         entries = self._directory(txn, run)
         first = max(0, bisect_right(entries, start, key=lambda entry: entry[0]) - 1)
         for number in range(first, len(entries)):
-            chunk = self._sound(txn, run, NUMBER.pack(number), entries[number][1])
+            chunk = self._read_verified(txn, run, NUMBER.pack(number), entries[number][1])
             names = chunk.split(_END)
             yield from names if names[0] >= start else (name for name in names if name >= start)
 
     def _directory(self, txn: Transaction, run: NameRun) -> _Entries:
         entries = self._directories.get(run.directory_sum)
         if entries is None:
-            entries = _DIRECTORIES.decode(self._sound(txn, run, _DIRECTORY, run.directory_sum))
+            entries = _DIRECTORIES.decode(
+                self._read_verified(txn, run, _DIRECTORY, run.directory_sum)
+            )
             while len(self._directories) >= _KEPT_DIRECTORIES:
                 del self._directories[next(iter(self._directories))]
             self._directories[run.directory_sum] = entries
         return entries
 
-    def _sound(self, txn: Transaction, run: NameRun, key: bytes, wanted: bytes) -> bytes:
+    def _read_verified(self, txn: Transaction, run: NameRun, key: bytes, wanted: bytes) -> bytes:
         value = txn.get(NUMBER.pack(run.number) + key, b"", db=self._rows)
         if keyed_sum(self._sum_key, value) != wanted:
-            raise MisplacedChunkError(f"names of run {run.number} are missing, or others")
+            raise MisplacedChunkError(f"user names in run {run.number} are missing or corrupt")
         return value
 
 
 class _Target:
-    """A run in the making: names in ascending order become chunks and a directory."""
+    """Builds the chunks and the directory of a new run from names in ascending order."""
 
     def __init__(self, number: int, sum_key: bytes) -> None:
         self.number = number
@@ -176,27 +176,29 @@ class _Target:
 
 
 class NameWriter(NameReader):
-    """Adds to one table, which nobody else may write."""
+    """The single writer of one name table."""
 
     _merge: tuple[tuple[NameRun, ...], _Target] | None = None
 
     def begin(self, txn: Transaction) -> None:
-        """Make an empty table."""
+        """Initialize an empty table."""
         self._put_manifest(txn, NameManifest())
 
     def plan(self, txn: Transaction, names: Iterable[bytes], *, blocks: int) -> NamePlan:
-        """Add names, so that those of so many blocks are there, and go on merging.
+        """Plan adding `names`, so that the table covers `blocks` blocks, and advance the merge.
 
-        The plan is to be written next, or `forget` to be called. Raises MisplacedChunkError.
+        The caller must next call `write` or `forget`. Raises MisplacedChunkError.
         """
         plan = NamePlan()
         manifest = self.manifest(txn)
         runs, scrap, number = list(manifest.runs), list(manifest.scrap), manifest.next_number
-        # First, for what is added now cannot be read yet.
+        # Start a merge first, because the run added below is not readable yet.
         number = self._begin_merge(runs, scrap, number)
         fresh = sorted(set(names))
         if self._merge is not None:
-            self._go_on(txn, _MERGED_PER_NAME * len(fresh) + _MERGED_AT_LEAST, runs, scrap, plan)
+            self._advance_merge(
+                txn, _MERGED_PER_NAME * len(fresh) + _MERGED_AT_LEAST, runs, scrap, plan
+            )
         if fresh:
             if runs and _is_small(runs[-1]):
                 small = runs.pop()
@@ -211,7 +213,7 @@ class NameWriter(NameReader):
         return plan
 
     def write(self, txn: Transaction, plan: NamePlan) -> None:
-        """Put what was planned; `applied` must have been put before."""
+        """Write a plan. The caller must write `applied` first."""
         with txn.cursor(self._rows) as cursor:
             cursor.putmulti(plan.rows)
         for key in plan.deleted:
@@ -219,31 +221,31 @@ class NameWriter(NameReader):
         self._put_manifest(txn, plan.manifest)
 
     def forget(self) -> None:
-        """Begin the merge anew: what was planned last was not written."""
+        """Abandon the active merge, because the last plan was not written."""
         self._merge = None
 
     def _put_manifest(self, txn: Transaction, manifest: NameManifest) -> None:
         value = _ENCODER.encode(manifest)
-        reach = txn.get(REACH_KEY, b"", db=self._meta)
-        txn.put(self._key, keyed_sum(self._sum_key, reach + value) + value, db=self._meta)
+        applied = txn.get(APPLIED_KEY, b"", db=self._meta)
+        txn.put(self._key, keyed_sum(self._sum_key, applied + value) + value, db=self._meta)
 
     def _begin_merge(self, runs: list[NameRun], scrap: list[int], number: int) -> int:
-        """Begin one merge where one is due and none is under way; return the next free number."""
+        """Start a merge if one is due and none is active. Return the next free run number."""
         if self._merge is not None:
             return number
         for level in sorted({run.level for run in runs}):
             due = [run for run in runs if run.level == level and not _is_small(run)]
             if len(due) >= MERGED_RUNS:
                 self._merge = tuple(due[:MERGED_RUNS]), _Target(number, self._sum_key)
-                scrap.append(number)  # until it is whole
+                scrap.append(number)  # garbage until the merge completes
                 return number + 1
         return number
 
-    def _go_on(
+    def _advance_merge(
         self, txn: Transaction, quota: int, runs: list[NameRun], scrap: list[int], plan: NamePlan
     ) -> None:
-        """Merge some names, each once; where that was the rest, the new run takes their place."""
-        assert self._merge is not None, "called while one is under way"
+        """Merge up to `quota` distinct names. On completion, replace the source runs."""
+        assert self._merge is not None, "a merge must be active"
         sources, target = self._merge
         start = target.last + _END if target.last else b""
         names = list(islice(self.names_from(txn, start, sources), quota))
@@ -257,9 +259,9 @@ class NameWriter(NameReader):
             self._merge = None
 
     def _sweep(self, txn: Transaction, scrap: list[int], plan: NamePlan) -> list[int]:
-        """Delete some of the scrap; return what is left of it."""
+        """Plan the deletion of some garbage runs and return the numbers of the remaining runs."""
         left = [] if self._merge is None else [self._merge[1].number]
-        room = _DELETED_ROWS
+        budget = _DELETED_ROWS
         with txn.cursor(self._rows) as cursor:
             for number in scrap:
                 if number in left:
@@ -267,13 +269,13 @@ class NameWriter(NameReader):
                 prefix = NUMBER.pack(number)
                 keys: list[bytes] = []
                 is_there = cursor.set_range(prefix)
-                while is_there and cursor.key().startswith(prefix) and len(keys) <= room:
+                while is_there and cursor.key().startswith(prefix) and len(keys) <= budget:
                     keys.append(cursor.key())
                     is_there = cursor.next()
-                plan.deleted += keys[:room]
-                if len(keys) > room:
+                plan.deleted += keys[:budget]
+                if len(keys) > budget:
                     left.append(number)
-                room -= min(room, len(keys))
+                budget -= min(budget, len(keys))
         return left
 
 

@@ -1,29 +1,29 @@
-"""Sorted runs: look-ups whose cost grows neither with the chain nor with ids in random order.
+"""Reads sorted runs: log-structured tables that stay fast with long chains and random ids.
 
-A B-tree that takes keys in random order copies a page for each of them. Here records are written
-in order only: each commit adds a *run*, sorted, and four runs of one level are merged into one of
-the next (`storage.sorted_runs.merging`). After n commits there are some 4 x log4(n) runs, and each
-record was written log4(n) times. One run for each level would be fewer to look in, and each record
-would be written five times as often. The manifest names the runs in the order of time, the oldest
-first.
+A B-tree copies one page for every key inserted in random order. Here, records are only written in
+key order. Each commit adds a sorted *run*, and four runs of one level are merged into one run of
+the next level (`storage.sorted_runs.merging`). After n commits there are about 4 x log4(n) runs,
+and each record has been written log4(n) times. One run per level would mean fewer runs to search
+but five times as many writes. The manifest lists the runs, oldest first.
 
-A record is a key of 16 bytes and a place in the chain of 8 bytes; `CHUNK_RECORDS` of them, and the
-one before them, fill a page of LMDB. A *filter* for each run (`storage.sorted_runs.filters`) rules
-out most keys that are not in it. Three sub-databases for a table, numbers big-endian:
+A record is a 16-byte key and an 8-byte place in the chain. A *chunk* holds `CHUNK_RECORDS` records
+plus the preceding record, and fills one LMDB page. A Bloom filter per run
+(`storage.sorted_runs.filters`) excludes most absent keys. Each table uses three sub-databases,
+with big-endian numbers:
 
-    <table>          u32 number of a run || last record of the chunk || sum of the run's salt and
-                     the chunk -> last record of the chunk before, records, ascending
-    <table>-filters  u32 number of a run || u32 number of a part -> cells; a table may have none
-    meta             <table> -> sum of `applied` and of what follows || the manifest
-                     applied -> how far the tables reach, first as u64; a table may have none
+    <table>          u32 run number || last record of the chunk || MAC of the run's salt and the
+                     chunk -> last record of the previous chunk, then the records, ascending
+    <table>-filters  u32 run number || u32 part number -> cells (optional)
+    meta             <table> -> MAC of `applied` and the manifest || the manifest
+                     applied -> starts with the u64 number of indexed blocks (optional)
 
-Nobody can change or hide a row without the key of the sums (`storage.index.keyed_sums`). Each chunk
-names the last record before it, and the manifest the first and the last one of each run: so a key
-that no chunk answers for is damage, and never "unknown". The manifest holds the sums of the
-filters, and fits one state of `applied`, which never goes back. The salt of a run is random: no
-chunk of another run fits, not even of one that had the same number before the files were set back.
-What was compared may be changed afterwards: chunks and the manifest are compared at each read, and
-filters are looked at in memory. Relies on LMDB's transactions for all that must change at once.
+Changing or hiding a row requires the MAC key (`storage.index.keyed_sums`). Each chunk repeats the
+preceding record, and the manifest has each run's first and last record, so a missing chunk is
+reported as damage and never as an absent key. The manifest contains the filters' MACs and is bound
+to one value of `applied`, which never decreases. A random salt per run prevents substituting
+chunks of another run, even of a run that had the same number before a rollback of the files.
+Because the file can change after a check, chunks and the manifest are verified on every read, and
+filters are used from verified copies in memory.
 """
 
 from __future__ import annotations
@@ -54,39 +54,39 @@ if TYPE_CHECKING:
 KEY_BYTES: Final = 16
 RECORD_BYTES: Final = 24
 CHUNK_RECORDS: Final = 169
-"""With the record before them and a header of 16 bytes they take exactly one of LMDB's pages."""
+"""Together with the preceding record and a 16-byte header, this fills one LMDB page exactly."""
 NUMBER: Final = Struct(">I")
-REACH_KEY: Final = b"applied"
+APPLIED_KEY: Final = b"applied"
 FILTER_MEMORY_BYTES: Final = 64 * MIB
-"""Filters of 32 million records. What does not fit is read and compared again each time."""
+"""Filter cache size, enough for 32 million records. A miss rereads and verifies the part."""
 
 _PROBED_KEYS: Final = 16
-"""To sieve so many takes longer than to look whether a run has any key between them."""
-_REACH_BYTES: Final = 8
+"""From this many keys, testing a run's key range first is cheaper than using its filter."""
+_APPLIED_BYTES: Final = 8
 _FILTERS: Final = "-filters"
 _LAST_PLACE: Final = b"\xff" * (RECORD_BYTES - KEY_BYTES)
 
 
 class Run(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A run that holds."""
+    """The manifest entry of a complete run."""
 
     number: int
     level: int
     records: int
     salt: bytes
-    """In the sums of its chunks."""
+    """Random bytes included in the MAC of each chunk."""
     first: bytes
     last: bytes
-    """Its first and its last record."""
+    """The run's first and last record."""
     filter_sums: tuple[bytes, ...]
-    """The sum of each part of its filter; none where it has no filter."""
+    """The MAC of each part of the run's filter. Empty if the run has no filter."""
     first_place: int
     last_place: int
-    """Between these all of its places are, and those of no other run: each is a time of its own."""
+    """The range of places in this run. The ranges of different runs do not overlap."""
 
 
 class Manifest(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Which runs make up a table, the oldest first; `scrap` are numbers that hold nothing."""
+    """A table's runs, oldest first. `scrap` lists the run numbers that await deletion."""
 
     next_number: int = 0
     runs: tuple[Run, ...] = ()
@@ -98,65 +98,61 @@ _MANIFEST_DECODER: Final = msgspec.msgpack.Decoder(Manifest)
 
 
 class MisplacedChunkError(Exception):
-    """What is stored as a chunk or as a manifest is none: the table cannot be trusted."""
+    """A chunk, filter or manifest is missing or corrupt, so the table cannot be trusted."""
 
 
 class DoubledKeyError(Exception):
-    """A key of a table whose keys are unique stands there twice."""
+    """A key occurs twice in a table whose keys must be unique."""
 
     def __init__(self, first: bytes, second: bytes) -> None:
-        super().__init__(f"{first[:KEY_BYTES].hex()} has two places")
+        super().__init__(f"key {first[:KEY_BYTES].hex()} occurs twice")
         self.first = first
         self.second = second
 
 
 def databases_of(table: str) -> tuple[str, str]:
-    """The sub-databases that a table needs beside `META`."""
+    """Return the names of the sub-databases that a table needs in addition to `META`."""
     return table, table + _FILTERS
 
 
 class RunReader:
-    """Looks up in one table. For one thread at a time."""
+    """Reads one table of sorted runs. Not thread-safe."""
 
     def __init__(self, table: str, databases: Databases, *, sum_key: bytes | None = NO_KEY) -> None:
-        """Read the table of this name, whose sums are made with `sum_key`.
-
-        None compares no sums: what is found then proves nothing, and must be compared by the caller
-        with what it should be.
-        """
+        """With `sum_key=None`, MACs are not checked, and the caller must verify the results."""
         self.key = table.encode()
         self.meta = databases[META]
         self.chunks = databases[table]
         self.filters = databases[table + _FILTERS]
         self.sum_key = sum_key
-        self.least_reach = b""
-        """How far the table reaches at least, as a u64: an older state of it is damage."""
+        self.min_applied = b""
+        """The lowest acceptable `applied` value, as a u64. A lower value means a rollback."""
         self._read = (b"", b""), Manifest()
         self._parts: dict[bytes, bytes] = {}
-        """Parts of filters by their sums, those that were used last at the end."""
+        """LRU cache of filter parts by MAC, with the most recently used part last."""
         self._parts_bytes = 0
 
     def manifest(self, txn: Transaction | BufferTransaction) -> Manifest:
-        """Return the manifest as of the transaction; raises MisplacedChunkError."""
-        reach = bytes(txn.get(REACH_KEY, b"", db=self.meta))
+        """Return the verified manifest as of `txn`. Raises MisplacedChunkError."""
+        applied = bytes(txn.get(APPLIED_KEY, b"", db=self.meta))
         raw = bytes(txn.get(self.key, b"", db=self.meta))
         known, manifest = self._read
-        if (reach, raw) != known:
-            manifest = self._decode_manifest(reach, raw)
-            self._read = (reach, raw), manifest
+        if (applied, raw) != known:
+            manifest = self._decode_manifest(applied, raw)
+            self._read = (applied, raw), manifest
             self._forget_parts({one for run in manifest.runs for one in run.filter_sums})
-        if reach[:_REACH_BYTES] < self.least_reach:
-            raise MisplacedChunkError("it is an older state of the index")
-        self.least_reach = reach[:_REACH_BYTES]
+        if applied[:_APPLIED_BYTES] < self.min_applied:
+            raise MisplacedChunkError("the index was rolled back to an older state")
+        self.min_applied = applied[:_APPLIED_BYTES]
         return manifest
 
     def find(
         self, txn: BufferTransaction, keys: Sequence[bytes], *, max_level: int | None = None
     ) -> dict[bytes, bytes]:
-        """Return the place of each key that is there; raises MisplacedChunkError.
+        """Return the place of each key that is present. Raises MisplacedChunkError.
 
-        The newest runs are asked first, since who asks again does so soon; only those up to
-        `max_level`, if that is given.
+        Runs are searched newest first, because clients usually retry soon. Runs above `max_level`
+        are skipped.
         """
         found: dict[bytes, bytes] = {}
         if not keys:
@@ -165,14 +161,14 @@ class RunReader:
         with txn.cursor(self.chunks) as cursor:
             for run in reversed(self.manifest(txn).runs):
                 if max_level is not None and run.level > max_level:
-                    break  # those before it are of this level, or of a higher one
+                    break  # all older runs have this level or a higher level
                 if len(found) == len(keys):
                     break
                 if run.last[:KEY_BYTES] < least or greatest < run.first[:KEY_BYTES]:
-                    continue  # so it is with ids in the order of time
+                    continue  # the common case for time-ordered ids
                 if sieve is None:
                     if len(keys) >= _PROBED_KEYS and self._next_key(cursor, run, least) > greatest:
-                        continue  # a few other ids, such as that of genesis, widen a run
+                        continue  # a few outliers, such as the genesis id, widen a run's range
                     sieve = make_sieve(keys)
                 part_of = partial(self._filter_part, txn, run)
                 is_filtered = run.filter_sums and self.sum_key is not None
@@ -183,10 +179,7 @@ class RunReader:
         return found
 
     def find_missing(self, txn: BufferTransaction, records: Columns) -> bytes | None:
-        """Return the first of some records, which are in order, that is not in the table.
-
-        Raises MisplacedChunkError.
-        """
+        """Return the first of the sorted `records` that is not in the table, or None."""
         places = records[2]
         is_left = np.ones(len(places), np.bool_)
         with txn.cursor(self.chunks) as cursor:
@@ -202,9 +195,9 @@ class RunReader:
     def scan(
         self, txn: Transaction, key: bytes, *, after: bytes | None, newest_first: bool
     ) -> Iterator[bytes]:
-        """Yield the places of one key strictly beyond `after`; raises MisplacedChunkError.
+        """Yield the places of one key strictly beyond `after`. Raises MisplacedChunkError.
 
-        They ascend, or descend where `newest_first`.
+        The order is ascending, or descending with `newest_first`.
         """
         runs = self.manifest(txn).runs
         with txn.cursor(self.chunks) as cursor:
@@ -212,13 +205,10 @@ class RunReader:
                 if newest_first:
                     yield from self._scan_back(cursor, run, key, after or _LAST_PLACE)
                 else:
-                    yield from self._scan_on(cursor, run, key, after or b"")
+                    yield from self._scan_forward(cursor, run, key, after or b"")
 
     def chunk_at(self, cursor: _Cursor, run: Run) -> bytes:
-        """Return the chunk under a cursor, once it is certain that it is of this run.
-
-        Raises MisplacedChunkError.
-        """
+        """Return the chunk at the cursor. Raise MisplacedChunkError unless it belongs to `run`."""
         key, chunk = bytes(cursor.key()), bytes(cursor.value())
         if self.sum_key is None:
             is_right = key[:-SUM_BYTES] == NUMBER.pack(run.number) + chunk[-RECORD_BYTES:]
@@ -228,25 +218,25 @@ class RunReader:
             raise _missing_chunk(run)
         return chunk
 
-    def _decode_manifest(self, reach: bytes, raw: bytes) -> Manifest:
+    def _decode_manifest(self, applied: bytes, raw: bytes) -> Manifest:
         found, value = raw[:SUM_BYTES], raw[SUM_BYTES:]
-        if self.sum_key is not None and found != keyed_sum(self.sum_key, reach + value):
-            raise MisplacedChunkError("its list of runs has another sum")
+        if self.sum_key is not None and found != keyed_sum(self.sum_key, applied + value):
+            raise MisplacedChunkError("its list of runs fails its checksum")
         try:
             return _MANIFEST_DECODER.decode(value)
         except msgspec.MsgspecError as error:
             raise MisplacedChunkError("its list of runs cannot be decoded") from error
 
     def _filter_part(self, txn: BufferTransaction, run: Run, number: int) -> bytes:
-        """Return a part of a filter from memory: in the file it may be changed at any time."""
-        assert self.sum_key is not None, "filters are for those who can compare them"
+        """Return a verified in-memory copy of a filter part, because the file could change."""
+        assert self.sum_key is not None, "filters are used only if their MACs can be verified"
         wanted = run.filter_sums[number]
         part = self._parts.pop(wanted, None)
         if part is None:
             key = NUMBER.pack(run.number) + NUMBER.pack(number)
             part = bytes(txn.get(key, b"", db=self.filters))
             if keyed_sum(self.sum_key, part) != wanted:
-                raise MisplacedChunkError(f"the filter of run {run.number} has another sum")
+                raise MisplacedChunkError(f"the filter of run {run.number} fails its checksum")
             self._parts_bytes += len(part)
             while self._parts and self._parts_bytes > FILTER_MEMORY_BYTES:
                 self._parts_bytes -= len(self._parts.pop(next(iter(self._parts))))
@@ -254,7 +244,7 @@ class RunReader:
         return part
 
     def _forget_parts(self, wanted: set[bytes]) -> None:
-        """Keep only these parts of filters in memory."""
+        """Evict the cached filter parts that are not in `wanted`."""
         self._parts = {one: part for one, part in self._parts.items() if one in wanted}
         self._parts_bytes = sum(map(len, self._parts.values()))
 
@@ -265,14 +255,14 @@ class RunReader:
         return None if at < 0 else chunk[at + KEY_BYTES : at + RECORD_BYTES]
 
     def _next_key(self, cursor: _Cursor, run: Run, key: bytes) -> bytes:
-        """Return the least key of a run that is not below `key`; the run must have one."""
+        """Return the run's smallest key that is at least `key`. Such a key must exist."""
         chunk = self._chunk_for(cursor, run, key)
         starts = range(RECORD_BYTES, len(chunk), RECORD_BYTES)
         at = starts[bisect_left(starts, key, key=partial(_record, chunk))]
         return chunk[at : at + KEY_BYTES]
 
     def _find_missing(self, cursor: _Cursor, run: Run, wanted: bytes) -> bytes | None:
-        """Return the first of some records, which are in order, that is not in one run."""
+        """Return the first of the sorted records in `wanted` that is not in `run`, or None."""
         chunk = b""
         for at in range(0, len(wanted), RECORD_BYTES):
             record = wanted[at : at + RECORD_BYTES]
@@ -282,10 +272,10 @@ class RunReader:
                 return record
         return None
 
-    def _scan_on(self, cursor: _Cursor, run: Run, key: bytes, after: bytes) -> Iterator[bytes]:
+    def _scan_forward(self, cursor: _Cursor, run: Run, key: bytes, after: bytes) -> Iterator[bytes]:
         """Yield a key's places in one run that are greater than `after`."""
         border = key + after
-        for chunk in self._chunks_on(cursor, run, border):
+        for chunk in self._chunks_forward(cursor, run, border):
             starts = range(RECORD_BYTES, len(chunk), RECORD_BYTES)
             for at in starts[bisect_right(starts, border, key=partial(_record, chunk)) :]:
                 if not chunk.startswith(key, at):
@@ -302,8 +292,8 @@ class RunReader:
                     return
                 yield chunk[at + KEY_BYTES : at + RECORD_BYTES]
 
-    def _chunks_on(self, cursor: _Cursor, run: Run, border: bytes) -> Iterator[bytes]:
-        """Yield the chunks of a run that reach to `border` or beyond it, ascending."""
+    def _chunks_forward(self, cursor: _Cursor, run: Run, border: bytes) -> Iterator[bytes]:
+        """Yield the run's chunks that end at or after `border`, in ascending order."""
         chunk = self._chunk_for(cursor, run, border)
         while chunk:
             yield chunk
@@ -314,7 +304,7 @@ class RunReader:
                 _check_neighbours(run, before, chunk)
 
     def _chunks_back(self, cursor: _Cursor, run: Run, border: bytes) -> Iterator[bytes]:
-        """Yield the chunks of a run that begin below `border`, and maybe one more, descending."""
+        """Yield the run's chunks that start below `border`, and possibly one more, descending."""
         chunk = self._chunk_for(cursor, run, min(border, run.last))
         while chunk:
             yield chunk
@@ -325,29 +315,29 @@ class RunReader:
                 _check_neighbours(run, chunk, after)
 
     def _chunk_for(self, cursor: _Cursor, run: Run, border: bytes) -> bytes:
-        """Return the first chunk of a run that does not end below `border`; b"" where all do.
+        """Return the run's first chunk that ends at or after `border`, or b"" if there is none.
 
-        Raises MisplacedChunkError where it is missing.
+        Raises MisplacedChunkError if that chunk is missing.
         """
         if border > run.last:
             return b""
         cursor.set_range(NUMBER.pack(run.number) + border)
         chunk = self.chunk_at(cursor, run)
-        # Else the one before it, which is gone, would not end below the border either.
+        # If the preceding record is not below the border, the chunk that ends with it is missing.
         if chunk[:RECORD_BYTES] >= border and _first_of(chunk) != run.first:
             raise _missing_chunk(run)
         return chunk
 
 
 def chunk_key(number: int, salt: bytes, chunk: bytes, sum_key: bytes) -> bytes:
-    """Return where a chunk stands, and what it is known by; `salt` is that of its run."""
+    """Return a chunk's LMDB key, which includes its MAC. `salt` is the salt of its run."""
     return NUMBER.pack(number) + chunk[-RECORD_BYTES:] + keyed_sum(sum_key, salt + chunk)
 
 
-def encode_manifest(manifest: Manifest, *, reach: bytes, sum_key: bytes) -> bytes:
-    """Return the value stored for a manifest; `reach` is what stands under `REACH_KEY`."""
+def encode_manifest(manifest: Manifest, *, applied: bytes, sum_key: bytes) -> bytes:
+    """Return the stored form of a manifest. `applied` is the value under `APPLIED_KEY`."""
     value = _MANIFEST_ENCODER.encode(manifest)
-    return keyed_sum(sum_key, reach + value) + value
+    return keyed_sum(sum_key, applied + value) + value
 
 
 def _check_neighbours(run: Run, earlier: bytes, later: bytes) -> None:
@@ -356,7 +346,7 @@ def _check_neighbours(run: Run, earlier: bytes, later: bytes) -> None:
 
 
 def _missing_chunk(run: Run) -> MisplacedChunkError:
-    return MisplacedChunkError(f"a chunk of run {run.number} is missing, or another one")
+    return MisplacedChunkError(f"a chunk of run {run.number} is missing or corrupt")
 
 
 def _first_of(chunk: bytes) -> bytes:
@@ -364,7 +354,7 @@ def _first_of(chunk: bytes) -> bytes:
 
 
 def _position(chunk: bytes, start: bytes) -> int:
-    """Return where a chunk has a record that starts so, -1 where it has none."""
+    """Return the offset of the record in `chunk` that begins with `start`, or -1."""
     at = chunk.find(start, RECORD_BYTES)
     while at > 0 and at % RECORD_BYTES:
         at = chunk.find(start, at + 1)

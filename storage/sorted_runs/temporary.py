@@ -1,7 +1,6 @@
-"""A table of sorted runs in a temporary folder: what has too many rows for memory. For one thread.
+"""A sorted-run table in a temporary directory (TMPDIR), for data that does not fit in memory.
 
-It is gone with the object, or with the process. Relies on `storage.sorted_runs.merging`, and on
-TMPDIR.
+The directory is deleted when the object is collected or the process exits. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -28,24 +27,24 @@ _LAYOUT: Final = Layout("temporary", 1, databases_of(_TABLE))
 
 
 class TemporaryTable:
-    """Keys of 16 bytes, and a number for each time that a key was added."""
+    """A multimap from 16-byte keys to integers."""
 
     def __init__(self, *, unique: bool) -> None:
-        """Keys that are `unique` are quickly told to be absent. Raises StorageError."""
+        """With `unique`, a filter speeds up lookups of absent keys. Raises StorageError."""
         try:
-            folder = Path(tempfile.mkdtemp(prefix="bitnexus-"))
+            directory = Path(tempfile.mkdtemp(prefix="bitnexus-"))
         except OSError as error:
             raise StorageFailedError(Path("TMPDIR"), error) from error
-        self._end = weakref.finalize(self, shutil.rmtree, folder)
-        create_environment(folder / "rows", _LAYOUT, map_bytes=64 * MIB, fill=_fill)
-        environment = Environment(folder / "rows", _LAYOUT, readonly=False, reserve_bytes=0)
+        self._end = weakref.finalize(self, shutil.rmtree, directory)
+        create_environment(directory / "rows", _LAYOUT, map_bytes=64 * MIB, fill=_fill)
+        environment = Environment(directory / "rows", _LAYOUT, readonly=False, reserve_bytes=0)
         # Finalizers run in the reverse order.
         self._closed = weakref.finalize(self, environment.close)
         self._environment = environment
         self._runs = RunWriter(_TABLE, environment.databases, filtered=unique)
 
     def add(self, keys: Sequence[bytes], numbers: Iterable[Sequence[int]]) -> None:
-        """Add keys with their numbers, which follow each other in parts; raises StorageError."""
+        """Add `keys`, paired with the concatenation of `numbers`. Raises StorageError."""
         records = columns_at(keys, numbers)
         plan = self._environment.read(lambda txn: self._runs.plan(txn, records))
         self._environment.write(
@@ -55,11 +54,11 @@ class TemporaryTable:
         )
 
     def known(self, keys: Sequence[bytes]) -> set[bytes]:
-        """Return those of the keys that were added; raises StorageError."""
+        """Return the subset of `keys` that is in the table. Raises StorageError."""
         return set(self._environment.read_buffers(lambda txn: self._runs.find(txn, keys)))
 
     def numbers_of(self, key: bytes) -> list[int]:
-        """Return the numbers of a key, ascending in each part of the table."""
+        """Return the numbers stored under `key`, ascending within each run."""
 
         def work(txn: Transaction) -> list[int]:
             rows = self._runs.scan(txn, key, after=None, newest_first=False)

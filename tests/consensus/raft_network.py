@@ -281,7 +281,7 @@ class Network:
         for other in voters:
             # Out of contact with the old leader, and not due to stand as well.
             raft = self[other]
-            raft._election_timer.heard_us = self.now_us - self.config.election_min_us
+            raft._election_timer.contact_us = self.now_us - self.config.election_min_us
             raft._election_timer.due_us = self.now_us + 2 * self.config.election_max_us
         self.stand(name)
         for other in voters:

@@ -426,7 +426,7 @@ def test_content_is_checked_by_itself():
 
     with pytest.raises(InvalidBlockError, match=r"^transactions_root: "):
         check_content(swapped)
-    with pytest.raises(InvalidBlockError, match=r"^count: 0, not 5"):
+    with pytest.raises(InvalidBlockError, match=r"^count: 0 transactions, not 5"):
         check_content(emptied)
 
 

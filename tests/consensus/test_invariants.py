@@ -37,12 +37,12 @@ STATE_FAULTS = [
     ("only blocks of the log are committed", lambda r: setattr(r.log, "commit_index", 2)),
     ("only blocks of the log are saved", lambda r: setattr(r.log, "saved_index", 2)),
     ("no block is from a future term", lambda r: setattr(r, "term", 0)),
-    ("only leaders lead", lambda r: setattr(r, "role", Role.FOLLOWER)),
-    ("only leaders lead", lambda r: setattr(r, "leadership", None)),
-    ("a leader knows that it leads", lambda r: setattr(r, "leader", None)),
+    ("only leaders have leader state", lambda r: setattr(r, "role", Role.FOLLOWER)),
+    ("only leaders have leader state", lambda r: setattr(r, "leadership", None)),
+    ("a leader records itself as the leader", lambda r: setattr(r, "leader", None)),
     ("a leader voted for itself", lambda r: setattr(r, "vote", None)),
-    ("what matches is not sent again", lambda r: progress(r, next_index=1)),
-    ("none matches beyond the leader's log", lambda r: progress(r, match_index=8, next_index=9)),
+    ("matched blocks are not sent again", lambda r: progress(r, next_index=1)),
+    ("match_index is within the leader's", lambda r: progress(r, match_index=8, next_index=9)),
 ]
 
 
@@ -58,11 +58,11 @@ def test_broken_states_are_noticed(text, fault):
 @pytest.mark.parametrize(
     ("text", "changes"),
     [
-        ("terms never fall", {"term": 0}),
-        ("commit never falls", {"commit_index": 0}),
-        ("applied never falls", {"applied_index": 0}),
-        ("one vote a term", {"vote": member_id("b")}),
-        ("one vote a term", {"vote": None}),
+        ("terms never decrease", {"term": 0}),
+        ("commit index never decreases", {"commit_index": 0}),
+        ("applied index never decreases", {"applied_index": 0}),
+        ("one vote per term", {"vote": member_id("b")}),
+        ("one vote per term", {"vote": None}),
         ("Leader Append-Only", {"last_index": 0}),
         ("Leader Append-Only", {"last_hash": bytes(32)}),
         ("committed blocks never change", {"last_hash": bytes(32), "role": Role.FOLLOWER}),

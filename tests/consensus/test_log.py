@@ -120,7 +120,7 @@ def misfit(log, fault):
 
 @pytest.mark.parametrize(
     ("fault", "text"),
-    [("gap", "contiguous"), ("tip", "the tip is the block's own"), ("term", "terms never fall")],
+    [("gap", "contiguous"), ("tip", "the tip must belong"), ("term", "terms never decrease")],
 )
 def test_blocks_follow_one_another(fault, text):
     """In index and term, each with its own tip."""
@@ -225,7 +225,7 @@ def test_committed_or_missing_block_is_not_truncated(index):
 def test_commit_neither_falls_nor_runs_ahead(index):
     """Of what was committed, and of what is there."""
     log = log_with((1, 1, 1, 1), commit=2)
-    with pytest.raises(AssertionError, match="commit never falls nor runs ahead"):
+    with pytest.raises(AssertionError, match="commit only advances within the log"):
         log.commit_to(index)
 
 

@@ -156,10 +156,10 @@ def put(path, value):
 @pytest.mark.parametrize(
     ("path", "value", "detail"),
     [
-        ("$.name", "", "must be 1 to 63 of a-z, 0-9 and -"),
-        ("$.name", "Test", "must be 1 to 63 of a-z, 0-9 and -"),
-        ("$.name", "test\n", "must be 1 to 63 of a-z, 0-9 and -"),
-        ("$.name", "a" * 64, "must be 1 to 63 of a-z, 0-9 and -"),
+        ("$.name", "", "must be 1 to 63 characters from a-z, 0-9 and -"),
+        ("$.name", "Test", "must be 1 to 63 characters from a-z, 0-9 and -"),
+        ("$.name", "test\n", "must be 1 to 63 characters from a-z, 0-9 and -"),
+        ("$.name", "a" * 64, "must be 1 to 63 characters from a-z, 0-9 and -"),
         ("$.name", 7, "Expected `str`, got `int`"),
         ("$.name", float("nan"), "Expected `str`, got `float`"),
         ("$.created", None, "Expected `str`, got `null`"),
@@ -175,16 +175,20 @@ def put(path, value):
         ("$.members", {}, "Expected `array`, got `object`"),
         ("$.members", [], "must be 1 to 9 members, not 0"),
         ("$.members[1]", None, "Expected `object`, got `null`"),
-        ("$.members[1].name", "node 2", "must be 1 to 63 of a-z, 0-9 and -"),
-        ("$.members[1].name", "node-1", "is also that of $.members[0]"),
-        ("$.members[2].public_key", key(1).hex(), "is also that of $.members[0]"),
-        ("$.members[2].public_key", twin(key(1)).hex(), "is also that of $.members[0]"),
+        ("$.members[1].name", "node 2", "must be 1 to 63 characters from a-z, 0-9 and -"),
+        ("$.members[1].name", "node-1", "duplicates the name of $.members[0]"),
+        ("$.members[2].public_key", key(1).hex(), "duplicates the public_key of $.members[0]"),
+        (
+            "$.members[2].public_key",
+            twin(key(1)).hex(),
+            "duplicates the public_key of $.members[0]",
+        ),
         ("$.members[1].public_key", key(2).hex().upper(), "must be 64 lower-case hex digits"),
         ("$.members[1].public_key", key(2).hex()[:-2], "must be 64 lower-case hex digits"),
         ("$.members[1].public_key", key(2).hex() + "00", "must be 64 lower-case hex digits"),
         ("$.members[1].public_key", "02" + "00" * 31, "is not an Ed25519 public key"),
         ("$.members[1].public_key", "00" * 32, "is not an Ed25519 public key"),
-        ("$.members[2].peer", "127.0.0.1:7001", "is also that of $.members[0]"),
+        ("$.members[2].peer", "127.0.0.1:7001", "duplicates the peer of $.members[0]"),
         ("$.members[0].peer", "127.0.0.1", "must be host:port"),
         ("$.members[0].peer", ":7001", "must be host:port"),
         ("$.members[0].peer", "::1:7001", "must be host:port"),
@@ -386,25 +390,25 @@ def without(field):
 @pytest.mark.parametrize(
     ("block", "rule", "detail"),
     [
-        (block_of(document(), index=1), Rule.INDEX, "1, not the genesis block's 0"),
-        (assemble_block(BLOCK.header, bytes(64), []), Rule.COUNT, "0, not 1"),
+        (block_of(document(), index=1), Rule.INDEX, "has index 0, not 1"),
+        (assemble_block(BLOCK.header, bytes(64), []), Rule.COUNT, "has 1 transaction, not 0"),
         (assemble_block(BLOCK.header, bytes(64), [b"noise"]), Rule.ENCODING, "transaction: "),
         (block_of(None), Rule.ENCODING, "$: Expected `object`, got `null`"),
         (block_of(without("name")), Rule.ENCODING, "$: Object missing required field `name`"),
         (block_of({**document(), "name": "A"}), Rule.ENCODING, "$.name: must be 1 to 63"),
         (block_of({**document(), "members": []}), Rule.ENCODING, "$.members: must be 1 to 9"),
-        (block_of(document()), Rule.ENCODING, "not the block that its own document makes"),
+        (block_of(document()), Rule.ENCODING, "the block does not match its genesis document"),
         (
             assemble_block(
                 msgspec.structs.replace(BLOCK.header, nonce=1), bytes(64), BLOCK.transactions
             ),
             Rule.ENCODING,
-            "not the block that its own document makes",
+            "the block does not match its genesis document",
         ),
         (
             assemble_block(BLOCK.header, b"\x01" * 64, BLOCK.transactions),
             Rule.ENCODING,
-            "not the block that its own document makes",
+            "the block does not match its genesis document",
         ),
     ],
 )
@@ -422,5 +426,5 @@ def test_members_in_another_order_are_no_genesis():
     unsorted = document()
     unsorted["members"].reverse()
 
-    with pytest.raises(InvalidBlockError, match="not the block that its own document makes"):
+    with pytest.raises(InvalidBlockError, match="the block does not match its genesis document"):
         genesis_of(block_of(unsorted))

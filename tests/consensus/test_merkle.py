@@ -216,7 +216,7 @@ def test_consistency_fails_with_anything_else_in_its_place(tree, data):
 @pytest.mark.parametrize(("old_size", "new_size"), [(-1, 1), (2, 1), (1, 0)])
 def test_a_tree_does_not_shrink(old_size, new_size):
     """Asking how a tree became smaller is a mistake of the caller's; no proof shows it."""
-    with pytest.raises(IndexError, match=f"no tree of {old_size} leaves in one of {new_size}"):
+    with pytest.raises(IndexError, match=f"size {old_size} is out of range .* of {new_size} "):
         consistency_proof(LEAVES[:new_size], old_size)
     assert not verify_consistency(
         old_size=old_size, new_size=new_size, old_root=LEAVES[0], new_root=LEAVES[0], proof=()

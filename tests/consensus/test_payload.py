@@ -45,7 +45,7 @@ FAULTY = [
 @pytest.mark.parametrize("payload", SOUND, ids=range(len(SOUND)))
 def test_valid_payload_is_not_walked(payload, monkeypatch):
     """A walk takes ten times as long: 64 KiB of empty maps held a node's loop for 60 ms."""
-    monkeypatch.setattr(payload_module, "_find_fault", None)
+    monkeypatch.setattr(payload_module, "_find_error", None)
     encoded = encode_payload(payload)
     check_payload(encoded)
     assert payload == msgspec.msgpack.decode(encoded)

@@ -63,7 +63,7 @@ def network_with(terms, *, commit):
         pytest.param(
             0,
             Heartbeat(3, commit_index=3, round=1, fetch_through=0),
-            "this member acknowledged blocks that it does not hold any more",
+            "this member has lost blocks that it acknowledged",
             id="a heartbeat names a commit that was acknowledged and is gone",
         ),
     ],

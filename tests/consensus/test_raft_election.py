@@ -175,7 +175,7 @@ def test_members_stick_to_a_living_leader(request_):
     """
     network = led_network()
     network.bag.clear()
-    heard_us = {"a": network.now_us, "b": network["b"]._election_timer.heard_us}
+    heard_us = {"a": network.now_us, "b": network["b"]._election_timer.contact_us}
     for progress in network["a"].leadership.followers.values():
         progress.last_heard_us = network.now_us
     for name, other in ("ab", "bc"):

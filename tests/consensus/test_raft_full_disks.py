@@ -59,7 +59,7 @@ def ask_for_vote(network, candidate, voter):
     """A voter that has lost its leader is asked by a candidate."""
     network.stand(candidate)
     network.advance(voter)
-    network[voter]._election_timer.heard_us = network.now_us - network.config.election_min_us
+    network[voter]._election_timer.contact_us = network.now_us - network.config.election_min_us
     network.deliver(candidate, voter)
 
 

@@ -123,7 +123,7 @@ def win(network, name, voters):
     network.bag.clear()
     network.stand(name)
     for voter in voters:
-        network[voter]._election_timer.heard_us = (
+        network[voter]._election_timer.contact_us = (
             network[voter]._now_us - network.config.election_min_us
         )
         network.deliver(name, voter, VoteRequest)

@@ -111,7 +111,7 @@ def test_new_leader_answers_with_what_its_predecessor_committed():
     network.bag.clear()
     network.stand("b")
     network.read("b", 1)
-    network["c"]._election_timer.heard_us = -SECOND_US
+    network["c"]._election_timer.contact_us = -SECOND_US
     assert network.hosts["b"].reads == {1: None}
     network.deliver("b", "c")
     network.finish_save("c")
@@ -266,7 +266,7 @@ def test_tokens_rise():
     """A token that falls would be answered by a reply to a read before it."""
     network = led_network()
     network["b"].read(2)
-    with pytest.raises(AssertionError, match="tokens rise"):
+    with pytest.raises(AssertionError, match="read tokens must increase"):
         network["b"].read(2)
 
 

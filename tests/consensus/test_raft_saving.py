@@ -113,7 +113,7 @@ def test_saves_end_in_order():
     network.propose("a", transaction(1))
     save = network.hosts["a"].save
     network.finish_save("a")
-    with pytest.raises(AssertionError, match="saves end in the order"):
+    with pytest.raises(AssertionError, match="only the save in flight"):
         network["a"].saved(save)
 
 
@@ -150,7 +150,7 @@ def test_pre_votes_of_an_earlier_term_are_void():
     """Neither a grant for a term that came to pass nor a refusal from one that did not last."""
     network = Network(3, logs={"a": [1]}, states={"a": HardState(term=1)})
     network.step("a", "b", Heartbeat(2, commit_index=0, round=0, fetch_through=0))
-    network["a"]._election_timer.heard_us = -network.config.election_min_us
+    network["a"]._election_timer.contact_us = -network.config.election_min_us
     network.step("a", "c", PreVoteRequest(3, last_index=9, last_term=2))
     network.step("a", "b", PreVoteRequest(3, last_index=0, last_term=0))
     assert network.sent("a") == []

@@ -69,7 +69,7 @@ def test_a_damaged_list_is_refused(path, society, offset):
     """A node must never take the wrong members for its own."""
     assert 3 == society.tip.index
     edit(path, "meta", b"changes", flip(offset))
-    with pytest.raises(DamagedStoreError, match="list of membership changes has another digest"):
+    with pytest.raises(DamagedStoreError, match="list of membership changes fails its checksum"):
         open_store(path)
 
 

@@ -183,7 +183,7 @@ def test_a_save_with_a_gap_is_refused(chain, author):
         append(chain, blocks[1:])
     with pytest.raises(AssertionError, match="contiguous"):
         chain.save(hard_state=None, truncate_from=1, blocks=blocks[1:])
-    with pytest.raises(AssertionError, match="begins at a block"):
+    with pytest.raises(AssertionError, match="must start within the chain"):
         chain.save(hard_state=None, truncate_from=4, blocks=())
 
     assert chain.last_index == 2
@@ -193,9 +193,9 @@ def test_a_block_of_another_branch_is_refused(chain, author):
     """A block names its parent by hash, and that must be the block before it."""
     append(chain, author.blocks(2))
     branch = Author(seed=8, genesis=author.genesis).blocks(3)
-    with pytest.raises(AssertionError, match="names its parent"):
+    with pytest.raises(AssertionError, match="must link to its parent"):
         append(chain, branch[2:])
-    with pytest.raises(AssertionError, match="names its parent"):
+    with pytest.raises(AssertionError, match="must link to its parent"):
         chain.save(hard_state=None, truncate_from=2, blocks=branch[1:])
 
 
@@ -203,7 +203,7 @@ def test_terms_never_fall_along_the_chain(chain, author):
     """A block of an older term than its parent's is refused."""
     append(chain, author.blocks(1, term=3))
     object.__setattr__(author.tip, "term", 0)  # the sealer itself would refuse
-    with pytest.raises(AssertionError, match="terms never fall"):
+    with pytest.raises(AssertionError, match="terms never decrease"):
         append(chain, author.blocks(1, term=2))
 
 
@@ -220,10 +220,10 @@ def test_committed_blocks_are_never_truncated(chain, author, truncate_from):
 @pytest.mark.parametrize(
     ("hard_state", "rule"),
     [
-        (HardState(1, None, 0), "term never falls"),
+        (HardState(1, None, 0), "term never decreases"),
         (HardState(2, b"b" * 32, 0), "votes once"),
         (HardState(2, None, 0), "votes once"),
-        (HardState(2, b"a" * 32, 1), "committed is saved"),
+        (HardState(2, b"a" * 32, 1), "committed blocks must be saved"),
     ],
 )
 def test_a_hard_state_that_breaks_a_rule_is_refused(chain, hard_state, rule):

@@ -211,7 +211,7 @@ async def test_tables_of_another_version_are_refused(store):
     await store.connection.execute(
         "INSERT INTO bitnexus.schema_version (version) VALUES (%s)", (newer,)
     )
-    with pytest.raises(CheckpointSchemaError, match=f"version {newer}; this program uses"):
+    with pytest.raises(CheckpointSchemaError, match=f"version {newer}, but this release uses"):
         await store.progress()
 
 
@@ -287,7 +287,7 @@ async def test_a_block_that_the_tables_cannot_hold_is_named(store, chain):
     """A term beyond 63 bits cannot be stored; it fails before anything is changed."""
     header = msgspec.structs.replace(chain.blocks[0].header, term=1 << 63)
     block = assemble_block(header, bytes(64), chain.blocks[0].transactions)
-    with pytest.raises(UnstorableBlockError, match="block from 0 on"):
+    with pytest.raises(UnstorableBlockError, match="batch that starts at block 0"):
         await store.append([block])
     assert (0, 0) == await counts(store)
 

@@ -394,7 +394,7 @@ async def test_such_a_role_is_told_who_must_make_the_tables(database, chain):
         with psycopg.connect(database, autocommit=True) as owner:
             owner.execute("DROP SCHEMA bitnexus CASCADE")
         alarm = (await copy_all(dsn, chain)).alarm
-        assert alarm.startswith("the tables are absent, and this role may not make version 2")
+        assert alarm.startswith("the tables are absent, and this role may not create version 2")
         assert "`bitnexus checkpoint prepare`" in alarm
 
 

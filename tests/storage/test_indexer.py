@@ -356,7 +356,7 @@ async def test_a_damaged_block_is_reported_and_waited_for(tmp_path, chain, autho
 async def test_a_folder_without_a_chain_fails_the_start(tmp_path, heard):
     """`start` raises what the child said, and nobody else is told."""
     indexer = make_indexer(heard)
-    with pytest.raises(IndexerFailedError, match="there is no store here"):
+    with pytest.raises(IndexerFailedError, match="no store found"):
         await indexer.start(tmp_path)
     await indexer.close()
 

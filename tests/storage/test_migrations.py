@@ -118,11 +118,11 @@ def test_a_kill_in_the_middle_leaves_a_whole_version(old, step, version):
 def test_store_that_cannot_be_migrated_is_left_unchanged(old):
     """A step is missing, it is opened to be read only, or it is of a later version."""
     content = (old / "data.mdb").read_bytes()
-    with pytest.raises(FormatVersionError, match="has format version 1; this program reads 3"):
+    with pytest.raises(FormatVersionError, match="has format version 1, but this release reads 3"):
         open_new(old, replace(NEW, migrations={2: no_numbers}))
     with pytest.raises(FormatVersionError):
         Environment(old, NEW, readonly=True, reserve_bytes=0)
-    with pytest.raises(FormatVersionError, match="a newer program wrote it"):
+    with pytest.raises(FormatVersionError, match="a newer release wrote it"):
         open_new(old, replace(OLD, version=0))
     assert content == (old / "data.mdb").read_bytes()
 
@@ -139,7 +139,7 @@ def test_a_newer_chain_is_refused_before_any_row_of_it_is_judged(tmp_path):
         chain.save(hard_state=None, truncate_from=None, blocks=author.blocks(1))
     edit(path, "meta", WRITE_MARKER_KEY, lengthen)
     edit(path, "meta", b"format", lambda _: f"chain/{LAYOUT.version + 1}".encode())
-    with pytest.raises(FormatVersionError, match="a newer program wrote it"):
+    with pytest.raises(FormatVersionError, match="a newer release wrote it"):
         check_pages(path, everything=False)
 
 

@@ -91,16 +91,16 @@ def test_no_part_of_a_password_is_told(nowhere, no_resolver):
 @pytest.mark.parametrize(
     ("dsn", "words"),
     [
-        ("host=h password=se cret", "a word is followed by no = (a value with a space or a quote"),
+        ("host=h password=se cret", "a keyword is not followed by = (put single quotes"),
         ("host=h password='secret", "a quote is not closed"),
-        ("postgresql://ada:se%cret@h/db", "a % is followed by no code of a character (in a user"),
+        ("postgresql://ada:se%cret@h/db", "a % is not followed by two hex digits (percent-encode"),
         ("postgresql://ada:se@cret@h/db", "there is an @ after the one that ends the password"),
         ("postgresql://ada:12/cret@h/db", "there is an @ after the one that ends the password"),
-        ("postgresql://ada:secret/db", "the port is no port's number"),
-        ("postgresql://ada:98765/db", "the port is no port's number"),
-        ("postgresql+psycopg://ada:secret@h/db", "a URI begins with postgresql://"),
-        ("hots=h", "there is a keyword that libpq does not know"),
-        ("host=a;b", "the host is no name, address or folder"),
+        ("postgresql://ada:secret/db", "the port is not a number from 0 to 65535"),
+        ("postgresql://ada:98765/db", "the port is not a number from 0 to 65535"),
+        ("postgresql+psycopg://ada:secret@h/db", "a URI must begin with postgresql://"),
+        ("hots=h", "it contains an unknown keyword"),
+        ("host=a;b", "the host is not a valid name, address or socket directory"),
     ],
 )
 def test_a_string_that_cannot_be_read_is_told_how_to_be_written(dsn, words):
@@ -258,4 +258,5 @@ def test_a_string_is_shown_without_its_passwords():
 
 def test_invalid_host_name_is_never_resolved():
     """The resolver cannot even write it down."""
-    assert "host a..b, port 5432: the host is no name" == said_of("host=a..b password=secret")[:41]
+    expected = "host a..b, port 5432: the host name is invalid"
+    assert said_of("host=a..b password=secret").startswith(expected)

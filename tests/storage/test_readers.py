@@ -87,7 +87,9 @@ def test_a_live_reader_is_named_while_the_file_grows_and_no_longer(environment):
         assert 0 == len(alarms.alarms)
         alarms.look(100.0 + LONG_S)
         assert 1 == len(alarms.alarms)
-        beginning = f"process {process.pid} has read an old state of {environment.path} for 15 s"
+        beginning = (
+            f"process {process.pid} has kept a read transaction on {environment.path} open for 15 s"
+        )
         assert alarms.alarms[0].startswith(beginning)
     alarms.look(101.0 + LONG_S)
     assert () == alarms.alarms

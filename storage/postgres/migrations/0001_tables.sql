@@ -1,9 +1,8 @@
--- Checkpoints of one cluster: committed blocks and their transactions, for SQL readers and as an
--- archive. A read model: it is written in order and exactly once by `storage.checkpoint`, and can
--- always be rebuilt from the chain. The steps beside this one follow in the order of their numbers,
--- in one transaction; they need PostgreSQL 14 or later.
+-- The committed blocks and transactions of one cluster, for SQL queries and as an archive. This is a
+-- read model: `storage.postgres.checkpoint` writes it in order and exactly once, and it can be rebuilt
+-- from the chain. Migrations run in numeric order in one transaction and need PostgreSQL 14 or later.
 
--- An administrator may have made the schema for a user who is not allowed to.
+-- An administrator may have created the schema for a role that lacks the privilege.
 DO $$
 BEGIN
     IF to_regnamespace('bitnexus') IS NULL THEN
@@ -19,7 +18,7 @@ CREATE TABLE bitnexus.schema_version (
     installed_at timestamptz NOT NULL DEFAULT now()
 );
 COMMENT ON TABLE bitnexus.schema_version IS 'One row for each version of this schema installed here';
-COMMENT ON COLUMN bitnexus.schema_version.version IS 'The version; the highest one is in force';
+COMMENT ON COLUMN bitnexus.schema_version.version IS 'The schema version; the highest is current';
 COMMENT ON COLUMN bitnexus.schema_version.installed_at IS 'When it was installed';
 
 CREATE TABLE bitnexus.checkpoint (
@@ -30,14 +29,14 @@ CREATE TABLE bitnexus.checkpoint (
     updated_at timestamptz NOT NULL DEFAULT now()
 );
 COMMENT ON TABLE bitnexus.checkpoint IS
-    'How far the chain is copied: one row, moved in the same transaction as the blocks it counts';
+    'The copy progress: one row, updated in the same transaction as the blocks it covers';
 COMMENT ON COLUMN bitnexus.checkpoint.singleton IS 'Always true: there is one row';
 COMMENT ON COLUMN bitnexus.checkpoint.cluster_id IS
     'The cluster that is copied here: the hash of its genesis block';
 COMMENT ON COLUMN bitnexus.checkpoint.index IS 'The index of the last block copied; -1 before genesis';
 COMMENT ON COLUMN bitnexus.checkpoint.hash IS
     'The hash of the last block copied; 32 zero bytes before genesis';
-COMMENT ON COLUMN bitnexus.checkpoint.updated_at IS 'When it last moved, by the clock of PostgreSQL';
+COMMENT ON COLUMN bitnexus.checkpoint.updated_at IS 'Time of the last update, by the server clock';
 
 CREATE TABLE bitnexus.blocks (
     index             bigint        NOT NULL PRIMARY KEY,
@@ -58,16 +57,16 @@ CREATE TABLE bitnexus.blocks (
     ) STORED
 );
 COMMENT ON TABLE bitnexus.blocks IS 'Committed blocks: every field of the header, hash and signature';
-COMMENT ON COLUMN bitnexus.blocks.index IS 'The place in the chain; genesis is 0';
+COMMENT ON COLUMN bitnexus.blocks.index IS 'The position in the chain; genesis is 0';
 COMMENT ON COLUMN bitnexus.blocks.version IS 'The version of the block format';
 COMMENT ON COLUMN bitnexus.blocks.cluster_id IS 'The hash of the genesis block; zero in genesis itself';
 COMMENT ON COLUMN bitnexus.blocks.term IS 'The Raft term of the leader that sealed the block';
-COMMENT ON COLUMN bitnexus.blocks.previous_hash IS 'The hash of the block before; zero in genesis';
+COMMENT ON COLUMN bitnexus.blocks.previous_hash IS 'The hash of the previous block; zero in genesis';
 COMMENT ON COLUMN bitnexus.blocks.transactions_root IS
     'The Merkle root over the transactions, as in RFC 6962';
 COMMENT ON COLUMN bitnexus.blocks.transaction_count IS 'How many transactions the block has';
 COMMENT ON COLUMN bitnexus.blocks.history_root IS
-    'The Merkle root over the hashes of all blocks before, as in RFC 6962';
+    'The Merkle root over the hashes of all previous blocks, as in RFC 6962';
 COMMENT ON COLUMN bitnexus.blocks.timestamp_us IS
     'When it was sealed, by the clock of the leader: microseconds since 1970 in UTC';
 COMMENT ON COLUMN bitnexus.blocks.sealer IS 'The Ed25519 public key of the member that sealed it';
@@ -93,13 +92,13 @@ CREATE INDEX transactions_user_history
     ON bitnexus.transactions (user_id, block_index DESC, position DESC);
 COMMENT ON TABLE bitnexus.transactions IS 'The transactions of the committed blocks';
 COMMENT ON COLUMN bitnexus.transactions.id IS 'The id, unique over the whole chain';
-COMMENT ON COLUMN bitnexus.transactions.block_index IS 'The block it stands in';
-COMMENT ON COLUMN bitnexus.transactions.position IS 'Its place in the block, from 0';
+COMMENT ON COLUMN bitnexus.transactions.block_index IS 'The index of the block that contains it';
+COMMENT ON COLUMN bitnexus.transactions.position IS 'Its zero-based position in the block';
 COMMENT ON COLUMN bitnexus.transactions.user_id IS 'The user it belongs to';
 COMMENT ON COLUMN bitnexus.transactions.kind IS 'What kind of transaction it is';
 COMMENT ON COLUMN bitnexus.transactions.payload IS 'The payload, converted from raw for SQL readers';
 COMMENT ON COLUMN bitnexus.transactions.raw IS
-    'The canonical bytes (msgpack) that the Merkle root covers: the truth behind the other columns';
+    'The canonical msgpack bytes that the Merkle root covers; the other columns derive from them';
 COMMENT ON INDEX bitnexus.transactions_user_history IS 'A history by user, newest first';
 
 INSERT INTO bitnexus.schema_version (version) VALUES (1);

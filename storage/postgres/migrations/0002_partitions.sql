@@ -1,14 +1,14 @@
--- Version 2: blocks and transactions in partitions by block index, so that neither the indexes that
--- a copy writes nor those that a query of recent blocks reads outgrow the memory; indexes by kind
--- and by time. What version 1 holds becomes the first partition as it is: no row is rewritten.
+-- Version 2 partitions blocks and transactions by block index, so that the indexes used by inserts
+-- and by queries of recent blocks fit in memory. It also adds indexes by kind and by time. The
+-- version 1 tables become the first partitions, so no row is rewritten.
 
 ALTER TABLE bitnexus.blocks RENAME TO blocks_0;
 ALTER TABLE bitnexus.blocks_0 RENAME CONSTRAINT blocks_pkey TO blocks_0_pkey;
 ALTER TABLE bitnexus.transactions RENAME TO transactions_0;
 ALTER TABLE bitnexus.transactions_0 RENAME CONSTRAINT transactions_pkey TO transactions_0_pkey;
 ALTER INDEX bitnexus.transactions_user_history RENAME TO transactions_0_user_history;
--- Over all partitions no constraint can hold it. The chain holds it, and `bitnexus verify` finds a
--- row that is there twice.
+-- A unique constraint cannot span partitions. The chain guarantees unique ids, and `bitnexus verify`
+-- detects a duplicate row.
 ALTER TABLE bitnexus.transactions_0 DROP CONSTRAINT transactions_id_key;
 
 CREATE TABLE bitnexus.blocks (
@@ -17,7 +17,7 @@ CREATE TABLE bitnexus.blocks (
 ) PARTITION BY RANGE (index);
 COMMENT ON TABLE bitnexus.blocks IS 'Committed blocks: every field of the header, hash and signature';
 CREATE INDEX blocks_sealed_at ON bitnexus.blocks (sealed_at, index);
-COMMENT ON INDEX bitnexus.blocks_sealed_at IS 'From a time to the blocks of that time';
+COMMENT ON INDEX bitnexus.blocks_sealed_at IS 'Finds blocks by time';
 
 CREATE TABLE bitnexus.transactions (
     LIKE bitnexus.transactions_0 INCLUDING DEFAULTS INCLUDING GENERATED INCLUDING COMMENTS,
@@ -25,7 +25,7 @@ CREATE TABLE bitnexus.transactions (
 ) PARTITION BY RANGE (block_index);
 COMMENT ON TABLE bitnexus.transactions IS 'The transactions of the committed blocks';
 COMMENT ON COLUMN bitnexus.transactions.id IS
-    'The id, unique over the whole chain: the chain sees to it, no constraint could';
+    'The id, unique over the whole chain; enforced by the chain, not by a constraint';
 CREATE INDEX transactions_id ON bitnexus.transactions (id);
 COMMENT ON INDEX bitnexus.transactions_id IS 'One transaction by its id';
 CREATE INDEX transactions_user_history
@@ -33,7 +33,7 @@ CREATE INDEX transactions_user_history
 COMMENT ON INDEX bitnexus.transactions_user_history IS 'A history by user, newest first';
 CREATE INDEX transactions_kind_history
     ON bitnexus.transactions (kind, block_index DESC, position DESC);
-COMMENT ON INDEX bitnexus.transactions_kind_history IS 'All of one kind, newest first';
+COMMENT ON INDEX bitnexus.transactions_kind_history IS 'Transactions by kind, newest first';
 
 CREATE TABLE bitnexus.partitions (
     first_index bigint      NOT NULL PRIMARY KEY,
@@ -43,9 +43,9 @@ CREATE TABLE bitnexus.partitions (
 COMMENT ON TABLE bitnexus.partitions IS
     'The partitions blocks_N and transactions_N, where N is first_index: each a range of blocks';
 COMMENT ON COLUMN bitnexus.partitions.first_index IS
-    'The first block of the range; the partitions of 0 take what lies below it, too';
-COMMENT ON COLUMN bitnexus.partitions.end_index IS 'The block after the last one of the range';
-COMMENT ON COLUMN bitnexus.partitions.made_at IS 'When the partitions were made';
+    'The first block of the range; the partitions for 0 have no lower bound';
+COMMENT ON COLUMN bitnexus.partitions.end_index IS 'The exclusive end of the range';
+COMMENT ON COLUMN bitnexus.partitions.made_at IS 'When the partitions were created';
 
 CREATE FUNCTION bitnexus.add_partition(first bigint, ending bigint) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -58,7 +58,7 @@ BEGIN
     bounds := format('FROM (%s) TO (%s)', bounds, ending);
     FOREACH parent IN ARRAY ARRAY['blocks', 'transactions'] LOOP
         child := parent || '_' || first;
-        -- Made apart and attached, for CREATE ... PARTITION OF would wait for every reader.
+        -- Create and then attach, because CREATE ... PARTITION OF would wait for every reader.
         IF to_regclass('bitnexus.' || child) IS NULL THEN
             EXECUTE format(
                 'CREATE TABLE bitnexus.%I (LIKE bitnexus.%I INCLUDING ALL)', child, parent);
@@ -73,16 +73,16 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION bitnexus.add_partition(bigint, bigint) IS
-    'Adds the partitions for blocks from the first index up to and without the second';
+    'Adds the partitions for the blocks from first (inclusive) to ending (exclusive)';
 
--- Called by whoever moves the checkpoint, in the same transaction, and run with the rights of the
--- owner of these tables: the role that copies may not make tables itself.
+-- Called in the transaction that advances the checkpoint. Runs with the table owner's privileges,
+-- because the writing role cannot create tables.
 CREATE FUNCTION bitnexus.make_partitions(through bigint) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     wanted_rows     CONSTANT bigint := 10000000;
     narrowest_range CONSTANT bigint := 4096;    -- full blocks have 2,000 rows: 8 million
-    widest_range    CONSTANT bigint := 262144;  -- however few they have, they may become fuller
+    widest_range    CONSTANT bigint := 262144;  -- nearly empty blocks may be followed by full blocks
     first bigint := (SELECT max(end_index) FROM bitnexus.partitions);
     rows_of_a_block numeric;
     width bigint;
@@ -102,7 +102,7 @@ BEGIN
 END
 $$;
 COMMENT ON FUNCTION bitnexus.make_partitions(bigint) IS
-    'Adds partitions until there is one for this block, each as wide as the blocks before it suggest';
+    'Adds partitions until this block has one, sized by the transaction counts of recent blocks';
 
 CREATE FUNCTION bitnexus.block_at(moment timestamptz) RETURNS bigint
 LANGUAGE sql STABLE STRICT PARALLEL SAFE SET search_path = pg_catalog, pg_temp AS $$
@@ -115,7 +115,7 @@ LANGUAGE sql STABLE STRICT PARALLEL SAFE SET search_path = pg_catalog, pg_temp A
     )
 $$;
 COMMENT ON FUNCTION bitnexus.block_at(timestamptz) IS
-    'The first block sealed at that time or later; beyond all blocks where there is none yet';
+    'The first block sealed at or after this time; the largest bigint if there is none yet';
 
 REVOKE ALL ON FUNCTION bitnexus.add_partition(bigint, bigint) FROM PUBLIC;
 REVOKE ALL ON FUNCTION bitnexus.make_partitions(bigint) FROM PUBLIC;

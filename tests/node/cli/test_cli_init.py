@@ -220,8 +220,8 @@ def test_genesis_overwrites_nothing(tmp_path):
     [
         ({"public_key": "00" * 31}, "public_key: must be 64 lower-case hex digits"),
         ({"public_key": "02" + "00" * 31}, "public_key: is not an Ed25519 public key"),
-        ({"name": "n1"}, "name: is also that of"),
-        ({"peer": "127.0.0.1:7001"}, "peer: is also that of"),
+        ({"name": "n1"}, "name: duplicates the name of"),
+        ({"peer": "127.0.0.1:7001"}, "peer: duplicates the peer of"),
         ({"http": "127.0.0.1:8001"}, "http: is also that of"),
         ({"peer": "x"}, "peer: must be host:port"),
         ({"extra": 1}, "Object contains unknown field"),
@@ -236,7 +236,7 @@ def test_genesis_names_the_member_file_at_fault(tmp_path, change, words):
     result = genesis(tmp_path, *reversed(members))
     assert result.code == ExitCode.INPUT
     # Of two that are the same, either is at fault.
-    named = members if "also" in words else members[1:]
+    named = members if words.endswith(" of") else members[1:]
     assert any(result.error.startswith(f"{file}: {words}") for file in named)
     assert not (tmp_path / "genesis.json").exists()
 
@@ -262,7 +262,7 @@ def test_genesis_checks_the_clusters_name(tmp_path):
     result = run("node", "genesis", "--cluster", "A b", *members, "-o", tmp_path / "g.json")
     assert (result.code, result.error) == (
         ExitCode.USAGE,
-        "--cluster: must be 1 to 63 of a-z, 0-9 and -",
+        "--cluster: must be 1 to 63 characters from a-z, 0-9 and -",
     )
 
 

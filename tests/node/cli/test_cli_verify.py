@@ -134,8 +134,8 @@ def test_a_flipped_byte_on_disk_is_found(stage, index):
 @pytest.mark.parametrize(
     ("table", "place", "words"),
     [
-        ("ids", Place(7, 0), "an id of block 1 is not where it should be"),
-        ("users", None, "a row of 'alice' for block 1 is not right"),
+        ("ids", Place(7, 0), "the entry for a transaction id in block 1 is missing or wrong"),
+        ("users", None, "the entry for user 'alice' in block 1 is missing or wrong"),
     ],
 )
 def test_a_row_of_the_index_that_is_wrong_or_missing_is_found(stage, table, place, words):

@@ -74,7 +74,7 @@ async def test_refusals_have_types(stage):
     async with LedgerClient([stage.server.url]) as ledger:
         with pytest.raises(NotFoundError, match="node9 is not a member"):
             await ledger.remove_member("node9")
-        with pytest.raises(ChangeRefusedError, match="node1 votes already") as caught:
+        with pytest.raises(ChangeRefusedError, match="node1 is already a voter") as caught:
             await ledger.promote_member("node1")
         assert ("invalid-change", 422) == (caught.value.reason, caught.value.problem.status)
         stage.node.administration.faults = [ChangeError(ChangeRefusal.NO_QUORUM, "too few")]

@@ -440,7 +440,7 @@ def test_a_chain_told_in_json_is_the_same_chain(ledger):
         ("hash", "00" * 32, "hash: the node tells 0000"),
         ("nonce", 1, "hash: the node tells"),
         ("term", 2, "hash: the node tells"),
-        ("transactions", [], "count: 0, not 2"),
+        ("transactions", [], "count: 0 transactions, not 2"),
         ("transaction_count", 1 << 64, "encoding: "),
         ("signature", "00", "encoding: "),
         ("previous_hash", "00", "encoding: "),
@@ -461,9 +461,9 @@ def test_a_node_that_tells_another_block_is_found(ledger, field, value, what):
 @pytest.mark.parametrize(
     ("field", "value", "what"),
     [
-        ("payload", {"amount": 1}, "transactions_root: not the root over the transactions"),
-        ("user_id", "eve", "transactions_root: not the root over the transactions"),
-        ("kind", "gift", "transactions_root: not the root over the transactions"),
+        ("payload", {"amount": 1}, "transactions_root: does not match the transactions"),
+        ("user_id", "eve", "transactions_root: does not match the transactions"),
+        ("kind", "gift", "transactions_root: does not match the transactions"),
         ("id", "7", "encoding: "),
     ],
 )

@@ -142,7 +142,7 @@ def test_a_change_among_other_transactions_is_found(society, position):
     other = society.forged_bytes(1, user_id="alice")
     raws = [other, society.change_bytes(ChangeKind.ADD, 5)]
     society.seal(raws if position else raws[::-1], by=4, term=2)
-    expected = "membership: a change stands in a block of its own"
+    expected = "membership: a membership change must be the only transaction in its block"
     assert Finding(7, expected) == finding(society)
 
 
@@ -150,7 +150,7 @@ def test_a_change_for_somebody_else_than_the_cluster_is_found(society):
     """Alone in its block, but a user's."""
     society.seal([society.forged_bytes({}, user_id="alice")], by=4, term=2)
     found = finding(society)
-    assert found.what == "membership: a change stands in a block of its own"
+    assert found.what == "membership: a membership change must be the only transaction in its block"
 
 
 @pytest.mark.parametrize(

@@ -510,7 +510,7 @@ async def test_it_goes_on_where_its_host_cannot_be_a_name(chain):
     async with running(checkpointer) as [task]:
         await until(lambda: checkpointer.errors > 2 or task.done())
         assert not task.done()
-    assert "is no name" in (checkpointer.last_error or "")
+    assert "host name is invalid" in (checkpointer.last_error or "")
 
 
 @pytest.mark.parametrize("dsn", ["host=h password=it's Q7Z9", "postgresql://u:a@Q7Z9/b@h/d"])

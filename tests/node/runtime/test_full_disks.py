@@ -286,7 +286,9 @@ async def test_without_room_for_an_empty_index_a_node_says_so(tmp_path, disks):
         await submit(node, 1)
     remove_index(config.index_dir)
     Ballast(disks[0]).fill(but_bytes=0)
-    with pytest.raises(IndexDiskFailedError, match="index: 0 bytes are free, ") as e:
+    with pytest.raises(
+        IndexDiskFailedError, match="index: not enough space: 0 bytes are free, "
+    ) as e:
         await Node(config).start()
     assert ExitCode.DISK_FAILED is exit_code_of(e.value)
     assert not prepare_restart(config, e.value)

@@ -268,10 +268,10 @@ def check(folder, chain, blocks):
 @pytest.mark.parametrize(
     ("table", "place", "said"),
     [
-        ("ids", Place(0, 0), "an id of block {0} is not where it should be"),
-        ("ids", None, "an id of block {0} is not where it should be"),
-        ("users", Place(1, 1), "a row of 'ada' for block {0} is not right"),
-        ("users", None, "a row of 'ada' for block {0} is not right"),
+        ("ids", Place(0, 0), "a transaction id in block {0} is missing or wrong"),
+        ("ids", None, "a transaction id in block {0} is missing or wrong"),
+        ("users", Place(1, 1), "user 'ada' in block {0} is missing or wrong"),
+        ("users", None, "user 'ada' in block {0} is missing or wrong"),
     ],
 )
 def test_every_row_of_the_index_is_checked(tmp_path, table, place, said):
@@ -301,7 +301,7 @@ def test_the_tables_of_pieces_are_checked(tmp_path, change):
     edit(tmp_path / "index", "stretches", key_of(1), change)
     with (
         closing(opened()) as index,
-        pytest.raises(IndexMistakenError, match="pieces of block 1"),
+        pytest.raises(IndexMistakenError, match="offset table of block 1"),
     ):
         index.check([author.genesis, block])
 
