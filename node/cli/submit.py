@@ -336,7 +336,8 @@ def _preview_json(contents: Contents, nodes: Nodes, request: ImportRequest, repo
             if entry.id_bytes not in found:
                 preview.add(entry.line, entry.as_new())
         counts = f"{preview.count:,} new, {contents.count - preview.count:,} known"
-        report.show_preview(preview, counts if is_reachable else unchecked(preview.count))
+        is_compared = is_reachable and error is None
+        report.show_preview(preview, counts if is_compared else unchecked(contents.count, error))
     if error is not None:
         raise error
     if not nodes.as_json:

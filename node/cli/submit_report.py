@@ -122,6 +122,7 @@ def try_ledger(
     return True, None
 
 
-def unchecked(count: int) -> str:
+def unchecked(count: int, error: CommandError | None) -> str:
     """Return the counts of a preview that could not be compared with the ledger."""
-    return f"{counted(count, 'transaction')}, not compared with the ledger (no node is reachable)"
+    cause = " (no node is reachable)" if error is None else ""
+    return f"{counted(count, 'transaction')}, not compared with the ledger{cause}"

@@ -38,6 +38,7 @@ class TableImport:
         self._request = request
         self._report = report
         self._copy = 0
+        self._is_compared = False
         with reading(report.file), progress_bar("read", total=None) as move:
             faults = list(islice(self.staging.load(_counting(table, move)), SHOWN_FAULTS + 1))
         if faults:
@@ -58,7 +59,7 @@ class TableImport:
         may_read = "read" in rights.may
         matches = await match_rows(ledger, self._table, self.staging, may_read=may_read)
         await self._choose_copy(ledger, matches)
-        self.matches = matches
+        self.matches, self._is_compared = matches, True
         self._resolve()
         if not may_read and self.new_count and self.staging.derived_count:
             warn(
@@ -70,6 +71,8 @@ class TableImport:
         """Show what the import would record. Raises the error that the import would end with."""
         is_reachable, error = try_ledger(nodes, self.compare)
         if nodes.as_json:
+            if not is_reachable:
+                warn("no node is reachable, so the output can include rows that are recorded")
             for entry in self._new_entries() if error is None else ():
                 write_json(entry.as_new())
         else:
@@ -77,9 +80,7 @@ class TableImport:
             for entry in self._new_entries():
                 preview.add(entry.line, entry.as_new())
             print_fields((f"{role}:", column) for role, column in self._table.describe())
-            counts = f"{self.new_count:,} new, {len(self.matches.known):,} known"
-            counts = counts if is_reachable else unchecked(self.new_count)
-            self._report.show_preview(preview, f"{counts}, {len(self.staging.skipped):,} skipped")
+            self._report.show_preview(preview, self._counts(error))
         if error is not None:
             raise error
         if not nodes.as_json:
@@ -125,6 +126,16 @@ class TableImport:
             yield batch, False
         for batch in batches(entries):
             yield batch, True
+
+    def _counts(self, error: CommandError | None) -> str:
+        matches = self.matches
+        counts = f"{self.new_count:,} new, {len(matches.known):,} known"
+        if not self._is_compared:
+            counts = unchecked(self.new_count, error)
+        elif error is not None:
+            undecided = len(matches.similar) + len(matches.conflicts)
+            counts = counts.replace(" new", f" new ({undecided:,} of them in doubt)")
+        return f"{counts}, {len(self.staging.skipped):,} skipped"
 
     def _new_entries(self) -> Iterator[Entry]:
         known = self.matches.known

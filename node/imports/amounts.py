@@ -61,6 +61,7 @@ _PLAIN: Final = str.maketrans(
     | dict.fromkeys("\u2212\u2013", "-")
     | dict.fromkeys("\u200e\u200f", "")
     | {"\u2019": "'"}
+    | {chr(code + 0xFEE0): chr(code) for code in range(ord("!"), ord("~"))}  # fullwidth forms
 )
 _NUMBER: Final = re.compile(r"[0-9](?:[0-9.,' ]*[0-9])?(?:[.,]-{0,2})?|(?<!\w)[.,][0-9]+")
 _AFFIX: Final = re.compile(r"[-+()]|[^-+()\s]+")
@@ -156,7 +157,7 @@ def magnitude(cell: str, written: WrittenAmount, column_mark: DecimalMark | None
 
 def currency_code(text: str) -> str | None:
     """Return the ISO 4217 code for a code in any letter case, or for an unambiguous symbol."""
-    name = text.strip().upper()
+    name = text.translate(_PLAIN).strip().upper()
     return name if name in DECIMALS else _SYMBOLS.get(name.removesuffix("."))
 
 

@@ -6,6 +6,7 @@ amount, the sign, the currency or the date, the importer stops and names the opt
 
 from __future__ import annotations
 
+import re
 import shlex
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +27,9 @@ AMOUNT_ROLES: Final = ("amount", "debit", "credit")
 _CONSTANT_ROLES: Final = frozenset({"user", "kind", "amount", "currency", "memo", "reference"})
 _REQUIRED_ROLES: Final = ("user", "kind")
 _SHOWN_COLUMNS: Final = 20
+_WEAK_DATE_NAMES: Final = frozenset({"data", "day", "created", "timestamp", "buchung"})
+"""Names that also occur on columns without dates."""
+_MINOR_UNITS: Final = re.compile(r"(?<![a-z])(cents|pence|minor)(?![a-z])", re.IGNORECASE)
 _SIGN_WORDS: Final = DEBIT_WORDS | CREDIT_WORDS
 
 
@@ -58,6 +62,11 @@ class Columns:
             "balance", [at for at in self._named("balance") if self._has(at, split_amount)]
         )
         self._find_amount()
+        if _MINOR_UNITS.search(self.name("amount")):
+            raise TableError(
+                f"column {self.name('amount')!r} counts minor units, but an amount must be in the "
+                f"main unit, such as 19.99. Convert the column, or pass `--amount {NO_COLUMN}`."
+            )
         self._find_date()
         self._find_sign()
         self._find_currency()
@@ -106,8 +115,8 @@ class Columns:
         if options.amount is not None:
             return
         amounts, debits, credits_ = (self._named(role) for role in AMOUNT_ROLES)
-        is_pair = len(debits) == len(credits_) == 1 and any(
-            self._has(at, split_amount) for at in (*debits, *credits_)
+        is_pair = len(debits) == len(credits_) == 1 and (
+            not self._sample or any(self._has(at, split_amount) for at in (*debits, *credits_))
         )
         if is_pair and not amounts:
             self.roles.update(debit=debits[0], credit=credits_[0])
@@ -124,11 +133,10 @@ class Columns:
         if self._options.dates == "as-written":
             self.roles.pop("date", None)
             return
-        dated = [at for at in self._named("date") if any(map(split_date, self._cells(at)))]
-        # Names such as "Data" and "Day" also occur on columns that contain no dates.
-        self._assign(
-            "date", dated or [at for at in self._named("date") if fold(self.names[at]) == "date"]
-        )
+        named = self._named("date")
+        dated = [at for at in named if any(map(split_date, self._cells(at)))]
+        certain = [at for at in named if fold(self.names[at]) not in _WEAK_DATE_NAMES]
+        self._assign("date", dated or certain)
         if self.has_amount or self._questions:
             self._ask("date", [at for at in self._unassigned() if self._has(at, _is_date)])
 
@@ -168,6 +176,7 @@ class Columns:
         else:
             complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]
             self._ask("currency", [*named, *(coded if named else complete)])
+            self._assign("currency", self._named("currency"))  # It may be filled further down.
 
     def _assign(self, role: str, candidates: list[int]) -> None:
         if candidates and getattr(self._options, role) is None:

@@ -20,7 +20,7 @@ Text = tuple[int, bytes | str]
 
 _BOM: Final = b"\xef\xbb\xbf"
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
-_MAX_VALUE_CHARACTERS: Final = 64 << 20
+_MAX_VALUE_CHARACTERS: Final = 60_000_000
 """The longest value: the whole history of a user is one."""
 
 
@@ -132,6 +132,8 @@ class _Values:
             except json.JSONDecodeError as error:
                 if self._read_on():
                     continue  # it may only have been cut off here
+                if len(self._text) > _MAX_VALUE_CHARACTERS:
+                    return line, f"a JSON value exceeds {_MAX_VALUE_CHARACTERS:,} characters"
                 at_fault = line + self._text.count("\n", self._at, error.pos)
                 return at_fault, f"is not JSON: {error.msg}"
             except RecursionError:

@@ -1,8 +1,8 @@
 """Validates the records of a table as transactions, derives their ids, and keeps them on disk.
 
 The id of a row is derived from its user, its normalized values, its occurrence among the equal rows
-of the file, and `--source`. It does not depend on the other rows, on the column names or on the
-file format, so the row has the same id in an overlapping download and in a re-saved file.
+of the file, and `--source`. It does not depend on the other rows, on the names and order of the
+columns, or on the file format. An overlapping download and a re-saved file yield the same id.
 
 Changing `normalized` or `_digest` changes ids, and rows that are already recorded would look new.
 """
@@ -144,7 +144,9 @@ def normalized(cell: str) -> str:
     are interchangeable here, because only the date column has a known order.
     """
     text = " ".join(normalize("NFC", cell).casefold().split())
-    if (amount := split_amount(text)) is not None and not amount.symbol:
+    amount = split_amount(text)
+    # A spreadsheet turns `$` into a number format. Letters can be part of a reference, as in `R1`.
+    if amount is not None and not (amount.symbol and any(map(str.isalpha, text))):
         try:
             value = magnitude(text, amount, amount.mark or "point")
         except CellError:
@@ -178,6 +180,6 @@ def _clock(text: str) -> str:
 
 def _digest(record: Record, source: str | None) -> bytes:
     amount = record.amount and (number_text(record.amount.value), record.amount.currency)
-    cells = [value for cell in record.cells if (value := normalized(str(cell)))]
+    cells = sorted(value for cell in record.cells if (value := normalized(str(cell))))
     identity = (record.user, source, record.day, amount, cells)
     return hashlib.sha256(msgspec.msgpack.encode(identity)).digest()[:16]

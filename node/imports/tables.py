@@ -219,9 +219,12 @@ class Table:
         amounts = "".join(cell for _, cell in self._money.amount_cells(cells))
         lacks_amount = not any(map(str.isdigit, amounts))
         lacks_user = not self.columns.value("user", cells).strip()
-        if self.is_dated and self._label(cells, BALANCE_LABEL):
+        # If the label is the row's kind, the author may mean it as a transaction.
+        label = self._label(cells, BALANCE_LABEL)
+        if self.is_dated and label not in {None, self.columns.value("kind", cells).strip()}:
             return "a balance"
-        if (lacks_date or lacks_amount or lacks_user) and self._label(cells, TOTAL_LABEL):
+        label = label or self._label(cells, TOTAL_LABEL)
+        if label and (lacks_date or lacks_amount or lacks_user):
             # A mistyped date does not turn a payment to a company named Total into a sum.
             return None if lacks_date and any(map(str.isdigit, day)) else "a total"
         is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])

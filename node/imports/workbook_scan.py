@@ -31,9 +31,12 @@ _SMALL_BYTES: Final = 4 << 20
 _READ_BYTES: Final = 1 << 20
 _ADDRESS: Final = re.compile(r"([A-Za-z]{1,7})([0-9]{1,10})")
 _ERROR: Final = "the cell contains an error"
-_UNCALCULATED: Final = "the formula has no result. Open the file in a spreadsheet and save it"
+_UNCALCULATED: Final = (
+    "the formula has no result. Open the file in a spreadsheet and save it as .xlsx"
+)
 
-_BOUNDSHEET, _BOOLERR, _FORMULA = 0x85, 0x205, 0x06
+_BOUNDSHEET, _BOOLERR, _FORMULA, _RECALCID = 0x85, 0x205, 0x06, 0x1C1
+_ERROR_RESULT, _BLANK_RESULT = b"\x02\xff\xff", b"\x03\xff\xff"
 _CELL_RECORDS: Final = frozenset({_FORMULA, _BOOLERR, 0xBD, 0xD6, 0xFD, 0x203, 0x204, 0x27E})
 _END_OF_CHAIN: Final = 0xFFFFFFFA
 """This and higher numbers are not sectors."""
@@ -236,6 +239,8 @@ def _scan_xls(stream: bytes) -> list[SheetScan]:
     starts: dict[int, SheetScan] = {}
     sheet = SheetScan()
     at = 0
+    blank_formulas = []
+    is_calculated = False
     with suppress(struct.error):  # The stream ends with padding.
         while True:
             sheet = starts.get(at, sheet)
@@ -246,8 +251,14 @@ def _scan_xls(stream: bytes) -> list[SheetScan]:
                 starts[int.from_bytes(record[:4], "little")] = SheetScan()
             elif kind in _CELL_RECORDS:
                 row, column = struct.unpack_from("<HH", record)
-                is_error = (kind == _BOOLERR and record[7]) or (
-                    kind == _FORMULA and record[6:7] + record[12:14] == b"\x02\xff\xff"
-                )
+                result = record[6:7] + record[12:14] if kind == _FORMULA else None
+                is_error = result == _ERROR_RESULT or (kind == _BOOLERR and record[7])
                 sheet.add(row + 1, column, _ERROR if is_error else None)
+                if result == _BLANK_RESULT:
+                    blank_formulas.append((sheet, row + 1, column))
+                is_calculated |= result not in {None, _BLANK_RESULT}
+            is_calculated |= kind == _RECALCID
+    # A library that cannot calculate writes a blank result for every formula.
+    for owner, row, column in () if is_calculated else blank_formulas:
+        owner.add(row, column, _UNCALCULATED)
     return list(starts.values())

@@ -87,7 +87,10 @@ def test_file_saved_by_a_spreadsheet_adds_nothing(node, load, tmp_path):
     rows = [["Date", "Text", "Amount", "Fee", "Valid"]]
     rows.append([date(2026, 1, 25), "Tea", -10.5, 0, date(2026, 1, 26)])
     workbook = write_workbook(tmp_path / "same.xlsx", {"s": rows})
-    for same in (workbook, "Datum;Text;Betrag;Gebühr;Gültig\n25.01.2026;Tea;-10,5;0;26.01.2026\n"):
+    for same in (
+        workbook,
+        "Datum;Betrag;Gebühr;Text;Gültig\n25.01.2026;-10,5;0 €;Tea;26.01.2026\n",
+    ):
         assert "is already recorded" in load(same).error
     assert ["Tea"] == recorded(node)
 
@@ -97,6 +100,21 @@ def test_equal_rows_are_counted(node, load):
     assert 0 == load(days(1, 1)).code
     assert "1 recorded in block 2, 2 known\n" == load(days(1, 1, 1)).stdout
     assert shops(1, 1, 1) == recorded(node)
+
+
+def test_known_rows_are_skipped_over_the_client_port(node, tmp_path):
+    with serving(node, by_ports=True) as (url,):
+        for numbers in ((1, 2), (2, 3)):
+            (tmp_path / "file").write_text(days(*numbers))
+            assert 0 == run("submit", "--file", tmp_path / "file", *BANK, "--node", url).code
+    assert shops(1, 2, 3) == recorded(node)
+
+
+def test_row_ids_never_change(load):
+    """Other ids would make every recorded row look new to a token that may not read."""
+    text = "Date,Text,Amount,Currency,Valid,Fee\n2026-01-25 9:05,Café,-10.50,EUR,26.01.2026,0.50\n"
+    preview = load(text, "--dry-run", "--json", "--source", "s")
+    assert "42e38b04-6790-81b2-86ba-4c96225394d2" == preview.document["id"]
 
 
 def test_json_results_cover_known_rows_in_file_order(load):

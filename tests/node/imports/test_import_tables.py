@@ -3,6 +3,7 @@
 import zipfile
 from datetime import date
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 
@@ -62,6 +63,7 @@ def money(payloads):
         ("Rs. 12,34,567.00", "1234567.00"),
         ("1.250.000", "1250000"),
         ("0.125", "0.125"),
+        ("\uff0d\uff14\uff0e\uff15", "-4.5"),
         ("123456789012345678901234567890.12", "123456789012345678901234567890.12"),
     ],
 )
@@ -206,6 +208,16 @@ def test_invalid_table_is_refused_with_its_row_number(text, words, dry_run):
     assert (ExitCode.INPUT, True) == (result.code, words in result.error), result.error
 
 
+def test_minor_units_are_not_read_as_main_units(dry_run):
+    result = dry_run("Date,amount_cents\n2026-03-01,1999\n", "--amount", "amount_cents")
+    assert "counts minor units" in result.error
+
+
+def test_currency_column_that_starts_empty_is_read(payloads):
+    text = "Amount,Currency\n" + "1,\n" * 1_200 + "2,SEK\n"
+    assert "2 SEK" == money(payloads(text)[-1:])
+
+
 def test_sign_values_can_be_listed(payloads):
     text = "Amount,Type\n5,Sale\n6,Fee\n"
     assert "5, -6" == money(payloads(text, "--sign", "Type", "--debit-values", "fee,payout"))
@@ -327,6 +339,13 @@ def test_calculated_formula_is_its_value(payloads, tmp_path):
 def test_workbook_above_a_limit_is_refused_before_it_is_loaded(xml, words, dry_run, tmp_path):
     file = write_workbook(tmp_path / "a.xlsx", {"s": [["Text", "Amount"], ["a", "HERE"]]})
     assert words in dry_run(with_cell(file, xml)).error
+
+
+def test_unusable_cells_in_an_old_excel_file_are_faults(dry_run):
+    """The made-up file has #DIV/0! in B3, and only an uncalculated formula in row 4."""
+    error, formula = dry_run(Path(__file__).parent / "unusable_cells.xls").stdout.splitlines()
+    assert "row 3: VAT: the cell contains an error" == error
+    assert formula.startswith("row 4: Amount: the formula has no result")
 
 
 def test_error_cell_in_an_open_document_is_a_fault(dry_run, tmp_path):
