@@ -1,9 +1,6 @@
-"""Many nodes: the supervisor of a local cluster, its embedded PostgreSQL, and what breaks them.
+"""Tools for whole clusters: supervisor, setup, fault injection, simulation and benchmarks."""
 
-Stands on `node` and everything below it; nothing but `tools` imports it.
-"""
-
-if "." not in __name__:  # imported by the name that it had before 0.2, in a checkout
+if "." not in __name__:  # imported from a checkout under its pre-0.2 name
     from bitnexus.old_names import adopt
 
     adopt(__name__)

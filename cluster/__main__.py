@@ -1,7 +1,7 @@
-"""`bitnexus`, also as `python -m bitnexus.cluster`.
+"""Entry point of `bitnexus` and `python -m bitnexus.cluster`.
 
-Apart from the command line itself, so that a Ctrl-C while that is imported ends the process as it
-ends any other program, and not with a traceback.
+This module is separate from the CLI so that Ctrl-C during the CLI's imports ends the process
+without a traceback.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ import sys
 
 
 def main() -> None:
-    is_heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    if is_heard:  # it is not in the background of a script
+    handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if handles_sigint:  # a background job of a script ignores SIGINT
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from bitnexus.node.cli.app import app
     from bitnexus.node.cli.group import called_alone
 
     run = called_alone(app, sys.argv[1:])
-    if run is None:  # it is a command for many nodes, the help, or a mistake
+    if run is None:  # a cluster command, --help or a usage error
         from bitnexus.cluster.cli.app import app as whole
 
         run = called_alone(whole, sys.argv[1:]) or whole
-    if is_heard:
+    if handles_sigint:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     run(prog_name="bitnexus")
 

@@ -1,4 +1,4 @@
-"""The one error of the supervisor: a line for a person and an exit code for a script."""
+"""The exception that the local cluster supervisor raises."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ from bitnexus.node.cli.errors import CommandError, ExitCode
 
 
 class ClusterError(CommandError):
-    """A local cluster cannot be started. `details` are further lines, such as the end of a log."""
+    """A local cluster failed to start. `details` holds extra lines, such as the tail of a log."""
 
     def __init__(self, message: str, code: ExitCode, *, details: tuple[str, ...] = ()) -> None:
-        """Say in `message`, one line, what is wrong and what to do about it."""
         super().__init__(message, code)
         self.code = code
         self.details = details

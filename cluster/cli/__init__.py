@@ -1,1 +1,1 @@
-"""The command `bitnexus`: what is done with many nodes."""
+"""The `bitnexus` commands that work on whole clusters."""

@@ -1,7 +1,4 @@
-"""The command `bitnexus`: what one node's command line has, and what is done with many nodes.
-
-Relies on `node.cli.app` for what speaks to one node.
-"""
+"""The complete `bitnexus` command: adds the cluster commands to those of `node.cli.app`."""
 
 from __future__ import annotations
 
@@ -32,10 +29,10 @@ app.add_typer(cluster_app, name="cluster", rich_help_panel="A node of your own")
 @app.command(rich_help_panel="A local cluster")
 @with_options()
 def up(*, options: UpOptions) -> None:
-    """Start a local cluster with PostgreSQL checkpoints, and keep it running until Ctrl-C.
+    """Start a local cluster with PostgreSQL checkpoints and run it until Ctrl-C.
 
-    The same command on the same folder resumes the same chain. A node that dies is started again.
-    The number of nodes and their addresses are fixed when the folder is made.
+    Running it again with the same data directory resumes the same chain. A node that exits is
+    restarted. The number of nodes and their addresses are fixed when the directory is created.
     """
     from bitnexus.cluster.local.folder import Shape
     from bitnexus.cluster.local.supervisor import ClusterOptions
@@ -56,12 +53,12 @@ def up(*, options: UpOptions) -> None:
 @app.command(rich_help_panel="A local cluster")
 @with_options()
 def simulate(*, options: SimulateOptions) -> None:
-    """Try to break whole clusters in virtual time: seeded faults, every event checked.
+    """Simulate clusters in virtual time with seeded faults, checking invariants after each event.
 
-    The same seed gives the same run. Exit code 1 where a rule was broken: the first failing seed is
-    made small, its trace is written for a person to read, and the command is shown that gives the
-    small run again. KIND is a fault's name in the summary. A scenario says how many nodes, clients
-    and minutes there are, and when which fault strikes; faults of a profile may come on top.
+    The same seed produces the same run. If a run violates an invariant, the command minimizes the
+    first failing run, writes its trace, prints a replay command and exits with code 1. KIND is a
+    fault name as shown in the summary. A scenario sets the nodes, clients, duration and fault
+    schedule. --profile can add random faults to it.
     """
     from bitnexus.cluster.cli.simulate import run_simulate
 
@@ -70,13 +67,13 @@ def simulate(*, options: SimulateOptions) -> None:
 
 @app.command(rich_help_panel="A local cluster")
 def completion(
-    shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The shell.")],
+    shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The target shell.")],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Write a script that completes commands and options, for the start-up file of a shell.
+    """Print a shell completion script, to be loaded from the shell's startup file.
 
-    The script holds all of them, and starts nothing when a key is pressed.
+    The script lists all commands and options, so completing a word does not start a process.
     """
     from bitnexus.cluster.cli.completion import completion_script
     from bitnexus.node.cli.output import write_json
@@ -93,11 +90,11 @@ def main() -> None:
 
 
 def _run(options: ClusterOptions, *, as_json: bool) -> ExitCode:
-    from bitnexus.cluster.cli.up import Voice, run_up
+    from bitnexus.cluster.cli.up import Reporter, run_up
     from bitnexus.cluster.errors import ClusterError
 
     try:
-        return asyncio.run(run_up(options, Voice(sys.stdout, as_json=as_json)))
+        return asyncio.run(run_up(options, Reporter(sys.stdout, as_json=as_json)))
     except ClusterError as error:
         for line in error.details:
             typer.echo(line, err=True)
@@ -105,7 +102,7 @@ def _run(options: ClusterOptions, *, as_json: bool) -> ExitCode:
 
 
 def _checked_postgres(value: str) -> str:
-    """One of the two words, or a connection string that libpq can read."""
+    """Return `value` if it is `embedded`, `none` or a valid libpq connection string."""
     from bitnexus.storage.postgres.connection import (
         ConnectionStringError,
         parameters_of,
@@ -117,7 +114,7 @@ def _checked_postgres(value: str) -> str:
         parameters_of(value)
     except ConnectionStringError as error:
         raise CommandError(
-            f"--postgres is embedded, none or a connection string: {error}", ExitCode.USAGE
+            f"--postgres must be embedded, none or a connection string: {error}", ExitCode.USAGE
         ) from error
     return value
 

@@ -1,7 +1,6 @@
-"""`bitnexus bench`: measures this ledger and the machine it runs on, and shows and compares runs.
+"""`bitnexus bench`: run benchmarks, and show and compare their results.
 
-The work is in `cluster.bench`, imported only when it is wanted, so that the command line starts
-quickly. Results go to stdout, what is being measured to stderr.
+`cluster.bench` is imported lazily to keep startup fast. Results go to stdout, progress to stderr.
 """
 
 from __future__ import annotations
@@ -27,29 +26,30 @@ bench_app = typer.Typer(cls=OneLineGroup, invoke_without_command=True)
 
 SecondsOption = Annotated[
     float | None,
-    typer.Option(min=1, max=3600, metavar="S", help="Length of each load. (default: 5)"),
+    typer.Option(min=1, max=3600, metavar="S", help="Duration of each round. (default: 5)"),
 ]
 RoundsOption = Annotated[
     int | None,
-    typer.Option(min=1, max=99, metavar="N", help="Loads of which the median counts. (default: 3)"),
+    typer.Option(min=1, max=99, metavar="N", help="Rounds to take the median of. (default: 3)"),
 ]
 OnlyOption = Annotated[
     list[Workload] | None,
     typer.Option(
         metavar="NAME",
-        help="A workload to measure, as the table calls it; may be given many times.",
+        help="Run only this workload, named as in the results table. Repeatable.",
     ),
 ]
 QuickOption = Annotated[
     bool,
-    typer.Option("--quick", help="One short round of little: to see that everything runs."),
+    typer.Option("--quick", help="Run one short, small round as a smoke test."),
 ]
 OutputOption = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", dir_okay=False, help="Keep the results as JSON, to compare."),
+    typer.Option(metavar="FILE", dir_okay=False, help="Save the results to this JSON file."),
 ]
 PicturesOption = Annotated[
-    Path | None, typer.Option(metavar="DIR", file_okay=False, help="Draw them as SVG in there.")
+    Path | None,
+    typer.Option(metavar="DIR", file_okay=False, help="Write SVG charts to this directory."),
 ]
 
 
@@ -65,11 +65,11 @@ def bench(
     pictures: PicturesOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Measure this ledger on this machine, and the machine's own limits in the same run.
+    """Benchmark the ledger, and measure this machine's limits in the same run.
 
-    Starts clusters of its own in a temporary folder: TMPDIR says on which disk. Takes about ten
-    minutes; what it cannot run, it says. Figures of different runs or machines are not comparable
-    as such: keep them with --output, and see the ratios with `bitnexus bench compare`.
+    Starts its own clusters in a temporary directory. Set TMPDIR to choose the disk. Takes about ten
+    minutes and reports any workload that it skips. Absolute results vary between runs and machines.
+    Save them with --output and compare them with `bitnexus bench compare`.
     """
     if context.invoked_subcommand is not None:
         return
@@ -81,12 +81,12 @@ def bench(
 
 @bench_app.command()
 def show(
-    file: Annotated[Path, typer.Argument(metavar="RESULT", help="A file of --output.")],
+    file: Annotated[Path, typer.Argument(metavar="RESULT", help="A file saved with --output.")],
     *,
     pictures: PicturesOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the results in a file as they were shown when they were measured, growth as well."""
+    """Show saved results of `bitnexus bench` or `bitnexus bench growth`."""
     from bitnexus.cluster.bench.figures import read_any
 
     with _reading():
@@ -96,12 +96,16 @@ def show(
 
 @bench_app.command("compare")
 def compare_command(
-    before: Annotated[Path, typer.Argument(metavar="BEFORE", help="A file of --output.")],
-    after: Annotated[Path, typer.Argument(metavar="AFTER", help="Another, measured later.")],
+    before: Annotated[
+        Path, typer.Argument(metavar="BEFORE", help="Baseline results, saved with --output.")
+    ],
+    after: Annotated[
+        Path, typer.Argument(metavar="AFTER", help="Results to compare with the baseline.")
+    ],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Show how many times better or worse each figure has become from one file to another."""
+    """Compare two result files and show the factor by which each measurement changed."""
     from bitnexus.cluster.bench.figures import read_result
     from bitnexus.cluster.bench.ratios import compare
     from bitnexus.cluster.bench.report import comparison_rows, print_comparison
@@ -120,17 +124,22 @@ def growth(
     *,
     transactions: Annotated[
         int,
-        typer.Option(min=1_000, max=1_000_000_000, metavar="N", help="How many, in thousands."),
+        typer.Option(
+            min=1_000,
+            max=1_000_000_000,
+            metavar="N",
+            help="Number of transactions, a multiple of 1000.",
+        ),
     ] = 10_000_000,
     time_ordered: Annotated[
-        bool, typer.Option("--time-ordered", help="Ids as UUIDv7, in place of random ones.")
+        bool, typer.Option("--time-ordered", help="Use UUIDv7 ids instead of random ids.")
     ] = False,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Measure one ledger of three nodes while it grows: what becomes slower, larger, longer.
+    """Measure how the speed and resource use of a three-node cluster change as its chain grows.
 
-    Ten million transactions take some ten minutes and six gigabytes in TMPDIR.
+    Ten million transactions take about ten minutes and 6 GB in TMPDIR.
     """
     import asyncio
     import tempfile
@@ -140,12 +149,14 @@ def growth(
     from bitnexus.cluster.bench.stage import BATCH
 
     if transactions % BATCH:
-        raise CommandError(f"{transactions} is no multiple of {BATCH}", ExitCode.USAGE)
+        raise CommandError(
+            f"--transactions: {transactions} is not a multiple of {BATCH}", ExitCode.USAGE
+        )
     try:
-        with tempfile.TemporaryDirectory(prefix="bitnexus-growth-") as folder:
+        with tempfile.TemporaryDirectory(prefix="bitnexus-growth-") as directory:
             found = asyncio.run(
                 measure_growth(
-                    Path(folder),
+                    Path(directory),
                     transactions,
                     time_ordered=time_ordered,
                     report=lambda line: typer.echo(line, err=True),
@@ -162,7 +173,7 @@ def _measure(plan: Plan) -> Result:
     from bitnexus.cluster.bench.run import measure
     from bitnexus.cluster.local.process import raise_file_limit
 
-    raise_file_limit()  # nodes inherit it, and take as many clients as it allows
+    raise_file_limit()  # nodes inherit the limit, which caps their client connections
     return asyncio.run(measure(plan, report=lambda line: typer.echo(line, err=True)))
 
 
@@ -179,7 +190,7 @@ def _reading() -> Iterator[None]:
 def _finish(
     result: Result | Growth, *, output: Path | None, pictures: Path | None, as_json: bool
 ) -> None:
-    """Show, keep and draw; raises CommandError where a file cannot be written."""
+    """Print the results, then write the JSON file and the charts if requested."""
     from bitnexus.cluster.bench.figures import BenchError, Growth, write_result
     from bitnexus.cluster.bench.report import print_growth, print_result, write_pictures
     from bitnexus.node.cli.output import write_json
@@ -197,4 +208,4 @@ def _finish(
     except BenchError as error:
         raise CommandError(str(error), ExitCode.FAILED) from error
     for path in drawn:
-        typer.echo(f"drawn: {path}", err=True)
+        typer.echo(f"wrote {path}", err=True)

@@ -1,7 +1,6 @@
-"""`bitnexus chaos`: breaks a cluster on purpose, checks what its clients saw, and reports it.
+"""`bitnexus chaos`: inject faults into a cluster, check the client history and write a report.
 
-The work is in `cluster.chaos`, imported only when it is wanted, so that the command line starts
-quickly.
+`cluster.chaos` is imported lazily to keep startup fast.
 """
 
 from __future__ import annotations
@@ -22,11 +21,14 @@ if TYPE_CHECKING:
 chaos_app = typer.Typer(
     cls=OneLineGroup,
     no_args_is_help=True,
-    help="Break a cluster on purpose, and check what its clients saw.",
+    help="Inject faults into a cluster and check the results that its clients received.",
 )
 
 HistoryArgument = Annotated[
-    Path, typer.Argument(metavar="HISTORY", dir_okay=False, help="A history that a run wrote.")
+    Path,
+    typer.Argument(
+        metavar="HISTORY", dir_okay=False, help="A history file written by `chaos run`."
+    ),
 ]
 
 
@@ -36,37 +38,39 @@ class ChaosOptions:
         str | None,
         typer.Argument(
             metavar="[SCENARIO]",
-            help="A TOML file, or a name from `scenarios`. (default: a mix of all faults)",
+            help="A TOML file, or a name from `chaos scenarios`. (default: a mix of all faults)",
         ),
     ] = None
     nodes: Annotated[
         int | None,
-        typer.Option(min=1, max=9, help="How many nodes. (default: as the scenario has it, 3)"),
+        typer.Option(min=1, max=9, help="Number of nodes. (default: from the scenario, or 3)"),
     ] = None
     seconds: Annotated[
         float | None,
         typer.Option(
-            min=1, metavar="S", help="Time under faults. (default: as the scenario has it, 60)"
+            min=1,
+            metavar="S",
+            help="How long to inject faults. (default: from the scenario, or 60)",
         ),
     ] = None
     seed: Annotated[
         int | None,
-        typer.Option(help="What faults are drawn from. (default: as the scenario has it)"),
+        typer.Option(help="Random seed for the faults. (default: from the scenario)"),
     ] = None
     network: Annotated[
         Literal["proxies", "netns"],
         typer.Option(
             metavar="KIND",
-            help="What is between the nodes: `proxies`, or `netns` for network namespaces and nft, "
-            "which takes root and knows no delays.",
+            help="How to inject network faults: `proxies`, or `netns` for network namespaces and "
+            "nftables. `netns` requires root and does not support delays.",
         ),
     ] = "proxies"
     join: Annotated[
         str | None,
         typer.Option(
             metavar="WHERE",
-            help="Work on a running cluster, named by the folder of `bitnexus up` or a node's URL. "
-            "(default: start one)",
+            help="Test a running cluster: the data directory of `bitnexus up`, or a node's URL. "
+            "(default: start a new cluster)",
         ),
     ] = None
     out: Annotated[
@@ -74,8 +78,8 @@ class ChaosOptions:
         typer.Option(
             metavar="DIR",
             file_okay=False,
-            help="Where history, report and data go; new. "
-            "(default: chaos-NAME-SEED, or the first free name after it)",
+            help="New or empty directory for the history, report and node data. "
+            "(default: chaos-NAME-SEED, numbered if that exists)",
         ),
     ] = None
     as_json: JsonOption = False
@@ -84,13 +88,14 @@ class ChaosOptions:
 @chaos_app.command()
 @with_options()
 def run(*, options: ChaosOptions) -> None:
-    """Start a cluster, break it under load, and say whether it kept its word.
+    """Start a cluster, inject faults under load, and check that its guarantees held.
 
-    A cluster that is joined goes on afterwards. By its folder, its processes are killed, paused and
-    restarted; by a URL only its leadership moves. Its network, disks and clocks are left alone.
+    With --join, the cluster keeps running afterwards. If you pass a directory, its processes are
+    killed, paused and restarted. If you pass a URL, only leadership is transferred. The network,
+    disks and clocks of a joined cluster are not touched.
 
-    The seed decides which faults come when; what real processes make of them differs each time.
-    Exit codes are those of `check`; 130 where Ctrl-C ended it.
+    The seed fixes the fault schedule, but the timing of real processes differs between runs. Exit
+    codes are the same as for `check`, or 130 after Ctrl-C.
     """
     from bitnexus.cluster.cli.chaos_run import run_chaos
 
@@ -106,9 +111,9 @@ ReportOption = Annotated[
 
 @chaos_app.command()
 def scenarios(*, as_json: JsonOption = False) -> None:
-    """List the scenarios that come along, each named after what happened to somebody.
+    """List the built-in scenarios, which are based on published incidents and studies.
 
-    `run` takes their names, and so does `bitnexus simulate --scenario`.
+    Pass a name to `bitnexus chaos run` or `bitnexus simulate --scenario`.
     """
     from bitnexus.cluster.chaos.scenario import library
     from bitnexus.node.cli.output import print_table, write_json
@@ -123,10 +128,10 @@ def scenarios(*, as_json: JsonOption = False) -> None:
 
 @chaos_app.command()
 def check(history: HistoryArgument, *, as_json: JsonOption = False) -> None:
-    """Say whether everything in a history can be true, and show the fewest lines that cannot.
+    """Check a history for consistency, and show a minimal counterexample for each violation.
 
-    Exit code 0: every rule was kept. 1: a rule was broken. 22: the file is no history, or is cut
-    off, so that not everything could be judged.
+    Exit codes: 0 if all checks pass, 1 if there is a violation, 22 if the file is not a history or
+    is truncated and could not be checked completely.
     """
     from bitnexus.cluster.chaos.words import print_verdict
     from bitnexus.node.cli.output import write_json
@@ -141,9 +146,9 @@ def check(history: HistoryArgument, *, as_json: JsonOption = False) -> None:
 
 @chaos_app.command()
 def report(history: HistoryArgument, *, output: ReportOption, as_json: JsonOption = False) -> None:
-    """Write what a history proves as one HTML file that needs no other.
+    """Check a history and write the results as a self-contained HTML report.
 
-    An older file of that name is replaced. Exit codes are those of `check`.
+    An existing file is overwritten. Exit codes are the same as for `check`.
     """
     from bitnexus.cluster.chaos.history import HistoryReader
     from bitnexus.cluster.chaos.report import write_report
@@ -160,7 +165,7 @@ def report(history: HistoryArgument, *, output: ReportOption, as_json: JsonOptio
         write_json({"sentence": verdict.sentence, "written": str(output)})
     else:
         say(verdict.sentence)
-        say(f"written: {output}")
+        say(f"wrote {output}")
     raise typer.Exit(_exit_code(verdict))
 
 

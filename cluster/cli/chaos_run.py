@@ -1,7 +1,6 @@
-"""What `bitnexus chaos run` does and says: the run, its picture, its verdict and its report.
+"""Implementation of `bitnexus chaos run`: live progress, verdict and report.
 
-The first Ctrl-C ends the run in order, the second kills what is left. Relies on `cluster.chaos` for
-the work.
+The first Ctrl-C stops the run gracefully. The second kills the remaining processes.
 """
 
 from __future__ import annotations
@@ -56,26 +55,26 @@ if TYPE_CHECKING:
     from bitnexus.cluster.cli.chaos import ChaosOptions
 
 REPORT_FILE: Final = "report.html"
-_PICTURE_S: Final = 0.25
+_REFRESH_S: Final = 0.25
 _LINE_S: Final = 5.0
 _OTHER_DESCRIPTORS: Final = 256
-"""Beside those of clients: links of nodes, the observer, files."""
+"""File descriptors needed for peer links, the observer and files, in addition to the clients'."""
 
 EVERYTHING: Final = Scenario(
     name="everything",
-    story="Every kind of fault, drawn by chance, while clients do every kind of work.",
+    story="All kinds of faults, chosen at random, while clients run all workloads.",
     duration_s=60.0,
     workload=[*DEFAULT_WORKLOADS, Workload(kind="hot"), Workload(kind="large", rate_per_s=2.0)],
     mix=Mix(gap_s=2.5),
 )
-"""What is run where no scenario is named."""
+"""The default scenario."""
 _LATE_S: Final = 1.0
-"""Without a commit for so long, the time since the last one is shown as trouble."""
+"""The time since the last commit is shown in red above this threshold."""
 _STYLES: Final = {"leader": "bold green", "candidate": "yellow"}
 
 
 def run_chaos(options: ChaosOptions) -> tuple[ExitCode, Verdict | None]:
-    """Run, judge and report; the exit code beside the verdict's own, and the verdict.
+    """Run the scenario, check it and write the report. Return the run's exit code and the verdict.
 
     Raises:
         CommandError: the scenario cannot be run, or the cluster did not start.
@@ -85,9 +84,13 @@ def run_chaos(options: ChaosOptions) -> tuple[ExitCode, Verdict | None]:
     network = Network(options.network)
     if network is Network.NETNS:
         netns.enter()
-    out = _folder(options.out, scenario)
+    out = _output_directory(options.out, scenario)
     run_options = RunOptions(
-        scenario=scenario, out=out, again=_again(options), join=options.join, network=network
+        scenario=scenario,
+        out=out,
+        again=_replay_command(options),
+        join=options.join,
+        network=network,
     )
     try:
         breaches, was_stopped = uvloop.run(_run(run_options, is_quiet=options.as_json))
@@ -96,16 +99,16 @@ def run_chaos(options: ChaosOptions) -> tuple[ExitCode, Verdict | None]:
         (out / REPORT_FILE).write_text(page, encoding="utf-8")
     except HistoryError as error:
         raise CommandError(str(error), ExitCode.FAILED) from error
-    _tell(verdict, breaches, out, as_json=options.as_json)
+    _print_result(verdict, breaches, out, as_json=options.as_json)
     return (ExitCode.INTERRUPTED if was_stopped else ExitCode.OK), verdict
 
 
 def _scenario(options: ChaosOptions) -> Scenario:
-    """The scenario, with what the command line has in place of its own."""
+    """Return the scenario with the command-line overrides applied."""
     if options.join is not None and options.nodes is not None:
-        raise CommandError("--nodes: a cluster that is joined has its own", ExitCode.USAGE)
+        raise CommandError("--nodes cannot be used with --join", ExitCode.USAGE)
     if options.join is not None and options.network != "proxies":
-        raise CommandError("--network: a cluster that is joined has its own", ExitCode.USAGE)
+        raise CommandError("--network cannot be used with --join", ExitCode.USAGE)
     given = {
         key: value
         for key, value in (
@@ -126,7 +129,7 @@ def _scenario(options: ChaosOptions) -> Scenario:
 
 
 def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
-    """The scenario as it can be run there; raises ValueError where it cannot."""
+    """Adapt the scenario to --join or --network. Raise ValueError if that is impossible."""
     if options.join is not None:
         scenario = msgspec.structs.replace(scenario, postgres=False)
         where = "to a cluster that was not started here"
@@ -138,9 +141,9 @@ def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
 
 
 def _raise_limit(scenario: Scenario) -> None:
-    """Let this process open as many files as it needs; raises CommandError where it may not.
+    """Increase the open-file limit for the scenario, or fail if the hard limit is too low.
 
-    A connection of a client takes three descriptors, with both sides of its proxy.
+    Each client connection takes three descriptors, counting both sides of its proxy.
     """
     connections = sum(
         each.clients * (BURST if each.kind == "bursts" else scenario.nodes)
@@ -149,16 +152,13 @@ def _raise_limit(scenario: Scenario) -> None:
     needed = _OTHER_DESCRIPTORS + 3 * connections
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     if most < needed:
-        detail = f"so many clients need {needed} open files, and this shell allows {most}"
-        raise CommandError(f"{detail}: see `ulimit -Hn`", ExitCode.CONFIG)
+        detail = f"the scenario's clients need {needed} open files, but the hard limit is {most}"
+        raise CommandError(f"{detail}. Raise it with `ulimit -Hn`", ExitCode.CONFIG)
     raise_file_limit(needed)
 
 
-def _folder(chosen: Path | None, scenario: Scenario) -> Path:
-    """Make the chosen folder, or the first of the scenario's name that is free.
-
-    Raises CommandError.
-    """
+def _output_directory(chosen: Path | None, scenario: Scenario) -> Path:
+    """Create the output directory: `chosen`, or the first unused name based on the scenario."""
     name = f"chaos-{scenario.name}-{scenario.seed}"
     names = chain([name], (f"{name}-{number}" for number in count(2)))
     out = chosen or next(path for path in map(Path, names) if not path.exists())
@@ -166,14 +166,14 @@ def _folder(chosen: Path | None, scenario: Scenario) -> Path:
         out.mkdir(parents=True, exist_ok=True)
         has_content = bool(names_in(out))
     except OSError as error:
-        detail = f"{out} cannot be used: {error.strerror}"
+        detail = f"cannot use the output directory {out}: {error.strerror}"
         raise CommandError(detail, ExitCode.FOLDER_UNWRITABLE) from error
     if has_content:
-        raise CommandError(f"{out} has content: choose another --out", ExitCode.ALREADY_THERE)
+        raise CommandError(f"{out} is not empty: choose another --out", ExitCode.ALREADY_THERE)
     return out
 
 
-def _again(options: ChaosOptions) -> str:
+def _replay_command(options: ChaosOptions) -> str:
     words = ["bitnexus", "chaos", "run"]
     if options.scenario is not None:
         words.append(shlex.quote(options.scenario))
@@ -190,7 +190,7 @@ def _again(options: ChaosOptions) -> str:
 
 
 async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...], bool]:
-    """Run under signals and a picture; what the harness saw, and whether a person ended it."""
+    """Run with signal handlers and live progress. Return the violations and whether interrupted."""
     run = Run(options)
 
     def on_signal(number: int) -> None:
@@ -214,15 +214,15 @@ async def _watch(run: Run, *, is_quiet: bool) -> None:
         return
     if not console.is_terminal:
         while True:
-            console.print(line(run), soft_wrap=True)
+            console.print(_status_line(run), soft_wrap=True)
             await asyncio.sleep(_LINE_S)
-    with Live(picture(run), console=console, auto_refresh=False) as live:
+    with Live(render_progress(run), console=console, auto_refresh=False) as live:
         while True:
-            live.update(picture(run), refresh=True)
-            await asyncio.sleep(_PICTURE_S)
+            live.update(render_progress(run), refresh=True)
+            await asyncio.sleep(_REFRESH_S)
 
 
-def _tell(verdict: Verdict, breaches: tuple[str, ...], out: Path, *, as_json: bool) -> None:
+def _print_result(verdict: Verdict, breaches: tuple[str, ...], out: Path, *, as_json: bool) -> None:
     if as_json:
         write_json({"verdict": verdict, "breaches": breaches, "out": str(out)})
         return
@@ -232,27 +232,27 @@ def _tell(verdict: Verdict, breaches: tuple[str, ...], out: Path, *, as_json: bo
     console.print(f"report:  {out / REPORT_FILE}", markup=False)
 
 
-def picture(run: Run) -> RenderableType:
-    """The run as it is now."""
+def render_progress(run: Run) -> RenderableType:
+    """Render the current state of the run for a terminal."""
     journal = run.journal
     title = Text.assemble((run.options.scenario.name, "bold"), f"  {run.stage}")
     if journal is None:
         return title
     total = run.options.scenario.duration_s + run.options.scenario.quiet_s
     bar = ProgressBar(total=total, completed=min(total, journal.now_us / 1_000_000), width=60)
-    end = Text()  # of the bar's line, which rich leaves open
+    end = Text()  # ends the progress bar's line, which rich leaves open
     return Group(title, bar, end, _nodes(run), _faults(run), _numbers(journal), *_news(journal))
 
 
-def line(run: Run) -> str:
-    """The same in one line."""
+def _status_line(run: Run) -> str:
+    """Format the current state of the run as one line."""
     journal = run.journal
     if journal is None:
         return f"{run.stage}"
     active = "" if run.nemesis is None else ", ".join(_active(run))
     return (
         f"{journal.now_us / 1_000_000:6.1f} s  {run.stage}, operations {journal.operations:,}, "
-        f"faults {journal.faults.total()}{f'; now {active}' if active else ''}"
+        f"faults {journal.faults.total()}{f'; active: {active}' if active else ''}"
     )
 
 
@@ -262,9 +262,9 @@ def _nodes(run: Run) -> Table:
     for name in run.site.names:
         seen = latest.get(name)
         if run.site.is_down(name):
-            state = Text("held by a fault", style="red")
+            state = Text("down (injected fault)", style="red")
         elif seen is None:
-            state = Text("no answer", style="yellow")
+            state = Text("no response", style="yellow")
         else:
             state = Text("up", style="green")
         cells = (
@@ -277,7 +277,7 @@ def _nodes(run: Run) -> Table:
 def _faults(run: Run) -> Text:
     active = list(_active(run))
     return Text.assemble(
-        "faults now  ", (", ".join(active) or "none", "red" if active else "green")
+        "active faults  ", (", ".join(active) or "none", "red" if active else "green")
     )
 
 
@@ -292,7 +292,7 @@ def _numbers(journal: Journal) -> Text:
     return Text.assemble(
         f"operations  {counts[Outcome.OK]:,} ok, {counts[Outcome.REFUSED]:,} refused, "
         f"{counts[Outcome.UNKNOWN]:,} unknown    faults {journal.faults.total()}"
-        f" ({journal.skipped.total()} left out)    last commit ",
+        f" ({journal.skipped.total()} skipped)    last commit ",
         (f"{since_s:.1f} s ago", "red" if since_s > _LATE_S else "green"),
     )
 

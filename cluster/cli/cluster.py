@@ -1,6 +1,6 @@
-"""`bitnexus cluster …`: the folders of a whole secured cluster, and its certificates.
+"""`bitnexus cluster`: generate the node directories and certificates of a secured cluster.
 
-The work is in `cluster.new`, imported only when a command runs.
+`cluster.new` is imported lazily to keep startup fast.
 """
 
 from __future__ import annotations
@@ -21,51 +21,55 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
 
 cluster_app = typer.Typer(
-    no_args_is_help=True, help="Set up a secured cluster on machines of your own."
+    no_args_is_help=True, help="Set up a secured cluster on your own machines."
 )
 
-FolderArgument = Annotated[
-    Path, typer.Argument(metavar="FOLDER", help="What `bitnexus cluster new` has made.")
+DirectoryArgument = Annotated[
+    Path,
+    typer.Argument(metavar="DIRECTORY", help="The directory created by `bitnexus cluster new`."),
 ]
 PeerPortOption = Annotated[
     str,
-    typer.Option(metavar="PORT", help="Where the nodes reach each other; or one port for each."),
+    typer.Option(
+        metavar="PORT", help="Port for traffic between nodes, or a list with one port per node."
+    ),
 ]
 HttpPortOption = Annotated[
-    str, typer.Option(metavar="PORT", help="Where clients reach the nodes; or one port for each.")
+    str,
+    typer.Option(metavar="PORT", help="HTTPS port for clients, or a list with one port per node."),
 ]
 PostgresOption = Annotated[
     str | None,
     typer.Option(
         metavar="DSN",
-        help="Where checkpoints go, as libpq connection string; or env:NAME or file:/PATH that "
-        "has it. (default: none are kept)",
+        help="libpq connection string of the PostgreSQL database for checkpoints. Use env:NAME or "
+        "file:/PATH to read it from a variable or file. (default: no checkpoints)",
         show_default=False,
     ),
 ]
 CaKeyOption = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", help="The key of an authority of your own (PEM)."),
+    typer.Option(metavar="FILE", help="Private key of your own certificate authority (PEM)."),
 ]
 TlsSanOption = Annotated[
     str | None,
     typer.Option(
         metavar="HOST,HOST,…",
-        help="Names and addresses that all certificates are for as well, such as a load "
-        "balancer's.",
+        help="Additional host names and IP addresses for every certificate, such as those of a "
+        "load balancer.",
     ),
 ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewCluster:
-    """What `bitnexus cluster new` is told."""
+    """Options of `bitnexus cluster new`."""
 
     name: Annotated[
-        str, typer.Argument(help="The cluster's name, and its folder's: 1 to 63 of a-z, 0-9 and -.")
+        str, typer.Argument(help="Cluster name: 1 to 63 characters from a-z, 0-9 and -.")
     ]
     nodes: Annotated[
-        str, typer.Option(metavar="HOST,HOST,…", help="The address of each node's machine.")
+        str, typer.Option(metavar="HOST,HOST,…", help="Host name or IP address of each node.")
     ]
     names: Annotated[
         str | None,
@@ -77,13 +81,14 @@ class NewCluster:
     ca_certificate: Annotated[
         Path | None,
         typer.Option(
-            metavar="FILE", help="Certificates are signed by this authority (PEM), with --ca-key."
+            metavar="FILE",
+            help="Sign the node certificates with this CA certificate (PEM). Requires --ca-key.",
         ),
     ] = None
     ca_key: CaKeyOption = None
     tls_san: TlsSanOption = None
     folder: Annotated[
-        Path | None, typer.Option(help="The folder to make. (default: the cluster's name)")
+        Path | None, typer.Option(help="The directory to create. (default: the cluster name)")
     ] = None
     as_json: JsonOption = False
 
@@ -91,10 +96,10 @@ class NewCluster:
 @cluster_app.command()
 @with_options()
 def new(*, options: NewCluster) -> None:
-    """Make a folder for each machine with all that its node needs, and say what to type next.
+    """Create a ready-to-run directory for each node, and print the next steps.
 
-    Each has the node's key and certificate, the genesis, the access file with an administrator's
-    token, node.toml, a unit for systemd and a compose.yaml.
+    Each directory contains the node's key and certificate, the genesis file, an access file that
+    lists the administrator's token, node.toml, a systemd unit and a compose.yaml.
     """
     from bitnexus.cluster.new.commands import make_new_cluster
     from bitnexus.cluster.new.machines import check_name, plan_machines
@@ -107,42 +112,49 @@ def new(*, options: NewCluster) -> None:
         http_ports=_ports(options.http_port, "--http-port"),
     )
     if (options.ca_certificate is None) != (options.ca_key is None):
-        raise CommandError("--ca-certificate and --ca-key go together", ExitCode.USAGE)
+        raise CommandError("--ca-certificate and --ca-key must be used together", ExitCode.USAGE)
     make_new_cluster(options, machines, shared_hosts=_hosts(options.tls_san or ""))
 
 
 @cluster_app.command()
 def add(
-    folder: FolderArgument,
+    directory: DirectoryArgument,
     *,
-    node: Annotated[str, typer.Option(metavar="HOST", help="The address of its machine.")],
+    node: Annotated[
+        str, typer.Option(metavar="HOST", help="Host name or IP address of the new node.")
+    ],
     name: Annotated[
         str | None, typer.Option(help="The node's name. (default: the next free node1, node2, …)")
     ] = None,
     peer_port: Annotated[
         str | None,
-        typer.Option(metavar="PORT", help="Its port for peers. (default: as the other members)"),
+        typer.Option(
+            metavar="PORT",
+            help="Port for traffic between nodes. (default: based on the other members)",
+        ),
     ] = None,
     http_port: Annotated[
         str | None,
-        typer.Option(metavar="PORT", help="Its port for clients. (default: as the other members)"),
+        typer.Option(
+            metavar="PORT", help="HTTPS port for clients. (default: based on the other members)"
+        ),
     ] = None,
     postgres: Annotated[
         str | None,
         typer.Option(
             metavar="DSN",
-            help="Where its checkpoints go. (default: as the other nodes have it)",
+            help="PostgreSQL connection string for checkpoints. (default: same as the other nodes)",
             show_default=False,
         ),
     ] = None,
     ca_key: CaKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make the folder of one more node, which joins the running cluster; say what to type next."""
+    """Create the directory for a node that joins the running cluster, and print the next steps."""
     from bitnexus.cluster.new.commands import add_new_node
     from bitnexus.cluster.new.machines import checked_host, default_ports, plan_machines
 
-    host, node_name = checked_host(node), name or _free_name(folder)
+    host, node_name = checked_host(node), name or _free_name(directory)
     peer_ports = _ports(peer_port or "", "--peer-port")
     http_ports = _ports(http_port or "", "--http-port")
 
@@ -155,30 +167,30 @@ def add(
             http_ports=http_ports or [http],
         )[0]
 
-    add_new_node(folder, plan, postgres_dsn=postgres, ca_key=ca_key, as_json=as_json)
+    add_new_node(directory, plan, postgres_dsn=postgres, ca_key=ca_key, as_json=as_json)
 
 
 @cluster_app.command()
 def renew(
-    folder: FolderArgument,
+    directory: DirectoryArgument,
     *,
     copy_to: Annotated[
         str | None,
         typer.Option(
             metavar="TARGET",
-            help="Copy each certificate to its node by scp, where {host} and {name} are the "
-            "node's: 'root@{host}:/var/lib/bitnexus/node/tls.pem'.",
+            help="Copy each certificate to its node with scp. {host} and {name} are replaced for "
+            "each node, as in 'root@{host}:/var/lib/bitnexus/node/tls.pem'.",
         ),
     ] = None,
     tls_san: TlsSanOption = None,
     ca_key: CaKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Renew the certificate of every node; a running node uses its new one within a second."""
+    """Renew all node certificates. A running node loads its new certificate within a second."""
     from bitnexus.cluster.new.commands import renew_all
 
     renew_all(
-        folder,
+        directory,
         copy_to=copy_to,
         ca_key=ca_key,
         shared_hosts=None if tls_san is None else _hosts(tls_san),
@@ -200,12 +212,12 @@ def _ports(text: str, option: str) -> list[int]:
     words = _words(text)
     for word in words:
         if not (word.isascii() and word.isdigit()):
-            raise CommandError(f"{option}: {word!r} is no port", ExitCode.USAGE)
+            raise CommandError(f"{option}: {word!r} is not a port number", ExitCode.USAGE)
     return [int(word) for word in words]
 
 
-def _free_name(folder: Path) -> str:
+def _free_name(directory: Path) -> str:
     number = 1
-    while (folder / f"node{number}").exists():
+    while (directory / f"node{number}").exists():
         number += 1
     return f"node{number}"

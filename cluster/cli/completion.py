@@ -1,7 +1,6 @@
-"""`bitnexus completion`: scripts with which shells complete commands, options and choices.
+"""`bitnexus completion`: generate shell completion scripts from the typer command tree.
 
-A script is text of ours alone. What somebody types is compared with it and never run, and no node
-is asked. Relies on the commands as typer has built them.
+The scripts are static. They only compare the typed words, never execute them, and contact no node.
 """
 
 from __future__ import annotations
@@ -21,19 +20,19 @@ class _Word(NamedTuple):
     text: str
     help: str
     takes: object = None
-    """The type of an option's value; None for a flag."""
+    """The type of the option's value, or None for a flag."""
 
 
 class _Place(NamedTuple):
-    """A command, by the words that lead to it, as in `/member/add`."""
+    """A command and its completions. `path` is the command path, such as `/member/add`."""
 
     path: str
     commands: list[_Word]
-    """And the choices of an argument."""
+    """Subcommands and the choices of positional arguments."""
     options: list[_Word]
 
     def values(self) -> Iterator[tuple[str, str]]:
-        """The options after which no command follows, and the choices there are instead."""
+        """Yield each option whose value must not be completed as a subcommand, with its choices."""
         for option in self.options:
             choices = _choices(option.takes)
             if choices or (self.commands and option.takes is not None):
@@ -73,7 +72,7 @@ def _places(command: Command, path: str) -> Iterator[_Place]:
 
 
 def _choices(takes: object) -> tuple[str, ...]:
-    """The values that a parameter of this type may have, where each is one word."""
+    """Return the allowed values of a parameter type, or () unless all are single words."""
     if get_origin(takes) is list:
         (takes,) = get_args(takes)
     if get_origin(takes) is Literal:

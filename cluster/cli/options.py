@@ -1,4 +1,4 @@
-"""The options of `bitnexus up` and `simulate`, apart from what they start: that takes longer."""
+"""Options of `bitnexus up` and `simulate`, kept apart from their slow-to-import implementations."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from bitnexus.node.cli.node_options import JsonOption
 class UpOptions:
     nodes: Annotated[
         int | None,
-        typer.Option(help="How many nodes, 1 to 9. (default: 3, or as the folder has it)"),
+        typer.Option(help="Number of nodes, 1 to 9. (default: from the data directory, or 3)"),
     ] = None
     data_dir: Annotated[
-        Path, typer.Option(help="The cluster's folder; made where there is none.")
+        Path, typer.Option(help="The cluster's data directory. Created if it does not exist.")
     ] = Path("data")
     http_port: Annotated[
         int | None,
         typer.Option(
             metavar="P",
             help=(
-                "HTTP of the nodes on P, P+1, ...; 0 takes free ports and keeps them. "
-                "(default: 8001, or as the folder has it)"
+                "First HTTP port: the nodes use P, P+1, ... 0 picks free ports and saves them. "
+                "(default: from the data directory, or 8001)"
             ),
         ),
     ] = None
@@ -36,8 +36,8 @@ class UpOptions:
         typer.Option(
             metavar="ADDRESS",
             help=(
-                "The address HTTP listens on; another than loopback needs --insecure-http. "
-                "(default: 127.0.0.1, or as the folder has it)"
+                "HTTP listen address. A non-loopback address requires --insecure-http. "
+                "(default: from the data directory, or 127.0.0.1)"
             ),
         ),
     ] = None
@@ -46,8 +46,8 @@ class UpOptions:
         typer.Option(
             metavar="P",
             help=(
-                "Client ports (ZeroMQ) of the nodes on P, P+1, ... of loopback; 0 takes free ones. "
-                "(default: 9001, or free ones where HTTP has them)"
+                "First ZeroMQ client port: the nodes use P, P+1, ... on loopback. With 0, free "
+                "ports are chosen. (default: 9001, or 0 if HTTP uses free ports)"
             ),
         ),
     ] = None
@@ -55,26 +55,26 @@ class UpOptions:
         str,
         typer.Option(
             metavar="embedded|none|DSN",
-            help="Checkpoints: a PostgreSQL of our own, none, or a connection string; or env:NAME "
-            "or file:/PATH that has it.",
+            help="PostgreSQL server for checkpoints: embedded, none or a connection string. "
+            "Use env:NAME or file:/PATH to read the string from a variable or file.",
         ),
     ] = "embedded"
     heartbeat_ms: Annotated[
         int | None,
         typer.Option(
             metavar="MS",
-            help="The leader's heartbeat; elections start after 6 to 12 of them. (default: 50)",
+            help="Heartbeat interval. The election timeout is 6 to 12 intervals. (default: 50)",
         ),
     ] = None
     insecure_http: Annotated[
         bool,
         typer.Option(
             "--insecure-http",
-            help="Allow plain HTTP, without any access control, where others can reach it.",
+            help="Allow plain HTTP without authentication on a non-loopback address.",
         ),
     ] = False
     no_restart: Annotated[
-        bool, typer.Option("--no-restart", help="Leave a node dead that dies.")
+        bool, typer.Option("--no-restart", help="Do not restart a node that exits.")
     ] = False
     as_json: JsonOption = False
 
@@ -83,7 +83,9 @@ class UpOptions:
 class SimulateOptions:
     seeds: Annotated[
         str,
-        typer.Option(metavar="FIRST:END", help="The seeds to run, END not included; or one seed."),
+        typer.Option(
+            metavar="FIRST:END", help="A range of seeds (END is exclusive), or a single seed."
+        ),
     ] = "0:100"
     replay: Annotated[
         int | None,
@@ -93,8 +95,8 @@ class SimulateOptions:
         str | None,
         typer.Option(
             metavar="NAME|FILE",
-            help="Faults at set times: a scenario of `bitnexus chaos`. "
-            "(default: drawn from the seed)",
+            help="Inject the scheduled faults of a `bitnexus chaos` scenario. "
+            "(default: random faults from the seed)",
         ),
     ] = None
     nodes: Annotated[
@@ -103,7 +105,7 @@ class SimulateOptions:
             "--nodes",
             min=3,
             max=9,
-            help="Nodes of the simulated cluster. (default: 5, or as it has)",
+            help="Number of simulated nodes. (default: from the scenario, or 5)",
         ),
     ] = None
     minutes: Annotated[
@@ -111,27 +113,29 @@ class SimulateOptions:
         typer.Option(
             min=0.001,
             max=600,
-            help="Simulated minutes under faults, for each seed. (default: 1, or as it has)",
+            help="Simulated minutes of faults per seed. (default: from the scenario, or 1)",
         ),
     ] = None
     profile: Annotated[
         Literal["calm", "chaos", "disk", "network", "membership"] | None,
         typer.Option(
-            help="Which kinds of faults are drawn. (default: chaos; for a scenario, calm)"
+            help="The set of random faults to inject. (default: chaos, or calm with --scenario)"
         ),
     ] = None
     clients: Annotated[
         int | None,
-        typer.Option(min=1, max=100, help="Clients at work at once. (default: 6, or as it has)"),
+        typer.Option(
+            min=1, max=100, help="Number of concurrent clients. (default: from the scenario, or 6)"
+        ),
     ] = None
     without: Annotated[
         list[Fault] | None,
-        typer.Option(metavar="KIND", help="A kind of fault to leave out; may be given many times."),
+        typer.Option(metavar="KIND", help="Exclude this kind of fault. Repeatable."),
     ] = None
     workers: Annotated[
-        int | None, typer.Option(min=1, help="Processes. (default: one for each core)")
+        int | None, typer.Option(min=1, help="Number of worker processes. (default: one per core)")
     ] = None
     trace_dir: Annotated[
-        Path, typer.Option(file_okay=False, exists=True, help="Where traces are written.")
+        Path, typer.Option(file_okay=False, exists=True, help="Directory for trace files.")
     ] = Path()
     as_json: JsonOption = False

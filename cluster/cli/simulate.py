@@ -1,7 +1,7 @@
-"""`bitnexus simulate`: runs seeds, shows what was injected and seen, and hands over what failed.
+"""Implementation of `bitnexus simulate`: run seeds, print a summary and report failures.
 
-Results go to stdout, progress to stderr. A failing run is shrunk, and its trace is written to a
-file that a person can read. Relies on `cluster.simulation`.
+Results go to stdout, progress to stderr. The first failing run is minimized, and its trace is
+written to a text file.
 """
 
 from __future__ import annotations
@@ -32,18 +32,14 @@ SECONDS_PER_MINUTE = 60
 
 
 def run_simulate(options: SimulateOptions) -> ExitCode:
-    """Run what was asked for; FAILED where a rule was broken.
-
-    Raises:
-        CommandError: the seeds are no range.
-    """
+    """Run the simulations. Return FAILED if any run violated an invariant."""
     seeds = [options.replay] if options.replay is not None else parse_seeds(options.seeds)
     with progress_bar("simulating", total=len(seeds)) as move:
         scenarios = [_run_of(options, seed) for seed in seeds]
         summary = run_campaign(scenarios, workers=options.workers, on_run=move)
-    told = _tell(options, summary)
-    trace = None if told is None else _write_trace(options.trace_dir, told)
-    shrunk = told if told is not None and options.replay is None else None
+    traced = _traced_run(options, summary)
+    trace = None if traced is None else _write_trace(options.trace_dir, traced)
+    shrunk = traced if traced is not None and options.replay is None else None
     if options.as_json:
         write_json(_document(summary, shrunk, trace))
     else:
@@ -53,11 +49,11 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
 
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
-    """The run of one seed; raises CommandError."""
+    """Build the scenario for one seed from the options."""
     begin = Scenario(seed) if options.scenario is None else _from_file(options.scenario, seed)
     given: dict[str, Any] = {
         "nodes": options.nodes,
-        # To the decimals that a shrunk run has, so that its minutes give the same run again.
+        # Round like a minimized run does, so that its printed --minutes reproduces it exactly.
         "seconds": options.minutes and round(options.minutes * SECONDS_PER_MINUTE, DECIMALS),
         "profile": options.profile,
         "clients": options.clients,
@@ -66,8 +62,8 @@ def _run_of(options: SimulateOptions, seed: int) -> Scenario:
     return replace(begin, without=tuple(options.without or ()), **given)
 
 
-def _tell(options: SimulateOptions, summary: Summary) -> Result | None:
-    """The run to be told event by event: the one asked for, or the first failed one made small."""
+def _traced_run(options: SimulateOptions, summary: Summary) -> Result | None:
+    """Rerun the --replay seed, or the minimized first failure, with a readable trace."""
     if options.replay is not None:
         return simulate(_run_of(options, options.replay), readable=True)
     if summary.failed:
@@ -76,14 +72,16 @@ def _tell(options: SimulateOptions, summary: Summary) -> Result | None:
 
 
 def parse_seeds(text: str) -> list[int]:
-    """`0:1000` is 0 to 999, and `7` is 7 alone; raises CommandError."""
+    """Parse `0:1000` as the seeds 0 to 999, and `7` as a single seed. Raises CommandError."""
     first, colon, end = text.partition(":")
     try:
         seeds = list(range(int(first), int(end))) if colon else [int(first)]
     except ValueError:
         seeds = []
     if not seeds:
-        raise CommandError(f"--seeds is FIRST:END or one number, not {text!r}", ExitCode.USAGE)
+        raise CommandError(
+            f"--seeds must be FIRST:END or a single number, not {text!r}", ExitCode.USAGE
+        )
     return seeds
 
 
@@ -94,18 +92,18 @@ def _from_file(word: str, seed: int) -> Scenario:
     return from_file(find_scenario(word), seed=seed, source=word)
 
 
-def _write_trace(folder: Path, result: Result) -> Path:
-    """One line for each event: the time in milliseconds, a column for each node, what happened."""
+def _write_trace(directory: Path, result: Result) -> Path:
+    """Write a trace file with one line per event: time in ms, each node's state, description."""
     scenario = result.scenario
     what = Path(scenario.source).stem or scenario.profile
     name = f"simulation-{what}-{scenario.nodes}-{scenario.seed}.trace"
-    path = folder / name
-    left_out = ", ".join(scenario.without) or "nothing"
+    path = directory / name
+    excluded = ", ".join(scenario.without) or "none"
     size = f"{counted(scenario.nodes, 'node')}, {counted(scenario.clients, 'client')}"
     size += f", {scenario.seconds} s"
     what = f"{scenario.source}, and {scenario.profile}" if scenario.source else scenario.profile
     head = [
-        f"seed {scenario.seed}, {size} of {what} without {left_out}",
+        f"seed {scenario.seed}, {size} of {what}, excluded faults: {excluded}",
         f"trace hash {result.trace_hash}; {result.violation or 'no violation'}",
         "columns: ms, then for each node its role, term and last/saved/commit/applied index",
     ]
@@ -121,7 +119,7 @@ def _print_summary(summary: Summary) -> None:
         [
             ("runs", str(summary.runs)),
             ("simulated", f"{summary.simulated_s:,.0f} s"),
-            ("speed", f"{summary.speed:,.0f} simulated seconds a second of one core"),
+            ("speed", f"{summary.speed:,.0f} simulated seconds per CPU second"),
             ("events", f"{summary.events:,}"),
             ("blocks", f"{summary.blocks:,}"),
             ("operations", f"{summary.operations:,}"),
@@ -138,10 +136,10 @@ def _print_summary(summary: Summary) -> None:
 def _print_failures(failed: Iterable[Result], shrunk: Result | None, trace: Path | None) -> None:
     for result in failed:
         say(f"seed {result.scenario.seed}: {result.violation}")
-        say(f"  again: {_command(result.scenario)}")
+        say(f"  replay: {_command(result.scenario)}")
     if shrunk is not None:
-        say(f"made small, seed {shrunk.scenario.seed}: {shrunk.violation}")
-        say(f"  again: {_command(shrunk.scenario)}")
+        say(f"minimized, seed {shrunk.scenario.seed}: {shrunk.violation}")
+        say(f"  replay: {_command(shrunk.scenario)}")
     if trace is not None:
         say(f"trace: {trace}")
 

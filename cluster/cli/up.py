@@ -1,7 +1,6 @@
-"""What `bitnexus up` does and says, from the first check to the last process that is gone.
+"""Implementation of `bitnexus up`: output and signal handling around `LocalCluster`.
 
-Lines for people, coloured on a terminal and plain elsewhere, or JSON lines for machines. Relies on
-`cluster.local.supervisor` for the work; signals are handled here and nowhere else.
+The output is text (coloured on a terminal) or JSON lines.
 """
 
 from __future__ import annotations
@@ -35,31 +34,29 @@ _EXAMPLE: Final = f'{{"user_id": "alice", "kind": "deposit", "payload": {_PAYLOA
 
 
 class _RaisingConsole(Console):
-    """A console that does not end the program when nobody reads any more."""
+    """A console that raises BrokenPipeError instead of exiting the program."""
 
     def on_broken_pipe(self) -> None:
-        """Leave it to the caller, as any other error of the stream."""
         raise BrokenPipeError
 
 
-class Voice:
-    """Says what happens: to a person, or as one JSON object a line."""
+class Reporter:
+    """Prints cluster events as text, or as one JSON object per line."""
 
     def __init__(self, stream: TextIO, *, as_json: bool) -> None:
-        """Write to `stream` and flush each time, for whoever reads along."""
         self._stream = stream
         self._as_json = as_json
         self._console = _RaisingConsole(file=stream, highlight=False, soft_wrap=True)
 
     def event(self, text: str) -> None:
-        with self._whoever_reads():
+        with self._ignore_write_errors():
             if self._as_json:
                 self._write_json({"event": text})
             else:
                 self._console.print(Text(text))
 
     def ready(self, cluster: LocalCluster, view: ClusterView) -> None:
-        with self._whoever_reads():
+        with self._ignore_write_errors():
             if self._as_json:
                 self._write_json(_document(cluster, view))
                 return
@@ -70,41 +67,40 @@ class Voice:
         self._stream.write(json.dumps(document, ensure_ascii=False) + "\n")
 
     @contextmanager
-    def _whoever_reads(self) -> Iterator[None]:
-        """Flush at the end; once nothing can be said any more, say it to nobody.
+    def _ignore_write_errors(self) -> Iterator[None]:
+        """Flush after the block. If writing fails, redirect the stream to /dev/null.
 
-        A pipe may be broken, the terminal closed, the disk with the log full: the nodes are watched
-        over all the same.
+        Supervision must continue after a broken pipe, a closed terminal or a full log disk.
         """
         try:
             yield
             self._stream.flush()
         except OSError:
-            nobody = os.open(os.devnull, os.O_WRONLY)
-            os.dup2(nobody, self._stream.fileno())
-            os.close(nobody)
+            devnull = os.open(os.devnull, os.O_WRONLY)
+            os.dup2(devnull, self._stream.fileno())
+            os.close(devnull)
 
 
-async def run_up(options: ClusterOptions, voice: Voice) -> ExitCode:
-    """Run a local cluster until a signal asks for the end; a second one does not wait for it.
+async def run_up(options: ClusterOptions, reporter: Reporter) -> ExitCode:
+    """Run a local cluster until a signal stops it. A second signal kills it immediately.
 
     Raises:
-        ClusterError: it cannot be started.
+        ClusterError: the cluster cannot be started.
     """
-    cluster = LocalCluster(options, report=voice.event)
+    cluster = LocalCluster(options, report=reporter.event)
     is_asked, is_forced = asyncio.Event(), False
 
     def on_signal(number: int) -> None:
         nonlocal is_forced
         is_asked.set()
         if number == 1:
-            voice.event("stopping (once more to kill)")
+            reporter.event("stopping (press Ctrl-C again to kill)")
         else:
             is_forced = True
             cluster.kill_now()
 
     catch_signals(on_signal)
-    starting = asyncio.create_task(_start(cluster, voice), name="start the cluster")
+    starting = asyncio.create_task(_start(cluster, reporter), name="start the cluster")
     asked = asyncio.create_task(is_asked.wait(), name="wait for a signal")
     await asyncio.wait({starting, asked}, return_when=asyncio.FIRST_COMPLETED)
     if not starting.done():
@@ -117,19 +113,19 @@ async def run_up(options: ClusterOptions, voice: Voice) -> ExitCode:
         await cluster.stop()
     finally:
         asked.cancel()
-    voice.event("stopped")
+    reporter.event("stopped")
     return ExitCode.INTERRUPTED if is_forced else ExitCode.OK
 
 
-async def _start(cluster: LocalCluster, voice: Voice) -> None:
+async def _start(cluster: LocalCluster, reporter: Reporter) -> None:
     view = await cluster.start()
-    voice.ready(cluster, view)
+    reporter.ready(cluster, view)
 
 
 def catch_signals(on_signal: Callable[[int], None]) -> None:
-    """Have it called with 1 for the first signal that asks for the end, 2 for the next, and so on.
+    """Call `on_signal` with 1 for the first termination signal, 2 for the second, and so on.
 
-    One that we were started to ignore stays ignored.
+    A signal that was ignored when the process started stays ignored.
     """
     loop, numbers = asyncio.get_running_loop(), count(1)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -183,21 +179,21 @@ def _lines(cluster: LocalCluster, view: ClusterView) -> list[Text]:
         Text(f"  Explorer    {cluster.urls[0]}/"),
         *_client_lines(cluster),
         Text(),
-        Text("Type next, in another terminal:", style="bold"),
+        Text("Next, try this in another terminal:", style="bold"),
         *(Text(f"  {line}") for line in _next_steps(cluster.urls)),
         Text(),
-        Text("Ctrl-C stops everything; the same command resumes the same chain."),
+        Text("Press Ctrl-C to stop the cluster. Run the same command to resume it with its data."),
     ]
     return lines
 
 
 def _shown_postgres(cluster: LocalCluster) -> str | None:
-    """The connection string without its password: what is printed may be kept, or read along."""
+    """Return the connection string without its password, because the output may be logged."""
     return None if cluster.postgres_dsn is None else without_passwords(cluster.postgres_dsn)
 
 
 def _client_lines(cluster: LocalCluster) -> list[Text]:
-    """Where each node's client port is: whole, since its key is part of what clients need."""
+    """Return a line with each node's full client port URL, including the key that clients need."""
     heads = ["Clients", *[""] * (len(cluster.names) - 1)]
     return [
         Text(f"  {head:10}  {url}") for head, url in zip(heads, cluster.client_urls, strict=True)
@@ -221,7 +217,7 @@ def _next_steps(urls: tuple[str, ...]) -> list[str]:
 
 
 def _own_name() -> str:
-    """How this program is called from the present folder, in a shell that knows nothing of it."""
+    """Return the command that runs this program from the current directory without using PATH."""
     program = Path(sys.argv[0])
     if program.name != "bitnexus":
         return f"{os.path.relpath(sys.executable)} -m bitnexus.cluster.cli.app"

@@ -1,1 +1,1 @@
-"""A local cluster: processes, folders, an embedded PostgreSQL."""
+"""Runs a local cluster: its data directory, node processes and embedded PostgreSQL."""

@@ -1,8 +1,8 @@
-"""Become a supervised program: the last steps of a child process before it runs its program.
+"""Launcher for a supervised program: sets its user and parent-death signal, then calls exec.
 
-A file of its own that needs nothing but the standard library, because it is run as a script in a
-fresh interpreter (some 10 ms): a process with threads must not run Python between fork and exec.
-`launcher` says how. The death signal exists on Linux alone; elsewhere the program starts without.
+It runs as a script in a fresh interpreter (about 10 ms), because a process with threads must not
+run Python code between fork and exec. It therefore imports only the standard library. The
+parent-death signal is available only on Linux.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _PR_SET_PDEATHSIG = 1
 def launcher(
     death_signal: signal.Signals = signal.SIGKILL, account: tuple[int, int] | None = None
 ) -> tuple[str, ...]:
-    """What a command line begins with whose program ends when this process does.
+    """Return a command prefix that makes a program receive `death_signal` when this process ends.
 
-    It is sent `death_signal` then, however this process ends. `account` is the user and the group
-    that it runs as, without a trace of ours; None for our own.
+    `account` is the (uid, gid) to run the program as, without supplementary groups. With None, the
+    program runs as the current user.
     """
     identity = "" if account is None else f"{account[0]}:{account[1]}"
     words = (str(os.getpid()), str(int(death_signal)), identity)
@@ -29,11 +29,11 @@ def launcher(
 
 
 def become(parent_pid: int, death_signal: int, identity: str, program: list[str]) -> None:
-    """Tie this process's life to its parent's and run `program`. Does not return.
+    """Switch user, set the parent-death signal and exec `program`. Does not return.
 
     Raises:
-        OSError: the kernel refuses, or there is no such program.
-        SystemExit: the parent is gone already.
+        OSError: a system call failed, or the program does not exist.
+        SystemExit: the parent has already exited.
     """
     if identity:
         uid, gid = map(int, identity.split(":"))
@@ -43,13 +43,13 @@ def become(parent_pid: int, death_signal: int, identity: str, program: list[str]
             os.setresuid(uid, uid, uid)
         os.umask(0o077)
     if sys.platform == "linux":
-        # After the change of identity, which clears it; an exec keeps it. See prctl(2).
+        # Changing the user clears this setting, but exec preserves it. See prctl(2).
         if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, death_signal) != 0:
             raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
     if os.getppid() != parent_pid:
-        # The parent ended before the line above: its death will not be told again.
+        # The parent exited before prctl was called, so the signal will never arrive.
         raise SystemExit(1)
-    os.execv(program[0], program)  # noqa: S606 - no shell is what is wanted
+    os.execv(program[0], program)  # noqa: S606 - deliberately without a shell
 
 
 if __name__ == "__main__":

@@ -1,13 +1,12 @@
-"""The data folder of a local cluster: made once, checked at every start.
+"""The data directory of a local cluster, which is created once and validated at every start.
 
-    data/cluster.toml      what this folder is; written last, so that a half-made folder shows
-    data/genesis.json      the members, their keys and addresses
-    data/lock              held by the process that runs the cluster
-    data/node1/ ...        one data folder for each node, as `bitnexus node run` takes it
-    data/postgres/         the embedded PostgreSQL, where there is one
+    data/cluster.toml      the cluster's settings; written last, to mark the directory as complete
+    data/genesis.json      the members, with their keys and addresses
+    data/lock              locked by the process that runs the cluster
+    data/node1/ ...        each node's data directory, as used by `bitnexus node run`
+    data/postgres/         the embedded PostgreSQL, if enabled
 
-Addresses are chosen when the folder is made and stay, because the genesis block holds them. Relies
-on the core's genesis, the node's identity and configuration; starts nothing.
+Addresses are fixed when the directory is created, because the genesis block contains them.
 """
 
 from __future__ import annotations
@@ -52,9 +51,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 CLUSTER_FILE: Final = "cluster.toml"
-POSTGRES_FOLDER: Final = "postgres"
+POSTGRES_DIRECTORY: Final = "postgres"
 FREE_PORT: Final = 0
-"""As `http_port`: a free port for each node, chosen when the folder is made."""
+"""The `http_port` value that picks a free port for each node when the directory is created."""
 FIRST_CLIENT_PORT: Final = 9001
 MAX_NODES: Final = 9
 
@@ -64,21 +63,21 @@ _OWNER_ONLY: Final = 0o700
 _OWNER_ONLY_FILE: Final = 0o600
 _MAX_PORT: Final = 65_535
 _PEER_PORTS: Final = range(20_000, 32_768)
-"""Below the usual range of outgoing connections, which would take a kept port by chance."""
+"""Below the usual ephemeral range, so that an outgoing connection cannot take a saved port."""
 _LOOPBACK: Final = "127.0.0.1"
 _PORT_TRIES: Final = 200
-_NODE_FOLDER: Final = re.compile(r"node[1-9]")
+_NODE_DIRECTORY: Final = re.compile(r"node[1-9]")
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What a cluster is asked to be. None: as the folder has it, or the default for a new one."""
+    """The requested size and addresses of a cluster. None means the saved value, or the default."""
 
     nodes: int | None = None
     http_host: str | None = None
     http_port: int | None = None
     hosts: tuple[str, ...] = ()
-    """For a new cluster whose nodes are on machines of their own: an address for each."""
+    """One address per node, for a new cluster whose nodes run on separate hosts."""
 
 
 class _ClusterToml(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -95,10 +94,9 @@ _DEFAULT: Final = _ClusterToml(
 
 
 class ClusterFolder:
-    """A folder that is ours and locked, until `close`."""
+    """A cluster's data directory, locked until `close`. Obtain one with `open_folder`."""
 
     def __init__(self, path: Path, genesis: Genesis, lock: FolderLock) -> None:
-        """Use `open_folder` instead."""
         self.path = path
         self.genesis = genesis
         self._lock = lock
@@ -109,14 +107,13 @@ class ClusterFolder:
 
     @property
     def ports(self) -> set[int]:
-        """The nodes' own, for peers and for HTTP, though nothing may listen there now."""
+        """The peer and HTTP ports assigned to the nodes, whether or not they are in use."""
         addresses = [address for one in self.members for address in (one.peer, one.http)]
         return {split_address(address)[1] for address in addresses}
 
     @property
     def postgres_dir(self) -> Path:
-        """Where the embedded PostgreSQL lives."""
-        return self.path / POSTGRES_FOLDER
+        return self.path / POSTGRES_DIRECTORY
 
     def node_dir(self, name: str) -> Path:
         return self.path / name
@@ -128,12 +125,12 @@ class ClusterFolder:
         postgres_dsn: str | None,
         client_binds: Sequence[str] | None = None,
     ) -> None:
-        """Write each node's `node.toml` anew; `settings` are keys that all nodes share.
+        """Overwrite each node's `node.toml`. `settings` applies to all nodes.
 
-        `client_binds` has the address of each node's client port; None is for none.
+        `client_binds` has one client port address per node. None disables the client ports.
 
         Raises:
-            ConfigError: the keys do not fit together.
+            ConfigError: the resulting configuration is invalid.
         """
         for number, member in enumerate(self.members):
             host, port = split_address(member.http)
@@ -143,17 +140,17 @@ class ClusterFolder:
             if postgres_dsn is not None:
                 document["postgres_dsn"] = postgres_dsn
             file = self.node_dir(member.name) / NODE_FILE
-            comment = "# Written by `bitnexus up` at each start: changes made here are lost.\n"
+            comment = "# `bitnexus up` overwrites this file at each start. Do not edit it.\n"
             file.touch(mode=_OWNER_ONLY_FILE)
-            file.chmod(_OWNER_ONLY_FILE)  # it may have a password; what replaces it keeps the mode
+            file.chmod(_OWNER_ONLY_FILE)  # may hold a password; write_whole keeps the mode
             write_whole(file, comment + dump_toml(document))
             load_config(file)
 
     def client_binds(self, first_port: int | None) -> list[str]:
-        """The address of each node's client port, on loopback: `first_port` and those after it.
+        """Return a loopback address for each node's client port, starting at `first_port`.
 
-        FREE_PORT takes free ones, which are kept as long as they are free. None is 9001 and so on,
-        or free ones where those of HTTP were free ones too, or one of these is a node's already.
+        FREE_PORT picks free ports, reusing those of the last run if possible. None means 9001, or
+        FREE_PORT if HTTP uses free ports or the default range overlaps the nodes' other ports.
 
         Raises:
             ClusterError: an address cannot be used.
@@ -172,7 +169,8 @@ class ClusterFolder:
         ports = _ports_from(first_port, count, "client ports")
         if used := taken.intersection(ports):
             raise ClusterError(
-                f"client ports from {first_port} on: the nodes use {min(used)} already",
+                f"client ports starting at {first_port} include {min(used)}, which the nodes "
+                "already use: choose another --client-port",
                 ExitCode.USAGE,
             )
         binds = [join_address(_LOOPBACK, port) for port in ports]
@@ -181,7 +179,7 @@ class ClusterFolder:
         return binds
 
     def _kept_client_binds(self, taken: set[int]) -> list[str] | None:
-        """Those of the last run, where every node has one and all are free, none in `taken`."""
+        """Return the client addresses of the last run if all are still free and not in `taken`."""
         binds = []
         for member in self.members:
             try:
@@ -199,10 +197,11 @@ class ClusterFolder:
 
 
 def open_folder(path: Path, shape: Shape) -> ClusterFolder:
-    """The cluster in `path`, made if there is none, locked for this process.
+    """Open and lock the cluster directory at `path`, creating it if necessary.
 
     Raises:
-        ClusterError: it cannot be written, is in use, is not ours or has another shape.
+        ClusterError: the directory is unwritable, is in use, is not a cluster directory or does not
+            match `shape`.
     """
     _refuse_foreign(path)
     try:
@@ -227,10 +226,10 @@ def open_folder(path: Path, shape: Shape) -> ClusterFolder:
 
 
 def check_ports(members: Iterable[Member]) -> None:
-    """Find out, before anything starts, whether every address of the cluster is free.
+    """Check that every peer and HTTP address of the members is free.
 
     Raises:
-        ClusterError: naming the first address that is not, and which node needs it.
+        ClusterError: an address is unavailable. The message names the address and its node.
     """
     for member in members:
         _check_port(member.http, f"the HTTP port of {member.name}")
@@ -238,7 +237,7 @@ def check_ports(members: Iterable[Member]) -> None:
 
 
 def _refuse_foreign(path: Path) -> None:
-    """Refuse a folder with content that is not ours, before a single file is put into it."""
+    """Reject a directory that contains unrelated files, before anything is written to it."""
     try:
         names = names_in(path)
     except FileNotFoundError:
@@ -247,16 +246,20 @@ def _refuse_foreign(path: Path) -> None:
         raise _unwritable(path, error) from error
     if CLUSTER_FILE in names or _UNFINISHED_FILE in names or names <= {LOCK_FILE}:
         return
-    what = "one node's own data folder" if NODE_FILE in names else "no cluster's data folder"
+    what = (
+        "is the data directory of a single node"
+        if NODE_FILE in names
+        else "is not a cluster's data directory"
+    )
     raise ClusterError(
-        f"{path} is not empty and is {what}: choose another --data-dir", ExitCode.FOLDER_FOREIGN
+        f"{path} is not empty and {what}: choose another --data-dir", ExitCode.FOLDER_FOREIGN
     )
 
 
 def _unwritable(path: Path, error: OSError) -> ClusterError:
     cause = (error.strerror or str(error)).lower()
     return ClusterError(
-        f"the data folder {path} cannot be used: {cause}", ExitCode.FOLDER_UNWRITABLE
+        f"cannot use the data directory {path}: {cause}", ExitCode.FOLDER_UNWRITABLE
     )
 
 
@@ -280,7 +283,7 @@ def _load_cluster_toml(file: Path) -> _ClusterToml:
         raise ClusterError(f"{file}: {error}", ExitCode.CONFIG) from error
     if found.format != _FORMAT:
         raise ClusterError(
-            f"{file}: format {found.format} is not known here, only {_FORMAT}", ExitCode.CONFIG
+            f"{file}: unsupported format {found.format} (expected {_FORMAT})", ExitCode.CONFIG
         )
     return found
 
@@ -291,34 +294,34 @@ def _check_shape(path: Path, found: _ClusterToml, asked: Shape) -> None:
         ("--http-host", "http_host"),
         ("--http-port", "http_port"),
     ):
-        is_there, wanted = getattr(found, key), getattr(asked, key)
-        if wanted is not None and wanted != is_there:
+        saved, wanted = getattr(found, key), getattr(asked, key)
+        if wanted is not None and wanted != saved:
             raise ClusterError(
-                f"{path} holds a cluster made with {option} {is_there}, which its genesis fixes, "
-                f"not {wanted}: leave {option} out or choose another --data-dir",
+                f"the cluster in {path} was created with {option} {saved}, which cannot be "
+                f"changed to {wanted}: omit {option} or choose another --data-dir",
                 ExitCode.OTHER_SHAPE,
             )
 
 
 def _check_nodes(path: Path, genesis: Genesis) -> None:
-    """Every member's folder is there and is of this cluster."""
+    """Check that each member's data directory exists and belongs to this cluster."""
     expected = dump_genesis(genesis)
     for member in genesis.members:
         file = path / member.name / GENESIS_FILE
         if not file.exists():
             raise ClusterError(
-                f"{path / member.name}, the data folder of {member.name}, is missing or not whole",
+                f"the data directory {path / member.name} is missing or incomplete",
                 ExitCode.CONFIG,
             )
         if file.read_text(encoding="utf-8") != expected:
             raise ClusterError(
-                f"{path / member.name} belongs to another cluster than {path / GENESIS_FILE}",
+                f"{path / member.name} belongs to a different cluster than {path / GENESIS_FILE}",
                 ExitCode.OTHER_CLUSTER,
             )
 
 
 def _make(path: Path, shape: Shape) -> Genesis:
-    """Make the whole folder. `cluster.toml` comes last: what is without it may be made again."""
+    """Create the cluster. `cluster.toml` is written last, so an interrupted attempt is redone."""
     toml = _ClusterToml(
         format=_FORMAT,
         name=_DEFAULT.name,
@@ -327,7 +330,9 @@ def _make(path: Path, shape: Shape) -> Genesis:
         http_port=_DEFAULT.http_port if shape.http_port is None else shape.http_port,
     )
     if not 1 <= toml.nodes <= MAX_NODES:
-        raise ClusterError(f"a cluster has 1 to {MAX_NODES} nodes", ExitCode.USAGE)
+        raise ClusterError(
+            f"a cluster must have 1 to {MAX_NODES} nodes, not {toml.nodes}", ExitCode.USAGE
+        )
     http_ports = _http_ports(toml)
     _remove_unfinished(path)
     (path / _UNFINISHED_FILE).touch()
@@ -338,9 +343,9 @@ def _make(path: Path, shape: Shape) -> Genesis:
 
 
 def _remove_unfinished(path: Path) -> None:
-    """Remove what an interrupted `_make` left: identities that no chain has ever known."""
+    """Remove the node directories of an interrupted `_make`. Their keys were never used."""
     for entry in path.iterdir():
-        if _NODE_FOLDER.fullmatch(entry.name):
+        if _NODE_DIRECTORY.fullmatch(entry.name):
             shutil.rmtree(entry)
 
 
@@ -363,8 +368,8 @@ def _make_nodes(
             )
         )
     genesis = Genesis(name=toml.name, created_us=time.time_ns() // 1_000, members=tuple(members))
-    for folder in (path, *(path / name for name in names)):
-        write_whole(folder / GENESIS_FILE, dump_genesis(genesis))
+    for directory in (path, *(path / name for name in names)):
+        write_whole(directory / GENESIS_FILE, dump_genesis(genesis))
     return genesis
 
 
@@ -386,10 +391,10 @@ def _ports_from(first: int, count: int, what: str) -> list[int]:
 
 
 def free_ports(host: str, count: int, *, taken: Collection[int] = ()) -> list[int]:
-    """`count` ports of `host` that nothing listens on, none of them in `taken`.
+    """Return `count` free ports on `host`, excluding those in `taken`.
 
     Raises:
-        ClusterError: too few were found.
+        ClusterError: too few free ports were found.
     """
     source = random.SystemRandom()
     free: list[int] = []
@@ -404,7 +409,7 @@ def free_ports(host: str, count: int, *, taken: Collection[int] = ()) -> list[in
         except OSError:
             continue
         free.append(port)
-    raise ClusterError(f"no {count} free ports were found on {host}", ExitCode.PORT_IN_USE)
+    raise ClusterError(f"cannot find {count} free ports on {host}", ExitCode.PORT_IN_USE)
 
 
 def _check_port(address: str, use: str) -> None:
@@ -418,12 +423,12 @@ def _check_port(address: str, use: str) -> None:
 
 
 def _bind_once(host: str, port: int) -> None:
-    """Bind and let go. Raises OSError: the port is taken, or the address is not ours."""
+    """Test whether the address can be bound. Raise OSError if it is in use or not local."""
     family, kind, protocol, _, address = socket.getaddrinfo(
         host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )[0]
     with socket.socket(family, kind, protocol) as probe:
-        # As the servers do: a connection that lingers from the last run is no obstacle.
+        # Like the servers, ignore TIME_WAIT connections from the previous run.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind(address)
         probe.listen()

@@ -1,8 +1,8 @@
-"""One supervised program: started, watched, started again with back-off, stopped within a deadline.
+"""Supervises a child process: restarts it with backoff and stops it within a deadline.
 
-The program leads a session of its own, so that a Ctrl-C in the terminal reaches the supervisor
-alone, and the kernel kills it when the supervisor dies, however that dies (`cluster.local.child`).
-Its output goes straight to a file: a dead supervisor breaks no pipe. Relies on asyncio.
+The child runs in its own session, so Ctrl-C in the terminal reaches only the supervisor. The kernel
+kills the child when the supervisor dies (see `cluster.local.child`). Its output goes directly to a
+file, so a dead supervisor cannot cause a broken pipe.
 """
 
 from __future__ import annotations
@@ -26,29 +26,28 @@ if TYPE_CHECKING:
 
 _KEPT_LOGS: Final = 5
 _MAX_LOG_BYTES: Final = 16 << 20
-PLENTY: Final = 1 << 14
-"""More than a node has connections at most, over HTTP and ZeroMQ. More yet would harm: Erlang makes
-a table for all that it may open, and a hard limit of 2³⁰ is not rare."""
+AMPLE_OPEN_FILES: Final = 1 << 14
+"""An open-file limit that covers the most HTTP and ZeroMQ connections a node accepts. The hard
+limit is often 2³⁰, which is too high: Erlang allocates a table of that size."""
 
 
 @unique
 class ProcessState(StrEnum):
     STOPPED = "stopped"
-    """Not started yet, or stopped by us."""
+    """Not started yet, or stopped on request."""
     RUNNING = "running"
     WAITING = "waiting"
-    """Died, and will be started again after the back-off."""
+    """Exited, and will be restarted after the backoff delay."""
     DEAD = "dead"
-    """Died, and stays so: `--no-restart`, or it said that trying again is useless."""
+    """Exited and will not be restarted, because of `--no-restart` or a permanent exit code."""
 
 
 class Backoff:
-    """How long to wait before the next start: doubling, and short again after a time of health."""
+    """Exponential restart delay from `first_s` to `limit_s`, reset by an uptime of `healthy_s`."""
 
     def __init__(
         self, *, first_s: float = 0.2, limit_s: float = 10.0, healthy_s: float = 60.0
     ) -> None:
-        """Wait `first_s` at first and never above `limit_s`; a run of `healthy_s` resets it."""
         assert 0 < first_s <= limit_s
         self._first_s = first_s
         self._limit_s = limit_s
@@ -56,7 +55,7 @@ class Backoff:
         self._next_s = first_s
 
     def delay_after(self, *, uptime_s: float) -> float:
-        """Seconds to wait after a run that lasted `uptime_s`."""
+        """Return the seconds to wait after a run that lasted `uptime_s`."""
         if uptime_s >= self._healthy_s:
             self._next_s = self._first_s
         delay_s = self._next_s
@@ -66,14 +65,14 @@ class Backoff:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Program:
-    """What to run, where its output goes, and when running it again is of no use."""
+    """A command to supervise, with its log file and restart policy."""
 
     name: str
     command: Sequence[str]
     log: Path
     restart: bool = True
     permanent_codes: Collection[int] = ()
-    """Exit codes by which the program says that the next start would end the same way."""
+    """Exit codes which mean that a restart would fail in the same way."""
 
 
 class SupervisedProcess:
@@ -87,20 +86,17 @@ class SupervisedProcess:
         backoff: Backoff | None = None,
         on_end: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """Report each death as one line to `report`.
-
-        `on_end` is told the exit code of each run that nobody has ended here.
-        """
+        """`report` receives a line for each unrequested exit, and `on_end` its exit code."""
         self.program = program
         self.state = ProcessState.STOPPED
         self.exit_code: int | None = None
-        """Of the last run; negative is a signal's number."""
+        """Exit code of the last run, or the negated signal number."""
         self.starts = 0
         self._report = report
         self._backoff = backoff or Backoff()
         self._on_end = on_end
         self._process: asyncio.subprocess.Process | None = None
-        self._stop_asked = asyncio.Event()
+        self._stop_requested = asyncio.Event()
         self._watch: asyncio.Task[None] | None = None
 
     @property
@@ -108,13 +104,13 @@ class SupervisedProcess:
         return self._process.pid if self._process is not None else None
 
     async def start(self) -> None:
-        """Start the program and keep it running. `program.command` begins with a path.
+        """Start the program and keep it running. `program.command[0]` must be a path.
 
         Raises:
-            OSError: the log cannot be written, or the system allows no further process.
+            OSError: the log cannot be written, or the process cannot be created.
         """
-        assert self._watch is None or self._watch.done(), "it is being kept running already"
-        self._stop_asked = asyncio.Event()
+        assert self._watch is None or self._watch.done(), "the program is already supervised"
+        self._stop_requested = asyncio.Event()
         started = asyncio.get_running_loop().time()
         process = await self._spawn()
         self._watch = asyncio.create_task(
@@ -122,7 +118,7 @@ class SupervisedProcess:
         )
 
     async def kill(self) -> None:
-        """Kill it at once, as a crash would, and return when it is gone. It may come back."""
+        """Send SIGKILL and wait for the process to exit. The restart policy still applies."""
         process = self._process
         if process is not None:
             _send(process, signal.SIGKILL)
@@ -131,62 +127,61 @@ class SupervisedProcess:
                 await self.wait_dead()
 
     async def stop(self, *, deadline_s: float) -> None:
-        """Ask it to end, kill it after `deadline_s`, and return when it is gone for good."""
-        self._stop_asked.set()
+        """Send SIGTERM, then SIGKILL after `deadline_s`, and wait for the exit. Do not restart."""
+        self._stop_requested.set()
         if self._watch is None:
             return
         if self._process is not None:
             _send(self._process, signal.SIGTERM)
         _, late = await asyncio.wait({self._watch}, timeout=deadline_s)
         if late:
-            self._report(f"{self.program.name} did not stop within {deadline_s:g} s and is killed")
+            self._report(f"{self.program.name} did not stop within {deadline_s:g} s: killing it")
             await self.kill()
         await self._watch
         self._watch = None
         self.state = ProcessState.STOPPED
 
     def kill_now(self) -> None:
-        """Kill it without waiting, and do not start it again: the last resort of an exit."""
-        self._stop_asked.set()
+        """Send SIGKILL without waiting, and do not restart the program."""
+        self._stop_requested.set()
         if self._process is not None:
             _send(self._process, signal.SIGKILL)
 
     async def wait_dead(self) -> None:
-        """Return when it is down and nothing will start it again."""
-        assert self._watch is not None, "it was started"
+        """Wait until the program has exited and will not be restarted."""
+        assert self._watch is not None, "the program was never started"
         await asyncio.wait({self._watch})
 
     async def _keep_running(self, first: asyncio.subprocess.Process, started: float) -> None:
         clock = asyncio.get_running_loop().time
         process: asyncio.subprocess.Process | None = first
-        trouble = ""
+        failure = ""
         while True:
             if process is not None:
                 self.exit_code = await process.wait()
                 self._process = None
-                if not self._comes_back():
+                if not self._should_restart():
                     return
-                trouble = describe_exit(self.exit_code)
-            if await self._is_stopped_before_start(trouble, uptime_s=clock() - started):
+                failure = describe_exit(self.exit_code)
+            if await self._is_stopped_before_start(failure, uptime_s=clock() - started):
                 return
             started = clock()
             try:
                 process = await self._spawn()
-            except OSError as error:  # no process or no disk left: both may come back
-                process, trouble = None, f"could not be started: {error.strerror}"
+            except OSError as error:  # a full process table or disk may be temporary
+                process, failure = None, f"could not be started: {error.strerror}"
 
-    async def _is_stopped_before_start(self, trouble: str, *, uptime_s: float) -> bool:
+    async def _is_stopped_before_start(self, failure: str, *, uptime_s: float) -> bool:
         delay_s = self._backoff.delay_after(uptime_s=uptime_s)
         self.state = ProcessState.WAITING
         self._report(
-            f"{self.program.name} {trouble}: it is started again in {delay_s:g} s "
-            f"(log: {self.program.log})"
+            f"{self.program.name} {failure}: restarting in {delay_s:g} s (log: {self.program.log})"
         )
-        return await comes_within(self._stop_asked, delay_s)
+        return await comes_within(self._stop_requested, delay_s)
 
-    def _comes_back(self) -> bool:
-        """Decide after a death; a death that stays is said in one line."""
-        if self._stop_asked.is_set():
+    def _should_restart(self) -> bool:
+        """Return True if the exited program should be restarted. Report a permanent failure."""
+        if self._stop_requested.is_set():
             return False
         assert self.exit_code is not None
         self._on_end(self.exit_code)
@@ -194,7 +189,11 @@ class SupervisedProcess:
         if self.program.restart and not is_permanent:
             return True
         self.state = ProcessState.DEAD
-        reason = "another start would end the same way" if is_permanent else "left dead as asked"
+        reason = (
+            "a restart would fail in the same way"
+            if is_permanent
+            else "not restarting (--no-restart)"
+        )
         self._report(
             f"{self.program.name} {describe_exit(self.exit_code)}: {reason} "
             f"(log: {self.program.log})"
@@ -215,13 +214,13 @@ class SupervisedProcess:
         self._process = process
         self.starts += 1
         self.state = ProcessState.RUNNING
-        if self._stop_asked.is_set():  # asked while it was being started
+        if self._stop_requested.is_set():  # stop was requested during the spawn
             _send(process, signal.SIGTERM)
         return process
 
 
 async def comes_within(event: asyncio.Event, seconds: float) -> bool:
-    """Wait for an event, no longer than that; return whether it has come."""
+    """Wait up to `seconds` for the event, and return whether it is set."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(event.wait(), seconds)
     return event.is_set()
@@ -229,7 +228,7 @@ async def comes_within(event: asyncio.Event, seconds: float) -> bool:
 
 def describe_exit(code: int) -> str:
     if code >= 0:
-        return f"ended with exit code {code}"
+        return f"exited with code {code}"
     try:
         return f"was killed by {signal.Signals(-code).name}"
     except ValueError:
@@ -237,13 +236,13 @@ def describe_exit(code: int) -> str:
 
 
 def rotate_log(log: Path, *, only_above_bytes: int = 0) -> None:
-    """Move a log that is larger than that to `log.1`, and so on; the oldest is dropped."""
+    """Rotate a log to `log.1` if it exceeds `only_above_bytes`. The oldest log is deleted."""
     if log.exists() and log.stat().st_size > only_above_bytes:
         RotatingFileHandler(log, backupCount=_KEPT_LOGS, delay=True).doRollover()
 
 
 def last_lines(log: Path, count: int) -> tuple[str, ...]:
-    """The last lines of a log, without line ends; none if there is no log."""
+    """Return the last `count` lines of a log without line endings, or () if it does not exist."""
     try:
         with log.open(encoding="utf-8", errors="replace") as stream:
             return tuple(line.rstrip() for line in deque(stream, maxlen=count))
@@ -252,19 +251,19 @@ def last_lines(log: Path, count: int) -> tuple[str, ...]:
 
 
 def send_signal(pid: int | None, number: signal.Signals, *, to_group: bool = False) -> None:
-    """Send a signal to a process, or to its whole group; harmless where there is none any more."""
+    """Send a signal to a process or its process group, unless it has already exited."""
     if pid is not None:
-        with contextlib.suppress(ProcessLookupError):  # it ended just now
+        with contextlib.suppress(ProcessLookupError):
             (os.killpg if to_group else os.kill)(pid, number)
 
 
 def _send(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):  # it ended by itself just now
+    with contextlib.suppress(ProcessLookupError):  # it has just exited
         process.send_signal(number)
 
 
-def raise_file_limit(needed: int = PLENTY) -> None:
-    """Raise the soft limit, often 1,024, to plenty or to what is needed, as far as it may be."""
+def raise_file_limit(needed: int = AMPLE_OPEN_FILES) -> None:
+    """Raise the soft open-file limit to `needed` or AMPLE_OPEN_FILES, up to the hard limit."""
     soft, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = min(most, max(needed, PLENTY))
+    wanted = min(most, max(needed, AMPLE_OPEN_FILES))
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), most))

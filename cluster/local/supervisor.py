@@ -1,11 +1,8 @@
-"""A cluster of real processes on this machine: what `bitnexus up` and the end-to-end tests run.
+"""Runs a cluster of node processes on this machine, for `bitnexus up` and the end-to-end tests.
 
-    async with LocalCluster(ClusterOptions(data_dir=folder)) as cluster:
-        await cluster.kill("node1")          # it comes back by itself
-        print(cluster.urls, await cluster.leader())
-
-Relies on `cluster.local.folder` for what lies on disk, `cluster.local.process` for each node's
-process and `cluster.local.postgres` for the database; it speaks to the nodes over their HTTP alone.
+async with LocalCluster(ClusterOptions(data_dir=directory)) as cluster:
+    await cluster.kill("node1")  # restarts automatically
+    print(cluster.urls, await cluster.leader())
 """
 
 from __future__ import annotations
@@ -53,35 +50,35 @@ PERMANENT_CODES: Final = frozenset(
         ExitCode.LOST_CHAIN,
     }
 )
-"""How a node says that it would end the same way each time. A full or failing disk may recover."""
+"""Node exit codes that a restart cannot fix. A full or failing disk may recover."""
 
 _POLL_S: Final = 0.05
 _FETCH_TIMEOUT_S: Final = 1.0
 _SHOWN_LOG_LINES: Final = 12
 _ELECTION_HEARTBEATS: Final = (6, 12)
-"""The default timeouts in heartbeats: kept when another heartbeat is asked for."""
+"""The election timeout range in heartbeat intervals, used when the interval is overridden."""
 NO_MEMBER: Final = "no member"
 """The role of a node that was removed."""
 _PATH: Final = "/api/v1/cluster"
 
 
 def node_command(data_dir: Path) -> Sequence[str]:
-    """How a node is started: without the command line's own imports, for a quick restart."""
+    """Return the command that starts a node. It skips the CLI's imports to restart quickly."""
     return (sys.executable, "-P", "-m", "bitnexus.node", "--data-dir", str(data_dir))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """What to run, and how. `postgres` is EMBEDDED, NO_POSTGRES or a connection string."""
+    """Settings of a local cluster. `postgres` is EMBEDDED, NO_POSTGRES or a connection string."""
 
     data_dir: Path
     shape: Shape = field(default_factory=Shape)
-    postgres: str = field(default=NO_POSTGRES, repr=False)  # it may have a password
+    postgres: str = field(default=NO_POSTGRES, repr=False)  # may contain a password
     restart: bool = True
     insecure_http: bool = False
     heartbeat_ms: int | None = None
     election_timeout_ms: tuple[int, int] | None = None
-    """The least and the most; None is 6 and 12 of the heartbeats asked for, else the default."""
+    """Minimum and maximum. None means 6 to 12 times `heartbeat_ms`, or the node's default."""
     client_port: int | None = None
     """See `ClusterFolder.client_binds`."""
     stop_deadline_s: float = 10.0
@@ -90,15 +87,15 @@ class ClusterOptions:
 
 
 class LocalCluster:
-    """Starts, watches and stops the nodes of one data folder, and the database beside them."""
+    """Starts, supervises and stops the nodes and the embedded PostgreSQL of a data directory."""
 
     def __init__(
         self, options: ClusterOptions, *, report: Callable[[str], None] = lambda _: None
     ) -> None:
-        """Say what happens to the nodes, one line each, to `report`."""
+        """`report` receives one line for each event, such as a node's exit."""
         self.options = options
         self._report = report
-        self._folder: ClusterFolder | None = None
+        self._directory: ClusterFolder | None = None
         self._database: KeptDatabase | None = None
         self._client_binds: list[str] = []
         self._is_started = False
@@ -106,9 +103,9 @@ class LocalCluster:
 
     @property
     def folder(self) -> ClusterFolder:
-        """The cluster's data folder, from the first start on."""
-        assert self._folder is not None, "the cluster was started"
-        return self._folder
+        """The cluster's data directory. Available after the first `start`."""
+        assert self._directory is not None, "the cluster was never started"
+        return self._directory
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -121,7 +118,7 @@ class LocalCluster:
 
     @property
     def client_urls(self) -> tuple[str, ...]:
-        """The nodes' client ports, with the keys by which they are known, in the same order."""
+        """The nodes' client port URLs, including their public keys, in the order of `names`."""
         return tuple(
             f"tcp://{bind}?key={member.public_key.hex()}"
             for bind, member in zip(self._client_binds, self.folder.members, strict=True)
@@ -133,7 +130,7 @@ class LocalCluster:
 
     @property
     def postgres_dsn(self) -> str | None:
-        """Where the checkpoints go, if anywhere."""
+        """The connection string of the checkpoint database, or None if there is none."""
         if self._database is not None:
             return self._database.dsn
         return None if self.options.postgres in {EMBEDDED, NO_POSTGRES} else self.options.postgres
@@ -143,22 +140,21 @@ class LocalCluster:
         return self._database
 
     def node(self, name: str) -> SupervisedProcess:
-        """The process of the node `name`: its state, pid and number of starts."""
         return self._nodes[name]
 
     async def start(self, *, timeout_s: float = 60.0) -> ClusterView:
-        """Start everything and return once there is a leader. After a failure nothing is left.
+        """Start the database and the nodes, and wait for a leader. On failure, stop them again.
 
         Raises:
-            ClusterError: with the reason in one line and its exit code.
+            ClusterError: the cluster could not be started.
         """
-        assert not self._is_started, "a cluster is started once before it is stopped"
+        assert not self._is_started, "the cluster is already started"
         if self.options.shape.http_host is not None:
             _check_http_host(self.options.shape.http_host, insecure=self.options.insecure_http)
-        self._folder = open_folder(self.options.data_dir, self.options.shape)
+        self._directory = open_folder(self.options.data_dir, self.options.shape)
         self._is_started = True
         try:
-            check_ports(self._folder.members)
+            check_ports(self._directory.members)
             await self._start_postgres()
             self._write_node_files()
             for name in self.names:
@@ -170,31 +166,31 @@ class LocalCluster:
             raise
 
     async def stop(self) -> None:
-        """Stop the nodes, then the database, and let go of the folder. Harmless when stopped."""
+        """Stop the nodes, then the database, and unlock the directory. Idempotent."""
         if not self._is_started:
             return
         async with contextlib.AsyncExitStack() as last_steps:
-            last_steps.callback(self._let_go)
+            last_steps.callback(self._release)
             if self._database is not None:
                 last_steps.push_async_callback(self._database.stop)
             await self._stop_nodes(self._nodes)
 
     def kill_now(self) -> None:
-        """Kill everything without waiting; a `stop` that is under way then ends at once."""
+        """Kill all processes without waiting. A `stop` in progress then returns immediately."""
         for node in self._nodes.values():
             node.kill_now()
         if self._database is not None:
             self._database.kill_now()
 
     async def kill(self, name: str) -> None:
-        """Kill a node as a crash would. It comes back unless the options say otherwise."""
+        """Kill a node with SIGKILL. It is restarted unless `options.restart` is False."""
         await self._nodes[name].kill()
 
     async def stop_node(self, name: str) -> None:
         await self._stop_nodes({name: self._nodes[name]})
 
     async def start_node(self, name: str) -> None:
-        """Start a node that was stopped, or that died and stayed so."""
+        """Start a node that was stopped, or that exited and was not restarted."""
         await self._nodes[name].start()
 
     async def restart_all(self, *, timeout_s: float = 60.0) -> None:
@@ -209,7 +205,7 @@ class LocalCluster:
         return view.leader if view is not None else None
 
     async def view(self) -> ClusterView | None:
-        """The cluster as its leader sees it, or as any node does where no leader answers."""
+        """Return the cluster state from the leader, or from another node if no leader responds."""
         views = await asyncio.gather(
             *(
                 asyncio.to_thread(fetch_view, member.http, timeout_s=_FETCH_TIMEOUT_S)
@@ -221,10 +217,10 @@ class LocalCluster:
         return known[-1] if known else None
 
     async def wait_for_leader(self, *, timeout_s: float) -> ClusterView:
-        """The first view of the cluster in which a leader tells that it is one.
+        """Poll until a node reports that it is the leader, and return its view.
 
         Raises:
-            ClusterError: none in time, or too many nodes are dead for one ever to be elected.
+            ClusterError: the timeout expired, or too many nodes have failed to elect a leader.
         """
         deadline = asyncio.get_running_loop().time() + timeout_s
         while True:
@@ -236,7 +232,7 @@ class LocalCluster:
                 raise ClusterError(
                     f"the cluster has no leader after {timeout_s:g} s",
                     ExitCode.NO_LEADER,
-                    details=self._ends_of_logs(self.names),
+                    details=self._log_tails(self.names),
                 )
             await asyncio.sleep(_POLL_S)
 
@@ -253,7 +249,7 @@ class LocalCluster:
             await self._database.start()
         except PostgresUnavailableError as error:
             self._database = None
-            self._report(f"the ledger is not copied to SQL: {error}")
+            self._report(f"running without PostgreSQL checkpoints: {error}")
         except PostgresError as error:
             raise ClusterError(str(error), ExitCode.POSTGRES) from error
 
@@ -294,7 +290,7 @@ class LocalCluster:
         )
         return SupervisedProcess(program, report=self._report, backoff=self.options.backoff())
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         self.folder.close()
         self._nodes = {}
         self._database = None
@@ -312,16 +308,16 @@ class LocalCluster:
             return
         code = self._nodes[dead[0]].exit_code
         raise ClusterError(
-            f"{', '.join(dead)} cannot run, and the others are no majority",
+            f"{', '.join(dead)} cannot run, and the remaining nodes are not a majority",
             ExitCode(code) if code in PERMANENT_CODES else ExitCode.FAILED,
-            details=self._ends_of_logs(dead),
+            details=self._log_tails(dead),
         )
 
-    def _ends_of_logs(self, names: Sequence[str]) -> tuple[str, ...]:
+    def _log_tails(self, names: Sequence[str]) -> tuple[str, ...]:
         lines: list[str] = []
         for name in names:
             log = self.folder.node_dir(name) / LOG_FILE
-            lines.append(f"--- the end of {log}")
+            lines.append(f"--- last lines of {log}")
             lines.extend(last_lines(log, _SHOWN_LOG_LINES))
         return tuple(lines)
 
@@ -334,11 +330,11 @@ class LocalCluster:
 
 
 def _check_http_host(host: str, *, insecure: bool) -> None:
-    """Refuse an address that others reach before anything is made for it."""
+    """Reject a non-loopback HTTP address unless `insecure` is set."""
     if not insecure and not is_loopback(host):
         raise ClusterError(
-            f"HTTP on {host} can be reached by others, without any access control: "
-            "say --insecure-http if that is what you want",
+            f"HTTP on {host} would be reachable from other machines without authentication: "
+            "pass --insecure-http to allow this",
             ExitCode.INSECURE_HTTP,
         )
 
@@ -349,7 +345,7 @@ class MemberView(msgspec.Struct, frozen=True):
 
 
 class ClusterView(msgspec.Struct, frozen=True):
-    """The cluster as `node` sees it; `leader` is a name."""
+    """The cluster state that `node` reports. `leader` is a node name."""
 
     node: str
     leader: str | None
@@ -358,7 +354,7 @@ class ClusterView(msgspec.Struct, frozen=True):
 
     @property
     def is_leader(self) -> bool:
-        """Whether the node that tells this leads."""
+        """True if the reporting node is the leader."""
         return self.leader == self.node
 
     def role_of(self, name: str) -> str:
@@ -366,17 +362,14 @@ class ClusterView(msgspec.Struct, frozen=True):
 
 
 def fetch_view(address: str, *, timeout_s: float) -> ClusterView | None:
-    """The view of the node whose HTTP is at `address`; None where none comes in time.
-
-    By the standard library's client: the node may not be there yet, and every failure is "no view".
-    """
+    """Fetch the cluster state from the node at `address`. Return None on any failure."""
     place = url_of(address).removeprefix("http://")
     connection = http.client.HTTPConnection(*split_address(place), timeout=timeout_s)
     try:
         connection.request("GET", _PATH)
-        answer = connection.getresponse()
-        body = answer.read()
-        if answer.status != HTTPStatus.OK:
+        response = connection.getresponse()
+        body = response.read()
+        if response.status != HTTPStatus.OK:
             return None
         return msgspec.json.decode(body, type=ClusterView)
     except (OSError, http.client.HTTPException, msgspec.DecodeError):

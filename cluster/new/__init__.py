@@ -1,1 +1,1 @@
-"""Makes the folders of a whole secured cluster, one for each machine, and renews certificates."""
+"""Generates the node directories of a secured cluster and renews their certificates."""

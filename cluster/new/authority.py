@@ -1,9 +1,8 @@
-"""A cluster's own certificate authority, and the certificates that it signs for the nodes.
+"""A cluster's certificate authority (CA), which signs the node certificates.
 
-Relies on the library `cryptography` and not on the program `openssl`. The library comes with the
-installation, wherever there are wheels of the other libraries; the program is absent from small
-images, its options differ between versions and LibreSSL, and before 3.4 `openssl x509` cannot date
-a certificate back, which helps clients whose clocks are behind. Only `bitnexus cluster` imports it.
+It uses the `cryptography` library instead of the `openssl` program. The program is missing from
+small images, its options differ between versions and LibreSSL, and before 3.4 `openssl x509` cannot
+backdate a certificate. Only `bitnexus cluster` imports this module.
 """
 
 from __future__ import annotations
@@ -29,23 +28,23 @@ if TYPE_CHECKING:
 
 AUTHORITY_DAYS: Final = 7_300
 NODE_DAYS: Final = 800
-"""Strict clients, Apple's among them, refuse a certificate that is valid for more than 825 days."""
+"""Strict clients such as Apple's reject certificates that are valid for more than 825 days."""
 _CLOCK_SKEW: Final = timedelta(days=1)
-"""Certificates begin this much earlier, for clients whose clocks are behind."""
+"""Certificates are backdated by this much, for clients whose clocks are behind."""
 
 _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 class Authority:
     def __init__(self, chain: list[x509.Certificate], key: _Key) -> None:
-        """Sign by the first certificate of `chain`; the others lead from it to its root."""
+        """`chain` starts with the signing certificate and leads up to the root."""
         self._chain = chain
         self._certificate = chain[0]
         self._key = key
 
     @classmethod
     def create(cls, cluster: str) -> Authority:
-        """Make a new authority for the cluster of this name."""
+        """Create a self-signed CA for the named cluster."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = _common_name(f"{cluster} authority")
         now = datetime.now(UTC)
@@ -60,31 +59,31 @@ class Authority:
 
     @classmethod
     def load(cls, certificate_file: Path, key_file: Path) -> Authority:
-        """Read an authority's certificate, with those above it if it has any, and its key.
+        """Load a CA's certificate chain and private key.
 
         Raises:
-            CommandError: a file cannot be read, or they are no authority.
+            CommandError: a file is unreadable, or the files are not a usable CA.
         """
         try:
             chain = x509.load_pem_x509_certificates(_read(certificate_file))
         except ValueError as error:
-            detail = f"{certificate_file}: is no certificate in PEM"
+            detail = f"{certificate_file} is not a PEM certificate"
             raise CommandError(detail, ExitCode.INPUT) from error
         try:
             key = serialization.load_pem_private_key(_read(key_file), password=None)
         except (TypeError, ValueError, UnsupportedAlgorithm) as error:
-            detail = f"{key_file}: is no key in PEM without a password"
+            detail = f"{key_file} is not an unencrypted PEM private key"
             raise CommandError(detail, ExitCode.INPUT) from error
         if not isinstance(key, _Key):
-            raise CommandError(f"{key_file}: is neither an EC nor an RSA key", ExitCode.INPUT)
+            raise CommandError(f"{key_file} is neither an EC nor an RSA key", ExitCode.INPUT)
         if key.public_key() != chain[0].public_key():
-            detail = f"{key_file}: is not the key of {certificate_file}"
+            detail = f"the key in {key_file} does not match {certificate_file}"
             raise CommandError(detail, ExitCode.INPUT)
         if not _may_sign(chain[0]):
-            detail = f"{certificate_file}: is no authority's certificate: it may not sign others"
+            detail = f"{certificate_file} is not a CA certificate, so it cannot sign certificates"
             raise CommandError(detail, ExitCode.INPUT)
         if chain[0].not_valid_after_utc <= datetime.now(UTC):
-            raise CommandError(f"{certificate_file}: has expired", ExitCode.INPUT)
+            raise CommandError(f"the CA certificate {certificate_file} has expired", ExitCode.INPUT)
         return cls(chain, key)
 
     @property
@@ -149,10 +148,10 @@ class Authority:
             ) from error
 
     def has_signed(self, file: Path) -> bool:
-        """Whether the first certificate in a file is of this authority.
+        """Return True if this CA issued the first certificate in `file`.
 
         Raises:
-            CommandError: there is none, or it cannot be read.
+            CommandError: the file is unreadable or contains no certificate.
         """
         try:
             certificate = x509.load_pem_x509_certificate(_read(file))
@@ -161,16 +160,16 @@ class Authority:
             return False
         except (TypeError, ValueError) as error:
             if "BEGIN CERTIFICATE" in _read(file).decode(errors="replace"):
-                return False  # of an authority of another name or kind of key
-            raise CommandError(f"{file}: holds no certificate", ExitCode.INPUT) from error
+                return False  # the issuer has a different name or key type
+            raise CommandError(f"{file} contains no certificate", ExitCode.INPUT) from error
         return True
 
 
 def certified_hosts(file: Path) -> list[str]:
-    """Return the names and addresses that the certificate in a file is for, in its order.
+    """Return the subject alternative names of the certificate in `file`, in order.
 
     Raises:
-        CommandError: there is no certificate, or it cannot be read.
+        CommandError: the file is unreadable or contains no certificate.
     """
     try:
         extensions = x509.load_pem_x509_certificate(_read(file)).extensions
@@ -178,7 +177,7 @@ def certified_hosts(file: Path) -> list[str]:
     except x509.ExtensionNotFound:
         return []
     except ValueError as error:
-        raise CommandError(f"{file}: holds no certificate", ExitCode.INPUT) from error
+        raise CommandError(f"{file} contains no certificate", ExitCode.INPUT) from error
     return [str(one.value) for one in names]
 
 
@@ -206,7 +205,7 @@ def _may_sign(certificate: x509.Certificate) -> bool:
 
 
 def _common_name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])  # as long as X.520 lets
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])  # X.520 length limit
 
 
 def _alternative_name(host: str) -> x509.GeneralName:
@@ -217,7 +216,7 @@ def _alternative_name(host: str) -> x509.GeneralName:
 
 
 def _authority_key_id(above: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    """What names the authority's key, in the authority's own words where it has any."""
+    """Return the authority key identifier, using the issuer's subject key identifier if present."""
     try:
         own = above.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
@@ -230,7 +229,7 @@ def _authority_key_id(above: x509.Certificate) -> x509.AuthorityKeyIdentifier:
 def _draft(
     name: x509.Name, key: ec.EllipticCurvePublicKey, *, signs_certificates: bool
 ) -> x509.CertificateBuilder:
-    """What certificates of an authority and of nodes have alike."""
+    """Return a builder with the fields that CA and node certificates share."""
     limits = x509.BasicConstraints(signs_certificates, 0 if signs_certificates else None)
     usage = x509.KeyUsage(
         digital_signature=not signs_certificates,

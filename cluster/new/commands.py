@@ -1,7 +1,4 @@
-"""What the commands of `bitnexus cluster` do, and what they say about it.
-
-Relies on `cluster.new.folders`, and on the nodes' HTTP where a cluster runs already.
-"""
+"""Implementation and output of `bitnexus cluster new`, `add` and `renew`."""
 
 from __future__ import annotations
 
@@ -46,20 +43,19 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.cli.init import Introduction
 
-_ASK_S: Final = 5.0
-"""How long a node of a running cluster may take to answer."""
+_REQUEST_TIMEOUT_S: Final = 5.0
 _TRUST_VARIABLE: Final = "SSL_CERT_FILE"
-_ON_THE_NODES: Final = ("env:", "file:/")
-"""What names a connection string that is on the nodes' machines, not here."""
+_INDIRECT_PREFIXES: Final = ("env:", "file:/")
+"""Prefixes of connection strings that are resolved on the nodes and cannot be validated here."""
 
 
 def make_new_cluster(
     new: NewCluster, machines: Sequence[Machine], *, shared_hosts: Sequence[str]
 ) -> None:
-    """Make the folders of a new cluster and say what comes next.
+    """Create the directories of a new cluster and print the next steps.
 
     Raises:
-        CommandError: a value is wrong, or the folder is there; nothing was made.
+        CommandError: a value is invalid or the directory exists. Nothing is created.
     """
     _check_postgres(new.postgres)
     place = new.folder or Path(new.name)
@@ -75,103 +71,103 @@ def make_new_cluster(
         shared_hosts=shared_hosts,
     )
     if new.as_json:
-        folder = place.absolute()
+        directory = place.absolute()
         write_json(
             {
                 "cluster": new.name,
                 "cluster_id": cluster_id(genesis),
-                "folder": str(folder),
-                "ca_file": str(folder / CA_FILE),
-                "token_file": str(folder / TOKEN_FILE),
+                "folder": str(directory),
+                "ca_file": str(directory / CA_FILE),
+                "token_file": str(directory / TOKEN_FILE),
                 "nodes": [_node_document(place, one) for one in machines],
             }
         )
         return
-    say(f"{place} is made for the cluster {new.name}, whose id is {cluster_id(genesis)}")
+    say(f"created {place} for the cluster {new.name} with cluster id {cluster_id(genesis)}")
     say("next:")
-    for line in start_commands(machines, folder=f"{place}/"):
+    for line in start_commands(machines, directory=f"{place}/"):
         say(f"    {line}")
-    say(f"{place / README} says how the nodes run as services, and how to use the cluster")
+    say(f"see {place / README} for how to run the nodes as services and use the cluster")
 
 
 def add_new_node(
-    folder: Path,
+    directory: Path,
     plan: Callable[[Sequence[Member]], Machine],
     *,
     postgres_dsn: str | None,
     ca_key: Path | None,
     as_json: bool,
 ) -> None:
-    """Make the folder of a node that joins the running cluster of `folder`; say what comes next.
+    """Create the directory of a node that joins the running cluster, and print the next steps.
 
     `plan` returns the node's name and addresses, given the current members. A node with the name or
-    the address of a member is made to replace that one, which is lost.
+    the address of a member replaces that member, which is assumed to be lost.
 
     Raises:
-        CommandError: a value is wrong, several members have it, or no node answers; nothing was
-            made.
+        CommandError: a value is invalid or conflicts with several members, or no node responds.
+            Nothing is created.
     """
     _check_postgres(postgres_dsn)
-    authority = load_authority(folder, ca_key)
-    postgres_dsn = postgres_dsn or postgres_of(folder)
-    cluster = _ask_cluster(folder)
+    authority = load_authority(directory, ca_key)
+    postgres_dsn = postgres_dsn or postgres_of(directory)
+    cluster = _ask_cluster(directory)
     machine = plan(cluster.invitation.members)
     new = NewNode(
-        data_dir=folder / machine.name, name=machine.name, peer=machine.peer, http=machine.http
+        data_dir=directory / machine.name, name=machine.name, peer=machine.peer, http=machine.http
     )
     lost = _member_in_place_of(machine, cluster)
     if lost is not None:
         others = tuple(one for one in cluster.invitation.members if one != lost)
         cluster = replace(cluster, invitation=replace(cluster.invitation, members=others))
     refuse_taken(new, cluster.invitation)
-    add_node(folder, machine, cluster, authority=authority, postgres_dsn=postgres_dsn)
+    add_node(directory, machine, cluster, authority=authority, postgres_dsn=postgres_dsn)
     if as_json:
-        write_json(_node_document(folder, machine))
+        write_json(_node_document(directory, machine))
         return
-    what = f"{new.data_dir} is made for {machine.name}, which joins {cluster.genesis.name}"
+    what = f"created {new.data_dir} for {machine.name}, which joins {cluster.genesis.name}"
     if lost is not None:
-        what += f" in the place of {lost.name}, which must never run again"
+        what += f" in place of {lost.name}, which must never run again"
     say(f"{what}; next:")
-    for line in start_commands([machine], folder=f"{folder}/"):
+    for line in start_commands([machine], directory=f"{directory}/"):
         say(f"    {line}")
     if not is_loopback(machine.host):
         say("  or, as a service:")
-        for line in service_commands(machine, folder=f"{folder}/"):
+        for line in service_commands(machine, directory=f"{directory}/"):
             say(f"    {line}")
     change = "add" if lost is None else f"replace {lost.name}"
-    say("and, while it runs:")
-    say(f"    (cd {folder} && . ./client.sh &&")
+    say("then, while the node is running:")
+    say(f"    (cd {directory} && . ./client.sh &&")
     say(f"     bitnexus member {change} --file {machine.name}/{MEMBER_FILE} --wait)")
 
 
 def renew_all(
-    folder: Path,
+    directory: Path,
     *,
     copy_to: str | None,
     ca_key: Path | None,
     shared_hosts: tuple[str, ...] | None,
     as_json: bool,
 ) -> None:
-    """Renew the certificates of a cluster's nodes, and copy them where `copy_to` says.
+    """Renew the node certificates, and copy them to `copy_to` if it is set.
 
     Raises:
-        CommandError: a file is wrong, or could not be copied; it names the nodes.
+        CommandError: a file is invalid or could not be copied.
     """
-    hosts, others = renew_certificates(folder, load_authority(folder, ca_key), shared_hosts)
+    hosts, others = renew_certificates(directory, load_authority(directory, ca_key), shared_hosts)
     if copy_to is not None:
-        _copy_certificates(folder, hosts, copy_to)
+        _copy_certificates(directory, hosts, copy_to)
     if as_json:
         write_json({"renewed": list(hosts), "of_another_authority": others})
         return
     if hosts:
         say(f"renewed: {', '.join(hosts)}")
     if others:
-        say(f"left as it is, for another authority has signed it: {', '.join(others)}")
+        say(f"not renewed (signed by another CA): {', '.join(others)}")
     if copy_to is None:
-        say(f"next: copy each node's {CERTIFICATE_FILE} to where it runs, or give --copy-to")
+        say(f"next: copy each node's {CERTIFICATE_FILE} to its machine, or pass --copy-to")
 
 
-def _copy_certificates(folder: Path, hosts: Mapping[str, str], copy_to: str) -> None:
+def _copy_certificates(directory: Path, hosts: Mapping[str, str], copy_to: str) -> None:
     failed = []
     for name, host in hosts.items():
         target = copy_to.replace("{name}", name).replace("{host}", copy_host(host).strip("'"))
@@ -181,21 +177,21 @@ def _copy_certificates(folder: Path, hosts: Mapping[str, str], copy_to: str) -> 
             "-o",
             "ConnectTimeout=10",
             "--",
-            str(folder / name / CERTIFICATE_FILE),
+            str(directory / name / CERTIFICATE_FILE),
             target,
         ]
         try:
             if subprocess.run(command, check=False).returncode != 0:
                 failed.append(name)
         except OSError as error:
-            raise CommandError(f"scp cannot be run: {error.strerror}", ExitCode.FAILED) from error
+            raise CommandError(f"cannot run scp: {error.strerror}", ExitCode.FAILED) from error
     if failed:
-        detail = f"the new certificate was not copied to {', '.join(failed)}: run the same again"
+        detail = f"the new certificate was not copied to {', '.join(failed)}: run the command again"
         raise CommandError(detail, ExitCode.FAILED)
 
 
 def _member_in_place_of(machine: Machine, cluster: Introduction) -> Member | None:
-    """The one member whose name or address a new node has, if there is one."""
+    """Return the member with the new node's name or peer address, if exactly one matches."""
     members = [
         one
         for one in cluster.invitation.members
@@ -204,35 +200,37 @@ def _member_in_place_of(machine: Machine, cluster: Introduction) -> Member | Non
     return members[0] if len(members) == 1 else None
 
 
-def _ask_cluster(folder: Path) -> Introduction:
-    """Ask whichever node answers who the members are now, as the cluster's administrator."""
+def _ask_cluster(directory: Path) -> Introduction:
+    """Fetch the current members from the first node that responds, as the administrator."""
     try:
-        genesis = load_genesis((folder / GENESIS_FILE).read_text(encoding="utf-8"))
+        genesis = load_genesis((directory / GENESIS_FILE).read_text(encoding="utf-8"))
     except (GenesisError, OSError, UnicodeDecodeError) as error:
-        raise CommandError(f"{folder / GENESIS_FILE}: {error}", ExitCode.CONFIG) from error
+        raise CommandError(f"{directory / GENESIS_FILE}: {error}", ExitCode.CONFIG) from error
     addresses = {member.http for member in genesis.members}
-    addresses |= {member.http for member in member_files(folder).values()}
+    addresses |= {member.http for member in member_files(directory).values()}
     silent = None
-    with _as_administrator(folder):
+    with _as_administrator(directory):
         for address in sorted(addresses):
             try:
                 return introduce(
-                    f"https://{address}", cluster_id=cluster_id(genesis), timeout_s=_ASK_S
+                    f"https://{address}",
+                    cluster_id=cluster_id(genesis),
+                    timeout_s=_REQUEST_TIMEOUT_S,
                 )
             except CommandError as error:
                 if error.exit_code != ExitCode.UNREACHABLE:
                     raise
                 silent = error
-    raise CommandError(f"no node of the cluster answers: {silent}", ExitCode.UNREACHABLE)
+    raise CommandError(f"no node of the cluster responded: {silent}", ExitCode.UNREACHABLE)
 
 
 @contextmanager
-def _as_administrator(folder: Path) -> Iterator[None]:
-    """Set the environment as the folder's client.sh does, whatever other cluster it was for."""
-    file = folder / TOKEN_FILE
+def _as_administrator(directory: Path) -> Iterator[None]:
+    """Temporarily set the token and CA variables as the cluster's client.sh does."""
+    file = directory / TOKEN_FILE
     with naming(file):
         token = file.read_text(encoding="utf-8").strip()
-    ours = {TOKEN_VARIABLE: token, _TRUST_VARIABLE: str(folder / CA_FILE)}
+    ours = {TOKEN_VARIABLE: token, _TRUST_VARIABLE: str(directory / CA_FILE)}
     before = {name: os.environ.get(name) for name in ours}
     os.environ.update(ours)
     try:
@@ -246,7 +244,7 @@ def _as_administrator(folder: Path) -> Iterator[None]:
 
 
 def _check_postgres(dsn: str | None) -> None:
-    if dsn is None or dsn.startswith(_ON_THE_NODES):
+    if dsn is None or dsn.startswith(_INDIRECT_PREFIXES):
         return
     try:
         parameters_of(dsn)
@@ -254,10 +252,10 @@ def _check_postgres(dsn: str | None) -> None:
         raise CommandError(f"--postgres: {error}", ExitCode.USAGE) from error
 
 
-def _node_document(folder: Path, machine: Machine) -> dict[str, object]:
+def _node_document(directory: Path, machine: Machine) -> dict[str, object]:
     return {
         "name": machine.name,
         "peer": machine.peer,
         "http": machine.http,
-        "data_dir": str((folder / machine.name).absolute()),
+        "data_dir": str((directory / machine.name).absolute()),
     }

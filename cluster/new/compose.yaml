@@ -1,12 +1,12 @@
-# The node in this folder as a container: docker compose up --detach
-# BITNEXUS_IMAGE names an image in which the command `bitnexus` is installed.
+# Runs the node in this directory as a container: docker compose up --detach
+# Set BITNEXUS_IMAGE to an image that contains the `bitnexus` command.
 services:
   node:
     image: ${BITNEXUS_IMAGE:-bitnexus-ledger}
     entrypoint: [bitnexus, node, run, --data-dir, /node]
     volumes: [".:/node"]
-    network_mode: host # the node listens at its machine's own address
-    # Whoever owns the folder: root reads it by these capabilities, and has no others.
+    network_mode: host # the node listens on the host's own address
+    # Root keeps only the capabilities needed to use the directory, regardless of its owner.
     user: "0:0"
     cap_drop: [ALL]
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]

@@ -1,17 +1,16 @@
-"""The folders of a new cluster, one for each machine, and what stays where they are made.
+"""Generates the directory of a new cluster, with one subdirectory per node.
 
-    ledger/                 stays, and may move
-      README.md             what to copy where, and what to type
-      authority.key         signs the nodes' certificates; absent where the authority is one's own
-      ca.crt                what clients trust
-      administrator.token   lets its owner do everything
-      .gitignore            keeps the whole folder out of git
-      client.sh             sets the environment of `bitnexus` commands
+    ledger/                 stays with the administrator and can be moved
+      README.md             setup instructions
+      authority.key         signs the node certificates; absent with an external CA
+      ca.crt                the CA certificate that clients trust
+      administrator.token   grants all rights
+      .gitignore            keeps the whole directory out of git
+      client.sh             sets the environment for `bitnexus` commands
       access.toml, genesis.json
-      node1/                goes to its machine, and has all that the node needs; all paths relative
+      node1/                is copied to its machine; self-contained, with relative paths
 
-A folder is there whole or not at all. Relies on `node.files.staged`, and on
-`cluster.new.authority`.
+A directory is created completely or not at all.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ AUTHORITY_KEY: Final = "authority.key"
 CA_FILE: Final = "ca.crt"
 CLIENT_SCRIPT: Final = "client.sh"
 CERTIFICATE_FILE: Final = "tls.pem"
-"""A node's certificate and its key in one file, so that both change in one step."""
+"""Holds both a node's certificate and its key, so that they are replaced atomically."""
 GITIGNORE: Final = ".gitignore"
 README: Final = "README.md"
 TOKEN_FILE: Final = f"{ADMINISTRATOR}.token"
@@ -73,11 +72,11 @@ _NODE_FILES: Final = (
     *(IDENTITY_FILE, _UNUSED_FILE, MEMBER_FILE, NODE_FILE, JOIN_FILE),
     *(GENESIS_FILE, ACCESS_FILE, CERTIFICATE_FILE, CA_FILE, *_COPIED),
 )
-EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - clients need a token there, and peers a member's key
+EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - clients need a token, and peers need a member's key
 _PUBLIC: Final = 0o644
 _SECRET: Final = 0o600
 _SERVICE = """\
-As a service, which starts with its machine and needs root there, instead:
+Alternatively, install each node as a service that starts at boot. This requires root:
 
 ```sh
 {commands}
@@ -88,13 +87,13 @@ As a service, which starts with its machine and needs root there, instead:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFiles:
-    """What the folder of every node is made with."""
+    """The inputs that all node directories of a cluster share."""
 
     authority: Authority
     access: str
     postgres_dsn: str | None
     shared_hosts: Sequence[str]
-    """What every node's certificate is for beside the node's own host, as a load balancer."""
+    """Additional subject alternative names for every node, such as a load balancer's."""
     is_strict: bool = False
     """Whether strict TLS clients must accept the certificate. A cluster that already runs with a
     lax authority must still be able to add nodes."""
@@ -106,7 +105,7 @@ class MemberFile(msgspec.Struct, frozen=True):
 
 
 def make_cluster(
-    folder: Path,
+    directory: Path,
     name: str,
     machines: Sequence[Machine],
     *,
@@ -114,14 +113,14 @@ def make_cluster(
     postgres_dsn: str | None,
     shared_hosts: Sequence[str] = (),
 ) -> Genesis:
-    """Make the folders of a new cluster; without an `authority` it gets one of its own.
+    """Create the directories of a new cluster. If `authority` is None, create a new CA.
 
     Raises:
-        CommandError: the folder is there, or cannot be written, or a setting is wrong; nothing is
-            left of it.
+        CommandError: the directory exists or cannot be written, or a setting is invalid. Nothing is
+            left behind.
     """
     contents = (*_CLUSTER_FILES, *(one.name for one in machines))
-    with _whole_folder(folder, contents, last=GENESIS_FILE) as building:
+    with _staged(directory, contents, last=GENESIS_FILE) as building:
         write_new(building / GITIGNORE, "# This directory holds secret keys.\n*\n", mode=_PUBLIC)
         token = add_client(building / ACCESS_FILE, ADMINISTRATOR, frozenset(Right))
         (building / f"{ACCESS_FILE}.lock").unlink()
@@ -148,89 +147,89 @@ def make_cluster(
 
 
 def add_node(
-    folder: Path,
+    directory: Path,
     machine: Machine,
     cluster: Introduction,
     *,
     authority: Authority,
     postgres_dsn: str | None,
 ) -> Member:
-    """Make the folder of a node that joins the running cluster of `folder`; return its member.
+    """Create the directory of a node that joins a running cluster, and return its Member.
 
     Raises:
-        CommandError: as `make_cluster`.
+        CommandError: as for `make_cluster`.
     """
-    place = folder / machine.name
-    with _whole_folder(place, _NODE_FILES) as building:
-        access = (folder / ACCESS_FILE).read_text(encoding="utf-8")
+    place = directory / machine.name
+    with _staged(place, _NODE_FILES) as building:
+        access = (directory / ACCESS_FILE).read_text(encoding="utf-8")
         files = NodeFiles(
             authority=authority,
             access=access,
             postgres_dsn=postgres_dsn,
-            shared_hosts=_shared_hosts(folder, authority),
+            shared_hosts=_shared_hosts(directory, authority),
         )
         member = _make_node(building, machine, files)
         write_new(building / GENESIS_FILE, dump_genesis(cluster.genesis), mode=_PUBLIC)
         write_new(building / JOIN_FILE, dump_invitation(cluster.invitation), mode=_PUBLIC)
-    write_whole(folder / CLIENT_SCRIPT, client_script((*cluster.invitation.members, member)))
+    write_whole(directory / CLIENT_SCRIPT, client_script((*cluster.invitation.members, member)))
     return member
 
 
-def load_authority(folder: Path, key_file: Path | None) -> Authority:
-    """Return the authority of a cluster's folder; `key_file` has its key where that is elsewhere.
+def load_authority(directory: Path, key_file: Path | None) -> Authority:
+    """Load the CA of a cluster directory. `key_file` overrides the location of its key.
 
     Raises:
-        CommandError: `folder` is no cluster's, or has no key.
+        CommandError: the directory is not a cluster directory, or the key is missing.
     """
-    if not (folder / CA_FILE).is_file() or not (folder / GENESIS_FILE).is_file():
-        detail = f"{folder} is no folder that `bitnexus cluster new` has made"
+    if not (directory / CA_FILE).is_file() or not (directory / GENESIS_FILE).is_file():
+        detail = f"{directory} is not a directory created by `bitnexus cluster new`"
         raise CommandError(detail, ExitCode.FOLDER_FOREIGN)
-    own = folder / AUTHORITY_KEY
+    own = directory / AUTHORITY_KEY
     if key_file is None and not own.exists():
-        raise CommandError(f"{own} is not there: name the key by --ca-key", ExitCode.INPUT)
-    return Authority.load(folder / CA_FILE, key_file or own)
+        raise CommandError(f"{own} does not exist: pass the CA key with --ca-key", ExitCode.INPUT)
+    return Authority.load(directory / CA_FILE, key_file or own)
 
 
-def member_files(folder: Path) -> dict[Path, MemberFile]:
-    """Return what `member.json` in each node's folder says, by that folder.
+def member_files(directory: Path) -> dict[Path, MemberFile]:
+    """Return the parsed `member.json` of each node, keyed by the node's directory.
 
     Raises:
-        CommandError: one is wrong or cannot be read.
+        CommandError: a file is invalid or unreadable.
     """
     found = {}
-    for file in sorted(folder.glob(f"*/{MEMBER_FILE}")):
-        with reading(file, "is no member file: "):
+    for file in sorted(directory.glob(f"*/{MEMBER_FILE}")):
+        with reading(file, "is not a valid member file: "):
             found[file.parent] = msgspec.json.decode(file.read_bytes(), type=MemberFile)
             split_address(found[file.parent].http)
     return found
 
 
-def postgres_of(folder: Path) -> str | None:
-    """Return where the nodes of a cluster's folder keep checkpoints, for one that joins them.
+def postgres_of(directory: Path) -> str | None:
+    """Return the `postgres_dsn` of the cluster's existing nodes, if any node has one.
 
     Raises:
         ConfigError: a `node.toml` cannot be read.
     """
-    for place in member_files(folder):
+    for place in member_files(directory):
         if (dsn := read_toml(place / NODE_FILE).get("postgres_dsn")) is not None:
             return str(dsn)
     return None
 
 
 def renew_certificates(
-    folder: Path, authority: Authority, shared_hosts: Sequence[str] | None = None
+    directory: Path, authority: Authority, shared_hosts: Sequence[str] | None = None
 ) -> tuple[dict[str, str], list[str]]:
-    """Write a new key and certificate for each node; a running one takes them up by itself.
+    """Write a new key and certificate for each node. Running nodes reload them automatically.
 
-    Each is for the node's own host and for `shared_hosts`; None are those of the old certificate.
-    Returns the hosts of these nodes by name, and who has a certificate of another authority, which
-    stays.
+    Each certificate covers the node's host and `shared_hosts` (if None, the additional hosts of the
+    old certificate). Returns the hosts of the renewed nodes by name, and the names of the nodes
+    that were skipped because another CA signed their certificates.
 
     Raises:
-        CommandError: a file is wrong or cannot be written.
+        CommandError: a file is invalid or cannot be written.
     """
     hosts, others = {}, []
-    for place, member in member_files(folder).items():
+    for place, member in member_files(directory).items():
         certificate = place / CERTIFICATE_FILE
         if not authority.has_signed(certificate):
             others.append(place.name)
@@ -247,18 +246,18 @@ def renew_certificates(
     return hosts, others
 
 
-def _shared_hosts(folder: Path, authority: Authority) -> list[str]:
-    """What the certificates of a cluster's nodes are for beside their own hosts."""
-    for place in member_files(folder):
+def _shared_hosts(directory: Path, authority: Authority) -> list[str]:
+    """Return the additional subject alternative names of the existing node certificates."""
+    for place in member_files(directory):
         if authority.has_signed(place / CERTIFICATE_FILE):
             return certified_hosts(place / CERTIFICATE_FILE)[1:]
     return []
 
 
-def _make_node(folder: Path, machine: Machine, files: NodeFiles) -> Member:
-    """Make a node's folder, but for what it must be told of its cluster."""
-    folder.mkdir(mode=0o700, exist_ok=True)
-    identity = create_identity(folder / IDENTITY_FILE)
+def _make_node(directory: Path, machine: Machine, files: NodeFiles) -> Member:
+    """Create a node's directory, except for the genesis and join files."""
+    directory.mkdir(mode=0o700, exist_ok=True)
+    identity = create_identity(directory / IDENTITY_FILE)
     member = Member(machine.name, identity.public_key, machine.peer, machine.http)
     settings: dict[str, object] = {
         "name": machine.name,
@@ -268,39 +267,37 @@ def _make_node(folder: Path, machine: Machine, files: NodeFiles) -> Member:
         "tls_certificate": CERTIFICATE_FILE,
     }
     if machine.is_named and not is_loopback(machine.host):
-        # A name may get another address while the node runs, and be a loopback one on its machine.
+        # A host name can change its address at runtime, or resolve to loopback on that host.
         settings["http_host"] = EVERYWHERE
         settings["peer_bind"] = join_address(EVERYWHERE, machine.peer_port)
     if files.postgres_dsn is not None:
         settings["postgres_dsn"] = files.postgres_dsn
-    write_new(folder / MEMBER_FILE, dump_member(member), mode=_PUBLIC)
-    write_new(folder / ACCESS_FILE, files.access, mode=_SECRET)
+    write_new(directory / MEMBER_FILE, dump_member(member), mode=_PUBLIC)
+    write_new(directory / ACCESS_FILE, files.access, mode=_SECRET)
     certificate = files.authority.certify(machine.name, machine.host, *files.shared_hosts)
-    files.authority.check_handshake(certificate, machine.host, folder, is_strict=files.is_strict)
-    write_new(folder / CERTIFICATE_FILE, certificate, mode=_SECRET)
-    write_new(folder / CA_FILE, files.authority.certificate_pem, mode=_PUBLIC)
+    files.authority.check_handshake(certificate, machine.host, directory, is_strict=files.is_strict)
+    write_new(directory / CERTIFICATE_FILE, certificate, mode=_SECRET)
+    write_new(directory / CA_FILE, files.authority.certificate_pem, mode=_PUBLIC)
     for name in _COPIED:
         text = Path(__file__).with_name(name).read_text(encoding="utf-8")
-        write_new(folder / name, text, mode=_PUBLIC)
-    write_new(folder / NODE_FILE, dump_toml(settings), mode=_SECRET)  # it may hold a password
-    load_config(folder)
+        write_new(directory / name, text, mode=_PUBLIC)
+    write_new(directory / NODE_FILE, dump_toml(settings), mode=_SECRET)  # it may hold a password
+    load_config(directory)
     return member
 
 
 @contextmanager
-def _whole_folder(
-    folder: Path, contents: Sequence[str], *, last: str | None = None
-) -> Iterator[Path]:
-    """Yield a folder that becomes `folder` at the end, with every error as a command ends by it."""
+def _staged(directory: Path, contents: Sequence[str], *, last: str | None = None) -> Iterator[Path]:
+    """Yield a staging directory that is moved into place on success. Errors become CommandError."""
     try:
-        with staged_folder(folder, contents=contents, last=last) as building:
+        with staged_folder(directory, contents=contents, last=last) as building:
             yield building
     except ConfigError as error:
         raise CommandError(f"{error.key}: {error.detail}", ExitCode.USAGE) from error
     except IdentityError as error:
         raise CommandError(str(error), ExitCode.FOLDER_UNWRITABLE) from error
     except OSError as error:
-        raise _unusable(folder, error) from error
+        raise _unusable(directory, error) from error
 
 
 def _unusable(path: Path, error: OSError) -> CommandError:
@@ -309,7 +306,7 @@ def _unusable(path: Path, error: OSError) -> CommandError:
 
 
 def readme(genesis: Genesis, machines: Sequence[Machine], *, days: int) -> str:
-    """Return the page that says what to do with the folders of a new cluster."""
+    """Return the README for a new cluster's directory."""
     is_remote = not is_loopback(machines[0].host)
     service = [line for one in machines for line in service_commands(one)]
     text = Path(__file__).with_name("readme.txt").read_text(encoding="utf-8")
@@ -323,22 +320,22 @@ def readme(genesis: Genesis, machines: Sequence[Machine], *, days: int) -> str:
     )
 
 
-def start_commands(machines: Iterable[Machine], *, folder: str = "") -> list[str]:
-    """Return what to type to run nodes by hand; `folder` leads to their folders, with its `/`."""
+def start_commands(machines: Iterable[Machine], *, directory: str = "") -> list[str]:
+    """Return the shell commands that start the nodes manually. The path prefix must end in `/`."""
     machines = tuple(machines)
     local = [one for one in machines if is_loopback(one.host)]
     remote = [one for one in machines if one not in local]
     return [
-        *(_copy_command(f"{folder}{one.name}", copy_host(one.host)) for one in remote),
+        *(_copy_command(f"{directory}{one.name}", copy_host(one.host)) for one in remote),
         *(f"ssh -t {one.host} bitnexus node run --data-dir {one.name}" for one in remote),
-        *(f"bitnexus node run --data-dir {folder}{one.name}" for one in local),
+        *(f"bitnexus node run --data-dir {directory}{one.name}" for one in local),
     ]
 
 
-def service_commands(machine: Machine, *, folder: str = "") -> list[str]:
-    """Return what to type to make a node a service of its machine."""
+def service_commands(machine: Machine, *, directory: str = "") -> list[str]:
+    """Return the shell commands that install a node as a systemd service."""
     return [
-        _copy_command(f"{folder}{machine.name}", f"root@{copy_host(machine.host)}"),
+        _copy_command(f"{directory}{machine.name}", f"root@{copy_host(machine.host)}"),
         f"ssh root@{machine.host} sh {machine.name}/install-service.sh",
     ]
 
@@ -349,15 +346,15 @@ def _copy_command(directory: str, target: str) -> str:
 
 
 def copy_host(host: str) -> str:
-    """Return a host as scp wants it, which takes a colon for the end of it."""
+    """Format a host for scp, which needs brackets around an IPv6 address."""
     return f"'[{host}]'" if ":" in host else host
 
 
 def client_script(members: Iterable[Member]) -> str:
-    """Return what sets the environment of the commands that speak to these members."""
+    """Return a shell script that sets the environment for connecting to these members."""
     urls = ",".join(f"https://{member.http}" for member in members)
     return f"""\
-# In this folder: . ./client.sh
+# Usage, in this directory: . ./client.sh
 export BITNEXUS_NODES={urls}
 export BITNEXUS_TOKEN="$(cat administrator.token)"
 export SSL_CERT_FILE="$PWD/ca.crt"

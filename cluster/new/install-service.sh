@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the node in this folder a service of its machine: run it as root.
-# The folder moves to /var/lib/bitnexus/node and belongs to the user bitnexus from then on.
+# Installs the node in this directory as a systemd service. Run it as root.
+# It moves the directory to /var/lib/bitnexus/node and makes the user bitnexus its owner.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd -P)
@@ -14,10 +14,10 @@ fail() {
 
 [ -e "$here/identity.key.unused" ] || [ -d "$here/chain" ] ||
     fail "this directory was installed before, and its key must not run without the data of that node. If that disk is lost, create a node with a new key: bitnexus cluster add, then bitnexus member replace"
-[ "$(id -u)" = 0 ] || fail "only root may install a service"
-[ -x /usr/local/bin/bitnexus ] || fail "the service runs /usr/local/bin/bitnexus, which is not there"
+[ "$(id -u)" = 0 ] || fail "run this script as root to install the service"
+[ -x /usr/local/bin/bitnexus ] || fail "the service needs /usr/local/bin/bitnexus, which is not installed"
 if [ "$here" != "$node" ]; then
-    [ ! -e "$node" ] || fail "$node is there already: stop its service and move it away first"
+    [ ! -e "$node" ] || fail "$node already exists: stop its service and move the directory away first"
     mkdir -p /var/lib/bitnexus
     mv "$here" "$node"
 fi

@@ -1,7 +1,4 @@
-"""Which machines a new cluster has: their names, addresses and ports, checked before any file.
-
-Relies on the rules of the genesis for names.
-"""
+"""Validates the names, addresses and ports of a new cluster before any file is written."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001
 _MAX_PORT: Final = 65_535
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
-"""As the genesis has it, less what a program would take for an option."""
+"""The genesis rule for names, except that a leading `-` would be parsed as an option."""
 _LABEL: Final = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 _HOST: Final = re.compile(rf"(?=.{{1,253}}$)(?:{_LABEL}\.)*(?!\d+$){_LABEL}")
 
@@ -37,7 +34,7 @@ class Machine:
 
     @property
     def is_named(self) -> bool:
-        """Whether the host is a name, and no address."""
+        """True if the host is a DNS name rather than an IP address."""
         try:
             ipaddress.ip_address(self.host)
         except ValueError:
@@ -60,20 +57,22 @@ def plan_machines(
     peer_ports: Sequence[int] = (PEER_PORT,),
     http_ports: Sequence[int] = (HTTP_PORT,),
 ) -> tuple[Machine, ...]:
-    """Return a machine for each host; a single port is that of all.
+    """Return a Machine for each host. A single port applies to all hosts.
 
     Raises:
-        CommandError: a value is wrong, or two nodes would share a name or a port of one host.
+        CommandError: a value is invalid, or two nodes would share a name or an address.
     """
     if not 1 <= len(hosts) <= MAX_MEMBERS:
-        raise _refusal(f"--nodes: a cluster has 1 to {MAX_MEMBERS} nodes, not {len(hosts)}")
+        raise _usage_error(
+            f"--nodes: a cluster must have 1 to {MAX_MEMBERS} nodes, not {len(hosts)}"
+        )
     names = names or [f"node{number}" for number in range(1, len(hosts) + 1)]
     if len(names) != len(hosts):
-        raise _refusal(f"--names has {len(names)} names for {len(hosts)} nodes")
+        raise _usage_error(f"--names has {len(names)} names for {len(hosts)} nodes")
     for name in names:
         check_name(name, option="--names")
         if names.count(name) > 1:
-            raise _refusal(f"--names: {name} is given twice")
+            raise _usage_error(f"--names: {name} is given twice")
     machines = tuple(
         Machine(name, checked_host(host), peer_port, http_port)
         for name, host, peer_port, http_port in zip(
@@ -115,45 +114,49 @@ def default_ports(members: Sequence[Member], *, name: str, host: str) -> tuple[i
 
 
 def check_name(name: str, *, option: str) -> None:
-    """Raise CommandError for what no cluster or node can be called."""
+    """Raise CommandError if `name` is not a valid cluster or node name."""
     if not _NAME.fullmatch(name):
-        detail = "must be 1 to 63 of a-z, 0-9 and -, and not begin with -"
-        raise _refusal(f"{option}: {name!r} {detail}")
+        detail = "must be 1 to 63 characters from a-z, 0-9 and -, and must not start with -"
+        raise _usage_error(f"{option}: {name!r} {detail}")
 
 
 def checked_host(text: str) -> str:
-    """Return an IP address in its usual form, or a host name.
+    """Return a normalized IP address or host name.
 
     Raises:
-        CommandError: it is neither, or no single machine has it.
+        CommandError: `text` is invalid, or is a wildcard or multicast address.
     """
     try:
         address = ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
     except ValueError:
         if not _HOST.fullmatch(text):
-            detail = "is neither an IP address nor a host name (ports: --peer-port, --http-port)"
-            raise _refusal(f"{text!r} {detail}") from None
+            detail = "is not an IP address or host name (set ports with --peer-port, --http-port)"
+            raise _usage_error(f"{text!r} {detail}") from None
         return text.lower()
     if address.is_unspecified or address.is_multicast:
-        raise _refusal(f"{text} is no address at which others reach one machine")
+        raise _usage_error(f"{text} is a wildcard or multicast address: use the node's own address")
     return str(address)
 
 
 def _one_each(ports: Sequence[int], count: int, option: str) -> Sequence[int]:
     for port in ports:
         if not 1 <= port <= _MAX_PORT:
-            raise _refusal(f"{option}: {port} is not 1 to {_MAX_PORT}")
+            raise _usage_error(f"{option}: {port} is not between 1 and {_MAX_PORT}")
     if len(ports) == 1:
         return tuple(ports) * count
     if len(ports) != count:
-        raise _refusal(f"{option} has {len(ports)} ports for {count} nodes: give one, or one each")
+        raise _usage_error(
+            f"{option} has {len(ports)} ports for {count} nodes: pass one port, or one per node"
+        )
     return ports
 
 
 def _refuse_mixed_loopback(machines: Sequence[Machine]) -> None:
     local = [one.host for one in machines if is_loopback(one.host)]
     if local and len(local) < len(machines):
-        raise _refusal(f"--nodes: {local[0]} is reached from its own machine alone, not by all")
+        raise _usage_error(
+            f"--nodes: {local[0]} is a loopback address, which other hosts cannot reach"
+        )
 
 
 def _refuse_shared_ports(machines: Sequence[Machine]) -> None:
@@ -163,10 +166,10 @@ def _refuse_shared_ports(machines: Sequence[Machine]) -> None:
             use = f"{what} of {one.name}"
             first = uses.setdefault((one.host, port), use)
             if first != use:
-                remedy = "give each node of one machine ports of its own (--peer-port, --http-port)"
+                remedy = "nodes on the same host need different ports (--peer-port, --http-port)"
                 where = join_address(one.host, port)
-                raise _refusal(f"{where} is taken twice, for {first} and for {use}: {remedy}")
+                raise _usage_error(f"{where} is used twice, for {first} and for {use}: {remedy}")
 
 
-def _refusal(detail: str) -> CommandError:
+def _usage_error(detail: str) -> CommandError:
     return CommandError(detail, ExitCode.USAGE)

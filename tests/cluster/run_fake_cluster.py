@@ -8,7 +8,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from bitnexus.cluster.cli.up import Voice, run_up
+from bitnexus.cluster.cli.up import Reporter, run_up
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.folder import FREE_PORT, Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions
@@ -29,9 +29,9 @@ def main():
         stop_deadline_s=arguments.stop_deadline_s,
         command=lambda folder: (sys.executable, "-I", "-S", str(FAKE_NODE), str(folder)),
     )
-    voice = Voice(sys.stdout, as_json=not arguments.for_people)
+    reporter = Reporter(sys.stdout, as_json=not arguments.for_people)
     try:
-        return asyncio.run(run_up(options, voice))
+        return asyncio.run(run_up(options, reporter))
     except ClusterError as error:
         sys.stderr.write(f"{error}\n")
         return error.code

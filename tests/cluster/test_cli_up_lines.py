@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.cluster.cli.up import Voice, _lines
+from bitnexus.cluster.cli.up import Reporter, _lines
 from bitnexus.cluster.local.supervisor import ClusterView, MemberView, node_command
 from bitnexus.node.cli.errors import ExitCode
 
@@ -15,9 +15,9 @@ from bitnexus.node.cli.errors import ExitCode
 def test_failed_log_write_does_not_prevent_a_restart(*, as_json):
     """The disk with the log is full: whoever reports a node's end goes on and starts it again."""
     with Path("/dev/full").open("w", encoding="utf-8") as stream:
-        voice = Voice(stream, as_json=as_json)
-        voice.event("node1 was killed")
-        voice.event("node1 was killed again")
+        reporter = Reporter(stream, as_json=as_json)
+        reporter.event("node1 was killed")
+        reporter.event("node1 was killed again")
 
 
 def test_a_node_runs_our_code_wherever_it_is_started(tmp_path):

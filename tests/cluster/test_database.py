@@ -89,7 +89,7 @@ async def test_a_server_that_ends_is_started_again():
     stage.server.end(-signal.SIGKILL)
     await stage.until(lambda: stage.server.starts == 2)
     assert (stage.kept.dsn, stage.kept.pid) == ("host=here", stage.server.pid)
-    assert stage.reports == ["PostgreSQL was killed by SIGKILL: it is started again in 0.01 s"]
+    assert stage.reports == ["PostgreSQL was killed by SIGKILL: restarting in 0.01 s"]
     await stage.kept.stop()
     assert stage.kept.pid is None
 
@@ -102,7 +102,7 @@ async def test_a_server_that_cannot_start_is_tried_again():
     stage.server.failures = 2
     stage.server.end(1)
     await stage.until(lambda: stage.server.starts == 2)
-    assert stage.reports.count("PostgreSQL does not come back: no room") == 2
+    assert stage.reports.count("PostgreSQL failed to restart: no room") == 2
     await stage.kept.stop()
 
 
@@ -112,7 +112,7 @@ async def test_without_restart_it_is_left_dead():
     await stage.kept.start()
     stage.server.end(1)
     await stage.until(lambda: bool(stage.reports))
-    assert stage.reports == ["PostgreSQL ended with exit code 1: left dead as asked"]
+    assert stage.reports == ["PostgreSQL exited with code 1: not restarting (--no-restart)"]
     await stage.kept.stop()
     assert stage.server.starts == 1
 

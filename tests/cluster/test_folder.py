@@ -162,7 +162,7 @@ def test_client_ports_give_way_to_those_of_http(tmp_path, monkeypatch):
     folder = open_folder(tmp_path, Shape(http_port=folder_module.FIRST_CLIENT_PORT + 2))
     ports = {split_address(bind)[1] for bind in folder.client_binds(None)}
     assert (3, set()) == (len(ports), ports & folder.ports)
-    with pytest.raises(ClusterError, match="the nodes use 9003 already") as caught:
+    with pytest.raises(ClusterError, match="9003, which the nodes already use") as caught:
         folder.client_binds(folder_module.FIRST_CLIENT_PORT)
     assert ExitCode.USAGE == caught.value.code
     folder.close()
@@ -181,7 +181,7 @@ def test_another_shape_is_refused(tmp_path, shape, option):
     make(tmp_path, Shape(nodes=2, http_port=FREE_PORT))
     error = refusal(tmp_path, shape)
     assert error.code is ExitCode.OTHER_SHAPE
-    assert f"made with {option}" in str(error)
+    assert f"created with {option}" in str(error)
 
 
 @pytest.mark.parametrize("nodes", [0, 10, -1])
@@ -224,7 +224,7 @@ def test_one_nodes_folder_is_told_from_a_clusters(tmp_path):
     (tmp_path / "node.toml").touch()
     error = refusal(tmp_path)
     assert error.code is ExitCode.FOLDER_FOREIGN
-    assert "one node's own data folder" in str(error)
+    assert "data directory of a single node" in str(error)
 
 
 @pytest.mark.parametrize("below", ["", "data"])
@@ -275,7 +275,7 @@ def test_a_missing_node_folder_is_named(tmp_path):
     (tmp_path / "node2").rename(tmp_path.with_name("elsewhere"))
     error = refusal(tmp_path, Shape())
     assert error.code is ExitCode.CONFIG
-    assert "data folder of node2" in str(error)
+    assert "node2 is missing or incomplete" in str(error)
 
 
 def test_a_node_folder_of_another_cluster_is_refused(tmp_path):
@@ -286,7 +286,7 @@ def test_a_node_folder_of_another_cluster_is_refused(tmp_path):
     (two / "node2").rename(one / "node2")
     error = refusal(one, Shape())
     assert error.code is ExitCode.OTHER_CLUSTER
-    assert f"{one / 'node2'} belongs to another cluster" in str(error)
+    assert f"{one / 'node2'} belongs to a different cluster" in str(error)
 
 
 @pytest.mark.parametrize(
@@ -310,7 +310,7 @@ def test_a_folder_of_a_later_format_is_refused(tmp_path):
     make(tmp_path)
     file = tmp_path / "cluster.toml"
     file.write_text(file.read_text().replace("format = 1", "format = 2"))
-    assert "format 2 is not known here" in str(refusal(tmp_path, Shape()))
+    assert "unsupported format 2" in str(refusal(tmp_path, Shape()))
 
 
 @pytest.mark.parametrize("use", ["http", "peer"])

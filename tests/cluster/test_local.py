@@ -102,7 +102,7 @@ async def test_no_restart_leaves_a_node_dead(tmp_path):
     async with running(replace(options_for(tmp_path), restart=False)) as (cluster, reports):
         await cluster.kill("node2")
         assert cluster.node("node2").state is ProcessState.DEAD
-        assert "left dead as asked" in reports[0]
+        assert "not restarting (--no-restart)" in reports[0]
         await cluster.start_node("node2")
         await until(lambda: is_listening(cluster.urls[1]))
 
@@ -138,8 +138,8 @@ async def test_a_node_that_cannot_run_is_reported_and_the_others_go_on(tmp_path,
         await until(lambda: cluster.node("node3").state is ProcessState.DEAD)
         assert cluster.node("node3").starts == 1
         (report,) = reports
-        why = "another start would end the same way"
-        assert report.startswith(f"node3 ended with exit code {int(code)}: {why}")
+        why = "a restart would fail in the same way"
+        assert report.startswith(f"node3 exited with code {int(code)}: {why}")
         assert report.endswith(f"(log: {tmp_path / 'node3' / 'log'})")
 
 
@@ -153,7 +153,9 @@ async def test_a_lost_majority_fails_the_start_with_the_ends_of_the_logs(tmp_pat
     with pytest.raises(ClusterError) as caught:
         await cluster.start(timeout_s=1_000.0)
     assert caught.value.code is ExitCode.CORRUPT
-    assert str(caught.value) == "node1, node2 cannot run, and the others are no majority"
+    assert (
+        str(caught.value) == "node1, node2 cannot run, and the remaining nodes are not a majority"
+    )
     assert caught.value.details[1] == f"fake node cannot run in {tmp_path / 'node1'}"
     assert not is_listening(cluster.urls[2])
     prepare(tmp_path)

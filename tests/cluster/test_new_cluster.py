@@ -93,26 +93,26 @@ def test_seven_commands_lead_to_three_nodes(tmp_path):
 @pytest.mark.parametrize(
     ("nodes", "options", "cause"),
     [
-        ("10.0.0.1,10.0.0.1", (), "10.0.0.1:7001 is taken twice, for peers of node1 and for"),
-        ("fd00::1,fd00:0::1", (), "[fd00::1]:7001 is taken twice"),
-        ("10.0.0.1", ("--http-port", "7001"), "taken twice, for peers of node1 and for HTTP"),
+        ("10.0.0.1,10.0.0.1", (), "10.0.0.1:7001 is used twice, for peers of node1 and for"),
+        ("fd00::1,fd00:0::1", (), "[fd00::1]:7001 is used twice"),
+        ("10.0.0.1", ("--http-port", "7001"), "used twice, for peers of node1 and for HTTP"),
         ("10.0.0.1,10.0.0.2", ("--http-port", "1,2,3"), "--http-port has 3 ports for 2 nodes"),
-        ("10.0.0.1", ("--peer-port", "65536"), "--peer-port: 65536 is not 1 to 65535"),
-        ("10.0.0.1", ("--peer-port", "x"), "--peer-port: 'x' is no port"),
-        ("10.0.0.1,", (), "'' is neither an IP address nor a host name"),
-        ("10.0.0.256", (), "'10.0.0.256' is neither an IP address nor a host name"),
-        ("10.0.0.1:7001", (), "'10.0.0.1:7001' is neither an IP address nor a host name"),
-        ("::", (), ":: is no address at which others reach one machine"),
-        ("127.0.0.1,10.0.0.2", (), "127.0.0.1 is reached from its own machine alone"),
+        ("10.0.0.1", ("--peer-port", "65536"), "--peer-port: 65536 is not between 1 and 65535"),
+        ("10.0.0.1", ("--peer-port", "x"), "--peer-port: 'x' is not a port number"),
+        ("10.0.0.1,", (), "'' is not an IP address or host name"),
+        ("10.0.0.256", (), "'10.0.0.256' is not an IP address or host name"),
+        ("10.0.0.1:7001", (), "'10.0.0.1:7001' is not an IP address or host name"),
+        ("::", (), ":: is a wildcard or multicast address"),
+        ("127.0.0.1,10.0.0.2", (), "127.0.0.1 is a loopback address"),
         ("10.0.0.1", ("--names", "a,b"), "--names has 2 names for 1 nodes"),
         ("10.0.0.1,10.0.0.2", ("--names", "a,a"), "--names: a is given twice"),
-        ("10.0.0.1", ("--names", "../a"), "--names: '../a' must be 1 to 63 of a-z"),
-        ("10.0.0.1", ("--names", "-a"), "--names: '-a' must be 1 to 63 of a-z"),
+        ("10.0.0.1", ("--names", "../a"), "--names: '../a' must be 1 to 63 characters from a-z"),
+        ("10.0.0.1", ("--names", "-a"), "--names: '-a' must be 1 to 63 characters from a-z"),
         ("10.0.0.1", ("--postgres", "host"), "--postgres: "),
         ("10.0.0.1", ("--postgres", "file:dsn"), "--postgres: file: takes a path that begins with"),
         ("10.0.0.1", ("--postgres", " "), "postgres_dsn: is empty"),
-        ("10.0.0.1", ("--tls-san", "a,,b"), "'' is neither an IP address nor a host name"),
-        ("10.0.0.1", ("--ca-key", "x"), "--ca-certificate and --ca-key go together"),
+        ("10.0.0.1", ("--tls-san", "a,,b"), "'' is not an IP address or host name"),
+        ("10.0.0.1", ("--ca-key", "x"), "--ca-certificate and --ca-key must be used together"),
     ],
 )
 def test_bad_input_makes_nothing(tmp_path, nodes, options, cause):
@@ -271,8 +271,8 @@ def test_wrong_authority_makes_nothing(tmp_path):
     (tmp_path / "leaf.pem").write_text(company.certify("a", "a.example"))
     (tmp_path / "other.pem").write_text(company.certificate_pem)
     for certificate, key, cause in (
-        ("leaf.pem", "leaf.pem", "is no authority's certificate"),
-        ("other.pem", "leaf.pem", "is not the key of"),
+        ("leaf.pem", "leaf.pem", "is not a CA certificate"),
+        ("other.pem", "leaf.pem", "does not match"),
         ("absent.pem", "leaf.pem", "No such file"),
     ):
         own = ("--ca-certificate", tmp_path / certificate, "--ca-key", tmp_path / key)

@@ -19,7 +19,7 @@ from bitnexus.cluster.local.postgres import (
     PostgresError,
     PostgresInUseError,
     PostgresStartError,
-    RunFolder,
+    RunDirectory,
     account_for,
     copy_programs,
     find_programs,
@@ -190,11 +190,11 @@ async def test_a_path_that_cannot_name_a_socket_works(prepared, tmp_path, name):
 
 def test_temporary_files_of_a_killed_supervisor_are_removed():
     """The next folder made takes away those that nobody holds any more, and no others."""
-    used = RunFolder.make(is_public=False)
-    left = RunFolder.make(is_public=False)
+    used = RunDirectory.make(is_public=False)
+    left = RunDirectory.make(is_public=False)
     (left.path / "file").touch()
     os.close(left.descriptor)  # as the kernel does for a killed process
-    made = RunFolder.make(is_public=False)
+    made = RunDirectory.make(is_public=False)
     assert (True, False, True) == (used.path.exists(), left.path.exists(), made.path.exists())
     used.remove()
     made.remove()
@@ -207,10 +207,10 @@ async def test_a_server_keeps_its_temporary_files_from_being_removed(prepared, t
     folder = copy_of(prepared, tmp_path / ("x" * 120))
     server = EmbeddedPostgres(folder)
     async with started(server) as dsn:
-        os.close(server._run_folder.descriptor)
-        RunFolder.make(is_public=False).remove()
+        os.close(server._run_directory.descriptor)
+        RunDirectory.make(is_public=False).remove()
         assert 1 == await ask(dsn, "SELECT 1")
-        server._run_folder.descriptor = os.open(os.devnull, os.O_RDONLY)
+        server._run_directory.descriptor = os.open(os.devnull, os.O_RDONLY)
 
 
 @pytest.mark.asyncio
@@ -278,7 +278,7 @@ async def test_a_second_server_on_the_same_folder_is_refused(data_dir):
     """The first one does not notice."""
     async with started(EmbeddedPostgres(data_dir)) as dsn:
         second = EmbeddedPostgres(data_dir, lock_timeout_s=0)
-        with pytest.raises(PostgresInUseError, match="already runs in"):
+        with pytest.raises(PostgresInUseError, match="already running in"):
             await second.start()
         await second.stop()
         assert 1 == await ask(dsn, "SELECT 1")
@@ -295,7 +295,7 @@ async def test_a_server_that_cannot_start_says_why_in_one_line(data_dir):
         await server.start()
     assert "\n" not in str(caught.value)
     assert str(data_dir / "postgres.log") in str(caught.value)
-    assert server._run_folder is None
+    assert server._run_directory is None
     settings.write_text(good, encoding="utf-8")
     async with started(server) as dsn:
         assert 1 == await ask(dsn, "SELECT 1")
@@ -351,7 +351,9 @@ async def test_data_of_another_major_version_are_set_aside(data_dir):
 async def test_data_without_a_version_are_left_alone(data_dir):
     """They are damaged, or no cluster at all."""
     (data_dir / "cluster" / "PG_VERSION").write_text("", encoding="utf-8")
-    with pytest.raises(PostgresError, match="PG_VERSION names no version"):
+    with pytest.raises(
+        PostgresError, match="PG_VERSION does not contain a valid PostgreSQL version"
+    ):
         await EmbeddedPostgres(data_dir).start()
     assert (data_dir / "cluster" / "PG_VERSION").exists()
 

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from bitnexus.cluster.local.process import (
-    PLENTY,
+    AMPLE_OPEN_FILES,
     Backoff,
     ProcessState,
     Program,
@@ -93,7 +93,7 @@ async def test_a_killed_process_comes_back(tmp_path):
         assert fixture.process.pid != first
         log = tmp_path / "log"
         assert fixture.reports == [
-            f"node1 was killed by SIGKILL: it is started again in 0.01 s (log: {log})"
+            f"node1 was killed by SIGKILL: restarting in 0.01 s (log: {log})"
         ]
 
 
@@ -114,7 +114,7 @@ async def test_no_restart_leaves_it_dead_until_it_is_started(tmp_path):
         assert fixture.process.state is ProcessState.DEAD
         assert fixture.process.exit_code == -signal.SIGKILL
         assert fixture.reports == [
-            f"node1 was killed by SIGKILL: left dead as asked (log: {tmp_path / 'log'})"
+            f"node1 was killed by SIGKILL: not restarting (--no-restart) (log: {tmp_path / 'log'})"
         ]
         await fixture.process.start()
         await fixture.until_up(times=2)
@@ -128,7 +128,7 @@ async def test_a_permanent_exit_code_is_not_tried_again(tmp_path):
     async with supervised(tmp_path, source, permanent_codes={3}) as fixture:
         await fixture.process.wait_dead()
         assert (fixture.process.state, fixture.process.starts) == (ProcessState.DEAD, 1)
-        expected = "node1 ended with exit code 3: another start would end the same way"
+        expected = "node1 exited with code 3: a restart would fail in the same way"
         assert fixture.reports == [f"{expected} (log: {tmp_path / 'log'})"]
 
 
@@ -149,7 +149,7 @@ async def test_process_that_ignores_the_stop_is_killed_at_the_deadline(tmp_path)
         await fixture.until_up()
         await fixture.process.stop(deadline_s=0.01)
         assert fixture.process.exit_code == -signal.SIGKILL
-        assert fixture.reports == ["node1 did not stop within 0.01 s and is killed"]
+        assert fixture.reports == ["node1 did not stop within 0.01 s: killing it"]
 
 
 @pytest.mark.asyncio
@@ -203,8 +203,8 @@ async def test_a_process_leads_a_session_of_its_own(tmp_path):
 @pytest.mark.parametrize(
     ("code", "expected"),
     [
-        (0, "ended with exit code 0"),
-        (11, "ended with exit code 11"),
+        (0, "exited with code 0"),
+        (11, "exited with code 11"),
         (-9, "was killed by SIGKILL"),
         (-77, "was killed by signal 77"),
     ],
@@ -245,8 +245,8 @@ def test_the_last_lines_of_a_log(tmp_path):
 @pytest.mark.parametrize(
     ("limits", "needed", "raised"),
     [
-        ((1_024, 1 << 30), 0, PLENTY),
-        ((1_024, 1 << 30), PLENTY + 1, PLENTY + 1),
+        ((1_024, 1 << 30), 0, AMPLE_OPEN_FILES),
+        ((1_024, 1 << 30), AMPLE_OPEN_FILES + 1, AMPLE_OPEN_FILES + 1),
         ((1_024, 4_096), 0, 4_096),
         ((1 << 20, 1 << 20), 0, 1 << 20),
     ],

@@ -71,9 +71,9 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (("--nodes", "0"), ExitCode.USAGE, "a cluster has 1 to 9 nodes"),
+        (("--nodes", "0"), ExitCode.USAGE, "a cluster must have 1 to 9 nodes"),
         (("--http-host", "0.0.0.0"), ExitCode.INSECURE_HTTP, "--insecure-http"),  # noqa: S104 - refused
-        (("--postgres", "nonsense"), ExitCode.USAGE, "--postgres is embedded, none or"),
+        (("--postgres", "nonsense"), ExitCode.USAGE, "--postgres must be embedded, none or"),
         (("--http-port", "70000"), ExitCode.USAGE, "HTTP ports 70000 to 70002"),
     ],
 )
@@ -103,7 +103,7 @@ def test_people_are_told_what_to_type_next(tmp_path):
         text=True,
     ) as process:
         lines = []
-        while not lines or not lines[-1].startswith("Ctrl-C stops everything"):
+        while not lines or not lines[-1].startswith("Press Ctrl-C to stop the cluster"):
             lines.append(process.stdout.readline().rstrip())
             assert process.poll() is None, lines
         process.send_signal(signal.SIGTERM)
@@ -116,5 +116,5 @@ def test_people_are_told_what_to_type_next(tmp_path):
     assert "curl -s http://127.0.0.1:" in text
     payload = '{"amount": "100.00", "currency": "EUR"}'
     assert f" submit --user alice --kind deposit --payload '{payload}'" in text
-    assert rest == ["stopping (once more to kill)", "stopped"]
+    assert rest == ["stopping (press Ctrl-C again to kill)", "stopped"]
     assert process.returncode == 0

@@ -49,7 +49,7 @@ def test_a_signal_stops_everything(tmp_path, number):
         running_up.next_line()
         pidfds = [os.pidfd_open(pid) for pid in running_up.node_pids()]
         running_up.process.send_signal(number)
-        assert running_up.next_line() == {"event": "stopping (once more to kill)"}
+        assert running_up.next_line() == {"event": "stopping (press Ctrl-C again to kill)"}
         assert running_up.next_line() == {"event": "stopped"}
         assert running_up.process.wait(DEADLINE_S) == ExitCode.OK
         wait_for_ends(pidfds)
@@ -76,7 +76,7 @@ def test_a_signal_while_starting_stops_everything(tmp_path):
     prepare(tmp_path)
     (tmp_path / "node1" / "exit-code").write_text("1")
     with up(tmp_path) as running_up:
-        assert "node1 ended with exit code 1" in str(running_up.next_line()["event"])
+        assert "node1 exited with code 1" in str(running_up.next_line()["event"])
         pids = [int(wait_for_file(tmp_path / name / "pid")) for name in ("node2", "node3")]
         pidfds = [os.pidfd_open(pid) for pid in pids]
         running_up.process.send_signal(signal.SIGINT)

@@ -63,7 +63,7 @@ def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
     assert min(size.values()) > 0
     assert min(result.document["end"].values()) > 0
     odd = run("bench", "growth", "--transactions", "1500")
-    assert (ExitCode.USAGE, True) == (odd.code, "no multiple of 1000" in odd.error)
+    assert (ExitCode.USAGE, True) == (odd.code, "not a multiple of 1000" in odd.error)
 
 
 @pytest.mark.cluster

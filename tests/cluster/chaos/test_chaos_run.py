@@ -174,7 +174,7 @@ def test_a_full_folder_and_a_wrong_scenario_are_refused(tmp_path):
     wrong = tmp_path / "wrong.toml"
     wrong.write_text('name = "x"\n')
     for arguments, code, words in (
-        (("--out", str(tmp_path)), 21, "has content"),
+        (("--out", str(tmp_path)), 21, "is not empty"),
         ((str(wrong), "--out", str(tmp_path / "out")), 22, "wrong.toml: story: is missing"),
     ):
         ended = subprocess.run(

@@ -12,7 +12,7 @@ from bitnexus.cluster.chaos.history import Header, HistoryWriter
 from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
-from bitnexus.cluster.cli.chaos_run import picture
+from bitnexus.cluster.cli.chaos_run import render_progress
 from bitnexus.node.cli.errors import ExitCode
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import lied
@@ -100,7 +100,7 @@ def test_a_report_is_written(request, tmp_path, name, code):
     result = run("chaos", "report", str(history), "-o", str(output))
 
     assert (code, "") == (result.code, result.stderr)
-    assert result.stdout.endswith(f"written: {output}\n")
+    assert result.stdout.endswith(f"wrote {output}\n")
     assert output.read_text().startswith("<!DOCTYPE html>")
 
 
@@ -124,7 +124,8 @@ def test_a_run_that_is_repeated_takes_the_next_free_folder(tmp_path, monkeypatch
 def test_a_folder_that_cannot_be_made_is_named(good):
     result = run("chaos", "run", "--out", str(good / "out"))
 
-    assert (6, f"{good / 'out'} cannot be used: Not a directory") == (result.code, result.error)
+    expected = f"cannot use the output directory {good / 'out'}: Not a directory"
+    assert (6, expected) == (result.code, result.error)
 
 
 def test_more_clients_than_files_may_be_open_are_refused(tmp_path, monkeypatch):
@@ -136,7 +137,7 @@ def test_more_clients_than_files_may_be_open_are_refused(tmp_path, monkeypatch):
     )
     result = run("chaos", "run", str(scenario), "--out", str(tmp_path / "out"))
     assert ExitCode.CONFIG == result.code
-    assert "need 7936 open files, and this shell allows 4096" in result.error
+    assert "need 7936 open files, but the hard limit is 4096" in result.error
     assert not (tmp_path / "out").exists()
 
 
@@ -148,8 +149,8 @@ def test_the_table_of_nodes_begins_below_the_bar(tmp_path):
     console = Console(width=80)
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer, console.capture() as shown:
         run.journal = Journal(writer)
-        console.print(picture(run))
+        console.print(render_progress(run))
     _, bar, heading, node, *_ = shown.get().splitlines()
 
     assert {"━"} == set(bar.strip())
-    assert heading.index("state") == node.index("no answer")
+    assert heading.index("state") == node.index("no response")
