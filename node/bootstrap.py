@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.member.peer_discovery import Known
+    from bitnexus.node.member.peer_discovery import MembershipView
 
 JOIN_FILE: Final = "join.json"
 MEMBER_FILE: Final = "member.json"
@@ -119,7 +119,7 @@ class Bootstrap:
         """How far the cluster had committed when the invitation was made."""
         return self.invitation.index if self.invitation else 0
 
-    def member(self, known: Known) -> Member:
+    def member(self, known: MembershipView) -> Member:
         """This node as the chain has it, or as its own folder has it before it is a member.
 
         Raises:

@@ -45,7 +45,7 @@ from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.driver import Driver
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
-from bitnexus.node.runtime.calls import Calls
+from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 
@@ -93,7 +93,7 @@ class Front:
 
     def __init__(self) -> None:
         self.members = Members()
-        self.begin_submit = Calls(
+        self.begin_submit = SubmissionTracker(
             offer=self._offer, expire=self.members.leader.replica.expire
         ).begin
         self.is_full = False

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
         ReceiptStatus,
         Verdict,
     )
-    from bitnexus.node.runtime.administration import MadeChange
+    from bitnexus.node.runtime.administration import CommittedChange
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _POSITION_TEXTS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
@@ -182,7 +182,7 @@ def members_answer(status: ClusterStatus) -> shapes.MemberList:
     return shapes.MemberList(node=status.node, leader=status.leader, members=members)
 
 
-def change_answer(made: MadeChange, status: ClusterStatus) -> shapes.MembersChanged:
+def change_answer(made: CommittedChange, status: ClusterStatus) -> shapes.MembersChanged:
     """Return a change that is committed as it is sent.
 
     The members are those that the change made, whatever was changed since; who leads, and how far
@@ -200,7 +200,7 @@ def change_answer(made: MadeChange, status: ClusterStatus) -> shapes.MembersChan
     )
 
 
-def _role(member: Member, made: MadeChange, leader: str | None) -> str:
+def _role(member: Member, made: CommittedChange, leader: str | None) -> str:
     if member.public_key in made.membership.learners:
         return "learner"
     return "leader" if member.name == leader else "follower"

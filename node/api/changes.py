@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Reply
     from bitnexus.node.outcomes import ClusterStatus
-    from bitnexus.node.runtime.administration import MadeChange
+    from bitnexus.node.runtime.administration import CommittedChange
 
     Shape = TypeVar("Shape", bound=msgspec.Struct)
 
@@ -105,7 +105,7 @@ async def transfer_leadership(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def _make(
-    api: ApiContext, asked: Asked, change: Awaitable[MadeChange], *, status: int = _OK
+    api: ApiContext, asked: Asked, change: Awaitable[CommittedChange], *, status: int = _OK
 ) -> Reply:
     """Answer with the change once it is committed, or with where to ask for it."""
     try:

@@ -49,7 +49,7 @@ class IndexWriter(Protocol):
         """Index the blocks that follow the last one applied, durably."""
 
 
-class SummedChain:
+class ChecksummedChain:
     """The chain, with the sums of the bodies from block `first` on that the node has verified."""
 
     def __init__(self, chain: ChainStore, first: int, sums: Sequence[int]) -> None:
@@ -99,7 +99,7 @@ def apply_through(
         report("applied", applied, "")
 
 
-class NameMaker:
+class UserListBuilder:
     """Makes the list of users whole where a node's start has left it, a batch at a time."""
 
     def __init__(self, chain: ChainStore, index: IndexStore) -> None:

@@ -25,11 +25,16 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.allocator import keep_freed_memory
 from bitnexus.node.config import CHAIN_FOLDER, INDEX_FOLDER
-from bitnexus.node.index.batches import NameMaker, SummedChain, apply_through, check_index
+from bitnexus.node.index.batches import (
+    ChecksummedChain,
+    UserListBuilder,
+    apply_through,
+    check_index,
+)
 from bitnexus.node.index.scrub_clock import (
+    NO_REQUEST,
     NO_SCRUB,
-    NOTHING_ASKED,
-    Orders,
+    RequestReader,
     ScrubClock,
     ScrubPace,
     text_of,
@@ -112,8 +117,8 @@ def _serve(
     ):
         _report("applied", index.applied_index, "")
         scrub = ScrubClock(_scrubber_of(chain, index), pace)
-        names = NameMaker(chain, index)
-        orders = Orders(_STANDARD_INPUT)
+        names = UserListBuilder(chain, index)
+        orders = RequestReader(_STANDARD_INPUT)
         is_first = True
         while True:
             now_s = time.monotonic()
@@ -122,11 +127,11 @@ def _serve(
             order = orders.next(min(waits, default=None))
             if order is None:
                 return
-            if order != NOTHING_ASKED:
+            if order != NO_REQUEST:
                 # The node waits for the first order before it serves anybody.
                 is_far = order.target - index.applied_index > MANY_BLOCKS
                 index.lists_users = not (is_first and is_far)
-                source = SummedChain(chain, index.applied_index + 1, order.sums)
+                source = ChecksummedChain(chain, index.applied_index + 1, order.sums)
                 apply_through(source, index, order.target, report=_report)
                 is_first = False
             elif names_wait_s is not None and names_wait_s == min(waits):

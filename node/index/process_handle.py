@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.index import process as index_process
 from bitnexus.node.index.scrub_clock import NO_SCRUB, ScrubPace, row_of
-from bitnexus.node.index.scrubber import Pass
+from bitnexus.node.index.scrubber import ScrubPass
 from bitnexus.storage.chain.rows import sum_of
 from bitnexus.storage.errors import ChainMistakenError, DamagedBlockError
 from bitnexus.storage.index.store import DEFAULT_RESERVE_BYTES
@@ -102,7 +102,7 @@ class Indexer:
         """Where verified blocks are found by their index, once the node has any."""
         self._on_damage = on_damage
         self._on_rows = on_rows
-        self.scrubbed = Pass(0, 0, 0)
+        self.scrubbed = ScrubPass(0, 0, 0)
         """How far the scrubber is."""
         self.reports = 0
         """The number of lines received from the child. It rises while the child responds."""
@@ -130,7 +130,7 @@ class Indexer:
         return -1 if self._applied is None else self._applied
 
     @property
-    def obstacle(self) -> str:
+    def wait_reason(self) -> str:
         """Why the index cannot go on for now: the disk has no room. Empty while it can."""
         return self._obstacle
 
@@ -271,7 +271,7 @@ class Indexer:
             self._on_rows([row_of(first, rest)])
         else:
             checked, passes = map(int, rest.split())
-            self.scrubbed = Pass(int(first), checked, passes)
+            self.scrubbed = ScrubPass(int(first), checked, passes)
 
     async def _pass_on(self, errors: asyncio.StreamReader) -> None:
         """Repeat what the child says on standard error, and remember it."""

@@ -82,18 +82,18 @@ class ScrubClock:
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class IndexRequest:
     """Apply up to the block `target`; `sums` are those of the bodies of the next blocks."""
 
     target: int
     sums: list[int]
 
 
-NOTHING_ASKED: Final = Order(-1, [])
-"""What `Orders.next` says when the time is up: there is no such block."""
+NO_REQUEST: Final = IndexRequest(-1, [])
+"""What `RequestReader.next` says when the time is up: there is no such block."""
 
 
-class Orders:
+class RequestReader:
     """The lines `apply N SUM…` that come in over a pipe."""
 
     def __init__(self, descriptor: int) -> None:
@@ -101,11 +101,11 @@ class Orders:
         self._descriptor = descriptor
         self._text = b""
 
-    def next(self, wait_s: float | None) -> Order | None:
-        """The next order; NOTHING_ASKED where none comes so long, None once the pipe has ended."""
+    def next(self, wait_s: float | None) -> IndexRequest | None:
+        """The next order; NO_REQUEST where none comes so long, None once the pipe has ended."""
         while b"\n" not in self._text:
             if not select.select([self._descriptor], [], [], wait_s)[0]:
-                return NOTHING_ASKED
+                return NO_REQUEST
             read = os.read(self._descriptor, _PIPE_BYTES)
             if not read:
                 return None
@@ -113,7 +113,7 @@ class Orders:
         line, _, self._text = self._text.partition(b"\n")
         word, number, *sums = line.split()
         assert word == b"apply", "the node asks for nothing else"
-        return Order(int(number), list(map(int, sums)))
+        return IndexRequest(int(number), list(map(int, sums)))
 
 
 def text_of(row: Row) -> tuple[str, str]:

@@ -28,7 +28,7 @@ SLICE_BYTES: Final = 256 << 10
 SLICE_BLOCKS: Final = 64
 
 
-class Scrubbed(Protocol):
+class ScrubSource(Protocol):
     """What is read of a chain store."""
 
     @property
@@ -40,7 +40,7 @@ class Scrubbed(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Pass:
+class ScrubPass:
     """How far the scrubber is: of this pass, and of all that this process has done."""
 
     next_index: int
@@ -53,7 +53,7 @@ class Scrubber:
 
     def __init__(
         self,
-        chain: Scrubbed,
+        chain: ScrubSource,
         *,
         faults: Callable[[Tip | None, Sequence[Block]], list[Row]],
         on_block: Callable[[int, str], None],
@@ -80,9 +80,9 @@ class Scrubber:
         """A block that is known to be damaged: what stands before it comes first."""
 
     @property
-    def progress(self) -> Pass:
+    def progress(self) -> ScrubPass:
         """How far it is."""
-        return Pass(self._next, self._checked, self._passes)
+        return ScrubPass(self._next, self._checked, self._passes)
 
     def go_on(self, max_bytes: int = SLICE_BYTES) -> int:
         """Check the next blocks; how many bytes that were, 0 at the end of a pass.

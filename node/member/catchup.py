@@ -51,7 +51,7 @@ MAX_SHUN_US: Final = 64_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Asked:
+class _RangeRequest:
     """A range that was requested and has not arrived."""
 
     through: int
@@ -59,7 +59,7 @@ class _Asked:
     due_us: int
 
 
-class Fetched(NamedTuple):
+class FetchedRange(NamedTuple):
     """Encoded blocks from `first` on, and who sent them."""
 
     source: MemberId
@@ -82,9 +82,9 @@ class CatchUp:
         """How far others are known to have committed."""
         self._election_max_us = election_max_us
         self._random = random
-        self._asked: dict[int, _Asked] = {}
+        self._asked: dict[int, _RangeRequest] = {}
         self._late: dict[tuple[int, MemberId], int] = {}
-        self._arrived: dict[int, Fetched] = {}
+        self._arrived: dict[int, FetchedRange] = {}
         self._shunned: dict[MemberId, int] = {}
         self._silent: dict[MemberId, int] = {}
         self._alive: set[MemberId] = set()
@@ -144,7 +144,7 @@ class CatchUp:
             self.shun(source, now_us)
             return False
         self._block_bytes = max(1, sum(map(len, blocks)) // len(blocks))
-        self._arrived[reply.first] = Fetched(source, reply.term, reply.first, blocks)
+        self._arrived[reply.first] = FetchedRange(source, reply.term, reply.first, blocks)
         return True
 
     def shun(self, member: MemberId, now_us: int) -> None:
@@ -175,7 +175,7 @@ class CatchUp:
         for first in [first for first, asked in self._asked.items() if asked.target == member]:
             del self._asked[first]
 
-    def take(self, commit_index: int, max_bytes: int) -> Fetched | None:
+    def take(self, commit_index: int, max_bytes: int) -> FetchedRange | None:
         """The next blocks in order, if they are there: at least one, about `max_bytes` at most."""
         fetched = self._arrived.pop(commit_index + 1, None)
         if fetched is None:
@@ -281,7 +281,7 @@ class CatchUp:
 
     def _ask(self, target: MemberId, first: int, through: int, now_us: int) -> BlocksRequest:
         timeout_us = ANSWER_TIMEOUT_US if target in self._answered else FIRST_TIMEOUT_US
-        self._asked[first] = _Asked(through, target, now_us + timeout_us)
+        self._asked[first] = _RangeRequest(through, target, now_us + timeout_us)
         return BlocksRequest(first, through)
 
     def _choose(

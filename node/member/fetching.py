@@ -203,8 +203,6 @@ class Fetching:
             self._envelopes.append(Envelope(target, Channel.CONTROL, request))
         return self.block_repair.take_repairs()
 
-    mend = take_repairs  # its former name
-
     def take_envelopes(self) -> list[Envelope]:
         """Hands out the messages to send now."""
         envelopes, self._envelopes = self._envelopes, []

@@ -18,7 +18,7 @@ MAX_FORMER_PLACES: Final = 3
 """Former addresses at which a member that has moved is looked for."""
 
 
-class Known(Protocol):
+class MembershipView(Protocol):
     """The members by a chain: that of a log, or the rest of a damaged one."""
 
     @property
@@ -31,7 +31,7 @@ class Known(Protocol):
 
 
 def find_members(
-    known: Known, seeds: Mapping[MemberId, Member], seeds_index: int
+    known: MembershipView, seeds: Mapping[MemberId, Member], seeds_index: int
 ) -> dict[MemberId, Member]:
     """The members of the latest and the committed membership, and seeds not removed, by key.
 

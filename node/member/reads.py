@@ -19,21 +19,21 @@ if TYPE_CHECKING:
     OnApplied = Callable[[int], None]
 
 
-class _Asked(NamedTuple):
+class _ReadRequest(NamedTuple):
     """A read that the core was asked for; `token` is the first it was asked under."""
 
     token: int
     on_applied: OnApplied
 
 
-class _Behind(NamedTuple):
+class _ConfirmedRead(NamedTuple):
     """A read whose index is confirmed and not yet applied."""
 
     read_index: int
     on_applied: OnApplied
 
 
-class Barriers:
+class ReadBarriers:
     """Reads by a number of their own, which `forget` takes."""
 
     def __init__(self, *, timeout_us: int) -> None:
@@ -43,8 +43,8 @@ class Barriers:
         self._token = 0
         self._asked_us = 0
         self._waiting: dict[int, OnApplied] = {}
-        self._asked: dict[int, _Asked] = {}
-        self._behind: dict[int, _Behind] = {}
+        self._asked: dict[int, _ReadRequest] = {}
+        self._behind: dict[int, _ConfirmedRead] = {}
 
     def __len__(self) -> int:
         """How many reads are not answered."""
@@ -95,7 +95,7 @@ class Barriers:
             return None
         self._token += 1
         for number, on_applied in self._waiting.items():
-            self._asked[number] = _Asked(self._token, on_applied)
+            self._asked[number] = _ReadRequest(self._token, on_applied)
         self._waiting.clear()
         self._asked_us = now_us
         return self._token
@@ -105,7 +105,7 @@ class Barriers:
         for number, asked in list(self._asked.items()):
             if asked.token <= token:
                 del self._asked[number]
-                self._behind[number] = _Behind(read_index, asked.on_applied)
+                self._behind[number] = _ConfirmedRead(read_index, asked.on_applied)
 
     def lose(self, token: int) -> None:
         """The request of that token was lost with its leader: its reads are asked for again."""

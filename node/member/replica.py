@@ -27,23 +27,19 @@ from bitnexus.consensus.messages import (
     RepairRequest,
 )
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.apply import BlockApplier
 from bitnexus.node.member.build_outcome import no_space, queue_full, unavailable
 from bitnexus.node.member.channel import Channel, channel_of
-from bitnexus.node.member.effects import Effects, Envelope, Load, Recorded
+from bitnexus.node.member.deduplication import Deduplicator
+from bitnexus.node.member.effects import Effects, Envelope, Load
 from bitnexus.node.member.fetching import Fetching
-from bitnexus.node.member.forward_checks import (
-    settle_refusal,
-    unapplied_ids,
-    valid_transactions,
-    without_duplicates,
-)
+from bitnexus.node.member.forward_checks import settle_refusal, valid_transactions
 from bitnexus.node.member.forward_queue import ForwardQueue
 from bitnexus.node.member.mempool import Mempool, QueueLimits
-from bitnexus.node.member.open_changes import OpenChanges
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
-from bitnexus.node.member.reads import Barriers
+from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.resend_schedule import ResendSchedule
-from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS, Pace
+from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS, SealingPace
 from bitnexus.node.outcomes import Wait
 from bitnexus.storage.errors import DamagedBlockError
 
@@ -90,7 +86,7 @@ class Replica:
     ) -> None:
         """`lookup` answers for all that is applied; for the seeds see `Fetching`.
 
-        `decoding` estimates how many transactions are about to be submitted; see `Pace`.
+        `decoding` estimates how many transactions are about to be submitted; see `SealingPace`.
         """
         self.raft = raft
         self.dropped: Counter[str] = Counter()
@@ -103,9 +99,10 @@ class Replica:
         self._limits = limits
         self._mempool = Mempool(limits)
         self._pending = PendingSubmissions()
-        self._tail: set[bytes] = set()
+        self._dedup = Deduplicator(raft.log, lookup, self._mempool)
+        self._applier = BlockApplier(raft, recent, self._pending, self._dedup)
         self._resends = ResendSchedule()
-        self._pace = Pace()
+        self._pace = SealingPace()
         self.seal_us = NEVER_US
         """When the next pump is to seal what gathers, if no event brings one sooner."""
         self._decoding = decoding
@@ -113,15 +110,13 @@ class Replica:
         self._leader: MemberId | None = None
         self._leader_term = 0
         self._forward_queue = ForwardQueue(self._pending, number=raft.random.getrandbits(62))
-        self._own_shortage = ""
+        self._no_space_reason = ""
         self.saves_refused = 0
         self._now_us = self._pumped_us = 0
         self._envelopes: list[Envelope] = []
-        self._recorded: list[Recorded] = []
-        self._barriers = Barriers(timeout_us=raft.config.election_min_us)
+        self._barriers = ReadBarriers(timeout_us=raft.config.election_min_us)
         self.fetching = Fetching(raft, seeds or {}, seeds_index)
         self.block_repair = self.fetching.block_repair
-        self._changes = OpenChanges()
 
     @property
     def applied_index(self) -> int:
@@ -166,7 +161,7 @@ class Replica:
         return not (self._pending or self._barriers) and self.fetching.rests
 
     @property
-    def obstacle(self) -> str | None:
+    def halt_reason(self) -> str | None:
         """Why this member accepts no transactions until an operator acts; None if it does."""
         removed_at = self.raft.removed_at
         if self.raft.alarm is None and removed_at is not None:
@@ -177,10 +172,10 @@ class Replica:
         return self.raft.alarm
 
     @property
-    def shortage(self) -> str:
+    def no_space_reason(self) -> str:
         """Why this member refuses transactions for now: disks are full. Empty if there is room."""
         if self.raft.is_disk_full:
-            return self._own_shortage
+            return self._no_space_reason
         if self.raft.lacks_disk_space:
             return "NOSPACE: too few of the other members in contact have room on their disks"
         return ""
@@ -226,10 +221,10 @@ class Replica:
         The ids of many calls are looked up together: a read of the index costs more than a look-up.
         """
         waiting = [submission for submission in submissions if not submission.is_done]
-        if (obstacle := self.obstacle) is not None:
+        if (halt_reason := self.halt_reason) is not None:
             for submission in waiting:
                 for slot, transaction_id in enumerate(submission.ids):
-                    submission.settle(slot, unavailable(transaction_id, obstacle))
+                    submission.settle(slot, unavailable(transaction_id, halt_reason))
             return
         ids = [transaction_id for one in waiting for transaction_id in one.ids]
         places = self._lookup.places(ids)
@@ -260,7 +255,7 @@ class Replica:
         if not has_room or not self._pending.is_disjoint(fresh):
             return False
         if self._leadership is not None:
-            is_new = self._tail.isdisjoint(fresh) and self._mempool.is_disjoint(fresh)
+            is_new = self._dedup.unapplied.isdisjoint(fresh) and self._mempool.is_disjoint(fresh)
             if not is_new or not self._mempool.has_room(size_bytes, count):
                 return False
             self._mempool.add_all(fresh, size_bytes)
@@ -279,9 +274,9 @@ class Replica:
             if not submission.is_open(slot):
                 continue  # the client gave up
             if place is not None:
-                self._answer_retry(submission, slot, place)
+                self._dedup.settle_retry(submission, slot, place)
             elif self.raft.lacks_disk_space:
-                submission.settle(slot, no_space(transaction_id, self.shortage))
+                submission.settle(slot, no_space(transaction_id, self.no_space_reason))
             elif (
                 self._has_room(len(raw))
                 and self._pending.may_join(transaction_id, submission)
@@ -317,22 +312,22 @@ class Replica:
 
     def is_pending(self, transaction_id: bytes) -> bool:
         """Whether this member knows a transaction that is not applied yet."""
-        return transaction_id in self._pending or self._is_on_its_way(transaction_id)
+        return transaction_id in self._pending or self._dedup.is_in_flight(transaction_id)
 
     def saved(self, save: Save) -> None:
         """`save` is durable."""
         self.raft.saved(save)
 
-    def refused(self, save: Save, shortage: NoSpaceError) -> None:
+    def refused(self, save: Save, error: NoSpaceError) -> None:
         """The disk had no room for `save`; nothing of it was written."""
         self.saves_refused += 1
-        self.note_room(shortage)
+        self.note_room(error)
         self.raft.refused(save)
 
-    def note_room(self, shortage: NoSpaceError | None) -> None:
-        """Takes the result of a check of the disk; `shortage` is None if it has room."""
-        self._own_shortage = f"NOSPACE: {shortage}" if shortage else ""
-        self.raft.note_room(is_disk_full=shortage is not None)
+    def note_room(self, error: NoSpaceError | None) -> None:
+        """Takes the result of a check of the disk; `error` is None if it has room."""
+        self._no_space_reason = f"NOSPACE: {error}" if error else ""
+        self.raft.note_room(is_disk_full=error is not None)
 
     def unreachable(self, peer: MemberId) -> None:
         """The connection to `peer` broke."""
@@ -346,7 +341,7 @@ class Replica:
             ChangeError: the change is not made; see `Raft.change_membership`.
         """
         block = self.raft.change_membership(change)
-        self._changes.add(block, on_settled)
+        self._applier.watch_change(block, on_settled)
         return block
 
     def reachable(self, peer: MemberId) -> None:
@@ -380,7 +375,7 @@ class Replica:
         for target, message in ready.messages:
             self._envelopes.append(Envelope(target, channel_of(message), message))
         self._envelopes, envelopes = [], (*self._envelopes, *self.fetching.take_envelopes())
-        recorded, self._recorded = tuple(self._recorded), []
+        recorded, self._dedup.retries = tuple(self._dedup.retries), []
         has_new_members = self.fetching.note_members()
         if ready.committed:  # there may be more of them, and room for more to be sealed
             has_more = has_more or self.raft.has_committed or bool(self._mempool)
@@ -399,10 +394,8 @@ class Replica:
         if leadership is not self._leadership:
             self._leadership = leadership
             self._mempool.clear()
-            self._tail.clear()
-            self._pace = Pace()
-            if leadership is not None:
-                self._tail.update(unapplied_ids(self.raft.log))
+            self._dedup.reset(is_leader=leadership is not None)
+            self._pace = SealingPace()
         self._leader, self._leader_term = leader, self.raft.term
         self._forward_queue.clear()
         if leader is not None:
@@ -429,7 +422,9 @@ class Replica:
         Without a leader nothing is queued: the next leader is offered all unsettled transactions.
         """
         if self._leadership is not None:
-            return self._is_on_its_way(transaction_id) or self._mempool.add(transaction_id, raw)
+            return self._dedup.is_in_flight(transaction_id) or self._mempool.add(
+                transaction_id, raw
+            )
         if self._leader is not None and transaction_id not in self._pending:
             self._forward_queue.add((transaction_id,))
         return True
@@ -447,14 +442,14 @@ class Replica:
         for transaction_id in unsettled:
             raw = self._pending.raw_of(transaction_id)
             assert raw is not None, "what is unsettled is held"
-            if not self._is_on_its_way(transaction_id):
+            if not self._dedup.is_in_flight(transaction_id):
                 self._mempool.add(transaction_id, raw)
             self._pending.note_queued(transaction_id)
 
     # Sealing
 
     def _seal(self) -> bool:
-        """Seals full blocks while the pipeline has room, others when it is time: see `Pace`.
+        """Seals full blocks while the pipeline has room, others when it is time: see `SealingPace`.
 
         True where more could be sealed: a turn of the loop must not take longer than a heartbeat.
         """
@@ -474,7 +469,7 @@ class Replica:
                 due_us = self._pace.due_us(
                     self._now_us,
                     queued=len(self._mempool),
-                    on_their_way=len(self._tail),
+                    on_their_way=len(self._dedup.unapplied),
                     under_way=log.last_index - log.commit_index + to_apply,
                     decoding=self._decoding(),
                 )
@@ -484,13 +479,9 @@ class Replica:
             taken = self._mempool.take_block()
             self.raft.propose(tuple(taken.values()))
             self._pace.sealed(self._now_us)
-            self._tail.update(taken)
+            self._dedup.unapplied.update(taken)
             self.blocks_sealed += 1
         return True
-
-    def _is_on_its_way(self, transaction_id: bytes) -> bool:
-        """Whether the leader has an id in its queue or in a block that is not applied."""
-        return transaction_id in self._tail or transaction_id in self._mempool
 
     # Forwarding
 
@@ -520,12 +511,7 @@ class Replica:
         if self._leadership.transfer is not None and self.raft.lacks_disk_space:
             self.dropped["forward to a full leader"] += 1
             return  # the follower offers them to the next leader again
-        news = without_duplicates(
-            forward.transactions,
-            is_on_its_way=self._is_on_its_way,
-            places_of=self._lookup.places,
-            dropped=self.dropped,
-        )
+        news = self._dedup.without_duplicates(forward.transactions, self.dropped)
         self._pace.arrived(len(news))
         is_disk_full = self.raft.lacks_disk_space
         refused = [
@@ -540,29 +526,15 @@ class Replica:
     # Applying
 
     def _apply(self, block: Block) -> None:
-        ids = self._recent.add(block)
-        if self._recent.doubled is not None:
-            self.raft.raise_alarm(str(self._recent.doubled))
-        self._changes.settle(block)
-        self.transactions_applied += len(ids)
-        self._tail.difference_update(ids)
         before = len(self._pending)
-        self._pending.settle_block(block, ids)
+        count = self._applier.apply(block)
+        self.transactions_applied += count
         left = len(self._pending)
         self.transactions_answered += before - left
         if before and not left:
             self._resends.clear()  # each would wake this member, to find nothing
         if self._leadership is not None:
-            self._pace.answered(len(ids), self._now_us)
-
-    def _answer_retry(self, submission: Submission, slot: int, place: Place) -> None:
-        """A retry gets the original receipt; the same id with other content is a conflict."""
-        recorded = Recorded(submission, slot, place)
-        block = self.raft.log.recent_block(place.index)
-        if block is None:
-            self._recorded.append(recorded)
-        else:
-            recorded.settle(block)
+            self._pace.answered(count, self._now_us)
 
     # Reads
 

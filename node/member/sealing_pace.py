@@ -25,14 +25,13 @@ ENOUGH: Final = 32
 """Once all but one in so many of those answered have sent again, the rest is not waited for."""
 LARGE_BATCH: Final = 500
 """More transactions in a block are those of batches, whose few senders nobody should wait for."""
-CROWD: Final = LARGE_BATCH  # its former name
 FILL_US: Final = 80_000
 """Until so long after the last block a batch waits for others that are being decoded."""
 MOST_SKIPPED: Final = 64
 """So many blocks are at most not waited after, before it is tried again."""
 
 
-class Pace:
+class SealingPace:
     """Of one leadership. Times in microseconds, of the monotonic clock."""
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bitnexus.node.identity import Identity
-    from bitnexus.node.peers.resolver import Route
+    from bitnexus.node.peers.resolver import PeerAddress
 
 HANDSHAKE_MS: Final = 1_000
 """How long the other side may take to prove its key: hundreds of silent connections cost little."""
@@ -58,17 +58,17 @@ class Link:
         hub: SocketHub,
         *,
         settings: LinkSettings,
-        route: Route,
+        route: PeerAddress,
         server_key: bytes,
         identity: Identity,
         on_change: Callable[[Link], None],
-        on_obstacle: Callable[[str], None],
+        on_error: Callable[[str], None],
         hello: Callable[[], bytes] | None = None,
     ) -> None:
         """Open nothing yet: see `follow`.
 
         `on_change` hears when `connected` turned true, and when it turned false because the
-        connection broke: not when this side closes it. `on_obstacle` hears each time that no socket
+        connection broke: not when this side closes it. `on_error` hears each time that no socket
         can be had, or none for this endpoint, with the cause. `hello` returns the message that
         precedes all others on each new connection.
         """
@@ -78,7 +78,7 @@ class Link:
         self._server_key = server_key
         self._identity = identity
         self._on_change = on_change
-        self._on_obstacle = on_obstacle
+        self._on_error = on_error
         self._hello = hello
         self._needs_hello = False
         self._endpoint: str | None = None
@@ -87,7 +87,7 @@ class Link:
         self._push: zmq.Socket[bytes] | None = None
         self._monitor: Monitor | None = None
         self.connected = False
-        self.obstacle: str | None = None
+        self.error: str | None = None
 
     def follow(self) -> None:
         """Connect where the route leads, unless this is connected or being tried already."""
@@ -142,10 +142,10 @@ class Link:
             self._push.connect(f"tcp://{self._endpoint}")
         except zmq.ZMQError as error:
             self._give_up()
-            self.obstacle = cause_of(error)
-            self._on_obstacle(self.obstacle)
+            self.error = cause_of(error)
+            self._on_error(self.error)
         else:
-            self.obstacle = None
+            self.error = None
 
     def _on_event(self, event: int) -> None:
         was_connected = self.connected

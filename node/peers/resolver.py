@@ -1,7 +1,7 @@
 """Resolves a peer's address "host:port" to the numeric endpoints that its links connect to.
 
 libzmq would look a name up by itself, but in the one thread that carries all connections: one slow
-name server would silence every peer. So a `Route` looks names up in threads beside the loop, again
+name server would silence every peer. So it looks names up in threads beside the loop, again
 and again while its links cannot connect, and returns numeric endpoints. It uses the last answer
 until there is another one, so that a name server that is down breaks no connection. Numeric
 addresses are not looked up. Relies on the system's resolver, and on `node.peers.zmq_loop` for
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.peers.zmq_loop import SocketHub
 
-    LookUp: TypeAlias = Callable[[str, int], tuple[str, ...]]
+    ResolveFunction: TypeAlias = Callable[[str, int], tuple[str, ...]]
 
 _LOOKUP_MS: Final = 100
 _LOOKUP_MAX_MS: Final = 2_000
@@ -49,7 +49,7 @@ class Resolver:
     The threads are daemons, as nothing ends a look-up that hangs: not this program's end either.
     """
 
-    def __init__(self, hub: SocketHub, look_up: LookUp) -> None:
+    def __init__(self, hub: SocketHub, look_up: ResolveFunction) -> None:
         """Start nothing yet. `look_up` may block; see the function of that name."""
         self._hub = hub
         self._look_up = look_up
@@ -57,12 +57,12 @@ class Resolver:
 
     def ask(
         self, host: str, port: int, on_answer: Callable[[tuple[str, ...] | str], None]
-    ) -> Lookup:
+    ) -> DnsQuery:
         """Have the loop call `on_answer`, with the endpoints or with the cause why there are none.
 
         Never before this returns, and not at all once the look-up is cancelled.
         """
-        lookup = Lookup(on_answer)
+        lookup = DnsQuery(on_answer)
         if self._running >= _MAX_LOOKUPS:
             return self._refuse(lookup, "too many names are being looked up")
         thread = threading.Thread(
@@ -75,11 +75,11 @@ class Resolver:
         self._running += 1
         return lookup
 
-    def _refuse(self, lookup: Lookup, cause: str) -> Lookup:
+    def _refuse(self, lookup: DnsQuery, cause: str) -> DnsQuery:
         self._hub.call_later(0, partial(lookup.answer, cause))
         return lookup
 
-    def _run(self, lookup: Lookup, host: str, port: int) -> None:
+    def _run(self, lookup: DnsQuery, host: str, port: int) -> None:
         answer: tuple[str, ...] | str
         try:
             answer = self._look_up(host, port)
@@ -90,12 +90,12 @@ class Resolver:
                 self._hub.guard.run, partial(self._end, lookup, answer)
             )
 
-    def _end(self, lookup: Lookup, answer: tuple[str, ...] | str) -> None:
+    def _end(self, lookup: DnsQuery, answer: tuple[str, ...] | str) -> None:
         self._running -= 1
         lookup.answer(answer)
 
 
-class Lookup:
+class DnsQuery:
     """One question to the resolver."""
 
     def __init__(self, on_answer: Callable[[tuple[str, ...] | str], None]) -> None:
@@ -111,7 +111,7 @@ class Lookup:
         self._on_answer = None
 
 
-class Route:
+class PeerAddress:
     """The endpoints of one peer's address, looked up as often as its links need it."""
 
     def __init__(
@@ -121,25 +121,25 @@ class Route:
         address: str,
         *,
         on_endpoints: Callable[[], None],
-        on_obstacle: Callable[[str], None],
+        on_error: Callable[[str], None],
     ) -> None:
         """Look up nothing yet: see `open`.
 
-        `on_endpoints` hears when the resolver answered; `on_obstacle` each time that nothing is
+        `on_endpoints` hears when the resolver answered; `on_error` each time that nothing is
         found, with the cause.
         """
         self._hub = hub
         self._resolver = resolver
         self._address = address
         self._on_endpoints = on_endpoints
-        self._on_obstacle = on_obstacle
+        self._on_error = on_error
         self._name: tuple[str, int] | None = None
-        self._lookup: Lookup | None = None
+        self._lookup: DnsQuery | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._delay_ms = _LOOKUP_MS
         self._earliest_s = 0.0
         self.endpoints: tuple[str, ...] = ()
-        self.obstacle: str | None = None
+        self.error: str | None = None
 
     @property
     def changes(self) -> bool:
@@ -151,10 +151,10 @@ class Route:
         try:
             host, port = split_address(self._address, least_port=0)
         except ValueError as error:
-            self._meet_obstacle(str(error))
+            self._report_error(str(error))
             return
         if port == 0:
-            self._meet_obstacle("nobody listens at port 0")
+            self._report_error("nobody listens at port 0")
             return
         if _is_numeric(host):
             self.endpoints = (_endpoint(host, port),)
@@ -193,17 +193,17 @@ class Route:
         self._earliest_s = self._hub.loop.time() + self._delay_ms / 1_000
         self._delay_ms = min(2 * self._delay_ms, _LOOKUP_MAX_MS)
         if isinstance(answer, str):
-            self._meet_obstacle(answer)
+            self._report_error(answer)
             if not self.endpoints:
                 self.refresh()  # with endpoints, the links ask when they find nobody there
         else:
             self.endpoints = answer
-            self.obstacle = None
+            self.error = None
             self._on_endpoints()
 
-    def _meet_obstacle(self, cause: str) -> None:
-        self.obstacle = cause
-        self._on_obstacle(cause)
+    def _report_error(self, cause: str) -> None:
+        self.error = cause
+        self._on_error(cause)
 
 
 def _is_numeric(host: str) -> bool:

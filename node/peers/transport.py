@@ -32,7 +32,7 @@ from bitnexus.node.config import split_address
 from bitnexus.node.identity import curve_public_z85
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.link import HANDSHAKE_MS, Link, LinkSettings
-from bitnexus.node.peers.resolver import Resolver, Route, look_up
+from bitnexus.node.peers.resolver import PeerAddress, Resolver, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub, cause_of
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.identity import Identity
-    from bitnexus.node.peers.resolver import LookUp
+    from bitnexus.node.peers.resolver import ResolveFunction
 
 _log = structlog.get_logger("node")
 CLUSTER_ID_BYTES: Final = 32
@@ -110,7 +110,7 @@ class _Peer:
     """An address of a peer and the links to it."""
 
     address: str
-    route: Route = field(init=False)
+    route: PeerAddress = field(init=False)
     links: dict[Channel, Link] = field(init=False)
     is_logged: bool = False
     """Whether its being unusable was logged since it was last connected."""
@@ -120,11 +120,11 @@ class _Peer:
         return all(link.connected for link in self.links.values())
 
     @property
-    def obstacle(self) -> str | None:
+    def error(self) -> str | None:
         """Why there is a channel that cannot even be tried."""
         if self.connected:
             return None
-        found = (self.route.obstacle, *(link.obstacle for link in self.links.values()))
+        found = (self.route.error, *(link.error for link in self.links.values()))
         return next((cause for cause in found if cause is not None), None)
 
     def open(self) -> None:
@@ -160,7 +160,7 @@ class Transport:
         on_failure: Callable[[BaseException], None],
         on_connect: Callable[[MemberId], None] | None = None,
         hello: Callable[[MemberId], bytes] | None = None,
-        look_up: LookUp = look_up,
+        look_up: ResolveFunction = look_up,
     ) -> None:
         """Open nothing yet: see `start`.
 
@@ -215,7 +215,7 @@ class Transport:
 
         A peer that is merely not there is none of them.
         """
-        causes = {member: peer.obstacle for member, peer in self._peers.items()}
+        causes = {member: peer.error for member, peer in self._peers.items()}
         return {
             member: f"peer {self._peers[member].address} cannot be connected to: {cause}"
             for member, cause in causes.items()
@@ -387,9 +387,9 @@ class Transport:
 
     def _peer(self, hub: SocketHub, member: MemberId, address: str) -> _Peer:
         peer = _Peer(address)
-        on_obstacle = partial(self._on_obstacle, peer)
-        peer.route = Route(
-            hub, self._resolver, address, on_endpoints=peer.follow, on_obstacle=on_obstacle
+        on_error = partial(self._on_error, peer)
+        peer.route = PeerAddress(
+            hub, self._resolver, address, on_endpoints=peer.follow, on_error=on_error
         )
         hello = self._hello
         peer.links = {
@@ -400,14 +400,14 @@ class Transport:
                 server_key=curve_public_z85(member),
                 identity=self._identity,
                 on_change=partial(self._on_change, member, peer, channel),
-                on_obstacle=on_obstacle,
+                on_error=on_error,
                 hello=None if hello is None else lambda: self._cluster_id + hello(member),
             )
             for channel, settings in _CHANNEL_SETTINGS.items()
         }
         return peer
 
-    def _on_obstacle(self, peer: _Peer, cause: str) -> None:
+    def _on_error(self, peer: _Peer, cause: str) -> None:
         self.counters.unusable += 1
         if not peer.connected and not peer.is_logged:
             peer.is_logged = True

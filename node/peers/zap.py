@@ -23,7 +23,7 @@ _VERSION: Final = b"1.0"
 _FIXED_FRAMES: Final = 6
 
 
-class ZapAnswer(NamedTuple):
+class ZapReply(NamedTuple):
     """The frames of an answer, in their order on the wire."""
 
     version: bytes
@@ -54,7 +54,7 @@ class ZapAuthenticator:
             z85.decode(curve_public_z85(member)): user_id(member).encode() for member in members
         }
 
-    def answer(self, request: Sequence[bytes]) -> ZapAnswer:
+    def answer(self, request: Sequence[bytes]) -> ZapReply:
         """Answer one request; an admitted connection carries its member's User-Id."""
         assert len(request) >= _FIXED_FRAMES, "libzmq alone asks, in the form of RFC 27"
         version, request_id, _domain, _address, _routing_id, mechanism = request[:_FIXED_FRAMES]
@@ -64,13 +64,10 @@ class ZapAuthenticator:
         if mechanism == b"CURVE" and len(credentials) == 1:
             admitted = self._user_ids.get(credentials[0])
         if admitted is None:
-            return ZapAnswer(_VERSION, request_id, b"400", b"not a member", b"", b"")
-        return ZapAnswer(_VERSION, request_id, b"200", b"OK", admitted, b"")
+            return ZapReply(_VERSION, request_id, b"400", b"not a member", b"", b"")
+        return ZapReply(_VERSION, request_id, b"200", b"OK", admitted, b"")
 
 
 def user_id(member: MemberId) -> str:
     """Return the User-Id on a member's connections: its id in hex."""
     return member.hex()
-
-
-ZapGate = ZapAuthenticator  # its former name

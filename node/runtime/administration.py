@@ -35,7 +35,7 @@ _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
-class MadeChange:
+class CommittedChange:
     """A change of the membership that is committed: the block that records it, and its members."""
 
     index: int
@@ -64,7 +64,7 @@ class Administration:
 
     async def add(
         self, member: Member, *, timeout_s: float, client: str = _IN_PROCESS
-    ) -> MadeChange:
+    ) -> CommittedChange:
         """Adds a learner. It becomes a voter by itself once it has caught up."""
         self._refuse_follower()
         key = member.public_key.hex()
@@ -75,11 +75,13 @@ class Administration:
 
     async def promote(
         self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
-    ) -> MadeChange:
+    ) -> CommittedChange:
         """Makes a learner that has caught up a voter now."""
         return await self._change(ChangeKind.PROMOTE, name, timeout_s, client)
 
-    async def remove(self, name: str, *, timeout_s: float, client: str = _IN_PROCESS) -> MadeChange:
+    async def remove(
+        self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
+    ) -> CommittedChange:
         """Removes a member. If that is this one, it transfers its leadership once it is removed."""
         return await self._change(ChangeKind.REMOVE, name, timeout_s, client)
 
@@ -91,7 +93,7 @@ class Administration:
         http: str | None,
         timeout_s: float,
         client: str = _IN_PROCESS,
-    ) -> MadeChange:
+    ) -> CommittedChange:
         """Gives a member other addresses; None keeps the one it has."""
         self._refuse_follower()
         with _logged(ChangeKind.MOVE, client, member=name, peer=peer, http=http) as result:
@@ -143,7 +145,7 @@ class Administration:
 
     async def _change(
         self, kind: ChangeKind, name: str, timeout_s: float, client: str
-    ) -> MadeChange:
+    ) -> CommittedChange:
         """Make a change that is told by a member's name alone."""
         self._refuse_follower()
         with _logged(kind, client, member=name) as result:
@@ -167,7 +169,7 @@ class Administration:
 
     async def _make(
         self, change: Change, timeout_s: float, result: dict[str, object]
-    ) -> MadeChange:
+    ) -> CommittedChange:
         settled: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def settle(is_committed: bool) -> None:  # noqa: FBT001 - a future's value
@@ -186,7 +188,7 @@ class Administration:
             ) from error
         if not is_committed:
             raise UnknownChangeError("another leader took over, and the change is not made")
-        return MadeChange(block.index, block.hash, membership)
+        return CommittedChange(block.index, block.hash, membership)
 
 
 def _taken(what: str, one: Member) -> ChangeError:

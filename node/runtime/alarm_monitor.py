@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.aio.futures import cancelled
-from bitnexus.node.runtime.certificate_alarm import CertificateWatch
+from bitnexus.node.runtime.certificate_alarm import CertificateMonitor
 from bitnexus.node.runtime.clock_alarm import chain_ahead_s, chain_alarm
-from bitnexus.node.runtime.copy_alarm import CopyWatch
-from bitnexus.node.runtime.disk_pace import DiskPace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -25,6 +24,17 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.checkpointer import Checkpointer
 
 PAUSE_S: Final = 5.0
+OUTAGE_ALARM_S: Final = 10
+"""A restart of PostgreSQL takes less."""
+LAG_S: Final = 600
+_MINUTE_S: Final = 60
+_REMEMBERED: Final = 400
+"""Looks: a lag beyond them, half an hour or so, counts as that long."""
+HOUR_S: Final = 3_600
+SAMPLE_S: Final = 600
+SAMPLES: Final = 24 * HOUR_S // SAMPLE_S + 1
+ALARM_HOURS: Final = 72
+NEVER: Final = -1
 
 
 class AlarmMonitor:
@@ -40,9 +50,9 @@ class AlarmMonitor:
     ) -> None:
         """Nothing is looked at before `run`."""
         self._raft = raft
-        self._certificate = None if certificate is None else CertificateWatch(certificate)
-        self._copy = None if checkpointer is None else CopyWatch(checkpointer)
-        self._pace = DiskPace()
+        self._certificate = None if certificate is None else CertificateMonitor(certificate)
+        self._copy = None if checkpointer is None else CheckpointLagMonitor(checkpointer)
+        self._pace = DiskFillForecast()
         self._free_bytes = free_bytes
 
     @property
@@ -85,3 +95,79 @@ class AlarmMonitor:
         task = asyncio.get_running_loop().create_task(self.run())
         task.add_done_callback(on_end)
         return lambda: cancelled(task)
+
+
+class CheckpointLagMonitor:
+    """By how much time the copy is behind, and for how long it has failed."""
+
+    def __init__(self, checkpointer: Checkpointer) -> None:
+        """Nothing is known before `look`."""
+        self._checkpointer = checkpointer
+        self._uncopied: deque[tuple[float, int]] = deque(maxlen=_REMEMBERED)
+        """When which block was the last one, of those that are not copied."""
+        self._failing_since_s: float | None = None
+        self.lag_s = 0
+        """How long ago a block was there that PostgreSQL lacks still."""
+        self.failing_s = 0
+
+    def look(self, now_s: float) -> None:
+        """Compare how far the copy is with how far the chain was."""
+        copied = self._checkpointer.checkpointed_index
+        self._uncopied.append((now_s, copied + self._checkpointer.lag))
+        while self._uncopied and self._uncopied[0][1] <= copied:
+            self._uncopied.popleft()
+        self.lag_s = int(now_s - self._uncopied[0][0]) if self._uncopied else 0
+        if self._checkpointer.last_error is None:
+            self._failing_since_s = None
+        elif self._failing_since_s is None:
+            self._failing_since_s = now_s
+        since_s = self._failing_since_s
+        self.failing_s = 0 if since_s is None else int(now_s - since_s)
+
+    @property
+    def alarm(self) -> str | None:
+        """What to do about it, once it has lasted."""
+        if self._checkpointer.alarm is not None:
+            return None
+        if self.failing_s >= OUTAGE_ALARM_S:
+            return (
+                f"COPY: PostgreSQL has failed for {self.failing_s} s "
+                f"({self._checkpointer.last_error}): start or repair it, the copy then goes on"
+            )
+        if self.lag_s >= LAG_S:
+            return (
+                f"COPY: PostgreSQL is {self.lag_s // _MINUTE_S} min behind the chain: look at its "
+                "disk and at what else it does"
+            )
+        return None
+
+
+class DiskFillForecast:
+    """What was free on a disk in the last day."""
+
+    def __init__(self) -> None:
+        """Nothing is known."""
+        self._free: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
+        self.hours_left = NEVER
+        """Until it is full; -1 where it does not fill, or nobody has watched for an hour."""
+
+    def look(self, now_s: float, free_bytes: int) -> None:
+        """Remember what is free now, each ten minutes."""
+        if self._free and now_s - self._free[-1][0] < SAMPLE_S:
+            return
+        self._free.append((now_s, free_bytes))
+        since_s, before_bytes = self._free[0]
+        used_bytes, passed_s = before_bytes - free_bytes, now_s - since_s
+        self.hours_left = NEVER
+        if passed_s >= HOUR_S and used_bytes > 0:
+            self.hours_left = int(free_bytes * passed_s / used_bytes / HOUR_S)
+
+    @property
+    def alarm(self) -> str | None:
+        """What to do about it, three days before."""
+        if not 0 <= self.hours_left < ALARM_HOURS:
+            return None
+        return (
+            f"DISKFILLS: at the pace of the last day the disk is full in {self.hours_left} h, and "
+            "then nothing is recorded: free or add space"
+        )

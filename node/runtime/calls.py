@@ -38,7 +38,7 @@ def new_transaction(
     )
 
 
-class Calls:
+class SubmissionTracker:
     """Submits under way. Lives on one asyncio loop."""
 
     def __init__(

@@ -42,7 +42,7 @@ def certificate_alarm(file: Path, ends_s: int, now_s: float) -> str | None:
     )
 
 
-class CertificateWatch:
+class CertificateMonitor:
     """When the certificate in a file ends, as it is now."""
 
     def __init__(self, file: Path) -> None:

@@ -1,4 +1,4 @@
-"""Repairs damage that a read, the index process or the scrubber reports while a node runs.
+"""DamageHandler damage that a read, the index process or the scrubber reports while a node runs.
 
 A damaged block goes to the loop, which quarantines it and asks the members for a copy
 (`node.member.block_repair`). If none of them has one, this module looks in PostgreSQL, if the node
@@ -34,7 +34,7 @@ ARCHIVE_RETRY_S: Final = 15.0
 _log = structlog.get_logger("repairs")
 
 
-class Repairs:
+class DamageHandler:
     """The damage of one node's files."""
 
     def __init__(

@@ -26,7 +26,7 @@ from bitnexus.node.runtime.chain_reads import ChainReads
 from bitnexus.node.runtime.clock_alarm import ClockLog
 from bitnexus.node.runtime.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.election_log import ElectionLog
-from bitnexus.node.runtime.writer import SavingThread
+from bitnexus.node.runtime.writer import WriterThread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,7 +92,7 @@ class MemberLoop:
         self._on_failure = on_failure
         self._guard = FailureGuard(self._fail)
         self._reads = ChainReads(chain, on_damage=self.damaged, on_failure=self._fail)
-        self._saver = SavingThread(
+        self._saver = WriterThread(
             chain,
             on_saved=self._on_saved,
             on_refused=self._on_refused,
@@ -111,7 +111,7 @@ class MemberLoop:
         self._applied_waiters = Waiters()
         self._leader_waiters = Waiters()
         self._leader_seen: tuple[int, MemberId | None] = (replica.raft.term, None)
-        self._obstacle_seen: str | None = None
+        self._logged_halt_reason: str | None = None
 
     @property
     def applied_index(self) -> int:
@@ -269,10 +269,10 @@ class MemberLoop:
             self._leader_seen = leader
             self._elections.update()
             self._leader_waiters.release()
-        if (obstacle := replica.obstacle) != self._obstacle_seen:
-            self._obstacle_seen = obstacle
-            if obstacle is not None:  # removed or CORRUPT; the process keeps running
-                _log.error("takes_no_part", reason=obstacle)
+        if (halt_reason := replica.halt_reason) != self._logged_halt_reason:
+            self._logged_halt_reason = halt_reason
+            if halt_reason is not None:  # removed or CORRUPT; the process keeps running
+                _log.error("takes_no_part", reason=halt_reason)
 
     # Inputs from threads
 

@@ -54,7 +54,7 @@ _CONDITIONS: Final = {
 
 
 @dataclass(slots=True)
-class _Heard:
+class _PeerState:
     """What is known of another member."""
 
     silent_s: float = 0.0
@@ -69,7 +69,7 @@ class _Heard:
     """For how long its access file has differed from the local access file."""
 
 
-class MembersWatch:
+class MemberMonitor:
     """What one member knows of all. Lives on one asyncio loop."""
 
     def __init__(
@@ -90,7 +90,7 @@ class MembersWatch:
         self._clock_us = clock_us
         self._round_trips: dict[MemberId, Histogram] = {}
         self._has_quorum = True
-        self._heard: dict[MemberId, _Heard] = {}
+        self._heard: dict[MemberId, _PeerState] = {}
         self._committed = self._committed_before = 0
         """The last block that anybody has told to be committed: by now, and one look ago."""
         self._looked_s: float | None = None
@@ -117,7 +117,7 @@ class MembersWatch:
         self._looked_s = now_s
         others = [one for one in self._members if one.public_key != self._raft.member]
         self._heard = {
-            one.public_key: self._heard.get(one.public_key) or _Heard() for one in others
+            one.public_key: self._heard.get(one.public_key) or _PeerState() for one in others
         }
         self._leaderless_s = 0.0 if self._raft.leader is not None else self._leaderless_s + passed_s
         for member in others:
@@ -189,7 +189,7 @@ class MembersWatch:
     def connected_again(self, member: MemberId) -> None:
         """It may be another process now, even of an older version, which sends no reports."""
         if member in self._heard:
-            self._heard[member] = _Heard(is_lost=self._heard[member].is_lost)
+            self._heard[member] = _PeerState(is_lost=self._heard[member].is_lost)
 
     @property
     def transactions_per_second(self) -> tuple[float, ...]:
@@ -204,7 +204,7 @@ class MembersWatch:
     @property
     def alarms(self) -> tuple[str, ...]:
         """What a person must look at beyond this member."""
-        if self._replica.obstacle is not None:
+        if self._replica.halt_reason is not None:
             return ()  # it has left the cluster, so the lack of a leader is no separate fault
         found = [
             f"SILENT: {member.name} has not been heard for {int(heard.silent_s)} s: "
@@ -258,8 +258,10 @@ class MembersWatch:
         """The cluster in a few words, the worst first."""
         health = self.health()
         named = [(member.name, health[member.public_key]) for member in self._members]
-        if self._replica.obstacle is not None:
-            return Verdict(VerdictState.DOWN, f"This node does not serve. {self._replica.obstacle}")
+        if self._replica.halt_reason is not None:
+            return Verdict(
+                VerdictState.DOWN, f"This node does not serve. {self._replica.halt_reason}"
+            )
         if self._raft.leader is None:
             if self._no_majority():
                 return Verdict(VerdictState.DOWN, "No majority: nothing can be recorded")
@@ -306,7 +308,9 @@ class MembersWatch:
             if not self._has_quorum:
                 _log.info("quorum_restored")
             self._has_quorum = True
-        elif self._has_quorum and self._replica.obstacle is None and (why := self._no_majority()):
+        elif (
+            self._has_quorum and self._replica.halt_reason is None and (why := self._no_majority())
+        ):
             self._has_quorum = False
             _log.error("quorum_lost", reason=why)
 
@@ -342,7 +346,7 @@ class MembersWatch:
             self._rates.append(round((applied - self._counted) / passed_s, 1))
             self._counted, self._counted_s = applied, now_s
 
-    def _is_silent(self, member: MemberId, heard: _Heard) -> bool:
+    def _is_silent(self, member: MemberId, heard: _PeerState) -> bool:
         """An older version that is connected sends nothing, and is not silent for that."""
         if member not in self._connected():
             return heard.silent_s >= GONE_S
@@ -355,7 +359,7 @@ class MembersWatch:
         return _health(state, 0, report, behind)
 
     def _health_of(self, member: MemberId) -> MemberHealth:
-        heard = self._heard.get(member) or _Heard()
+        heard = self._heard.get(member) or _PeerState()
         report, silent_s = heard.report, int(heard.silent_s)
         if self._is_silent(member, heard):
             behind = 0 if report is None else max(0, self._committed - report.applied_index)
@@ -369,7 +373,7 @@ class MembersWatch:
         """Why the leader takes no transactions, as far as it has told."""
         leader = self._raft.leader
         if leader is None or leader == self._raft.member:
-            return self._replica.shortage
+            return self._replica.no_space_reason
         heard = self._heard.get(leader)
         return "" if heard is None or heard.report is None else heard.report.shortage
 

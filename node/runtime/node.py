@@ -12,10 +12,12 @@ import random
 import secrets
 import time
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Self
 
-from bitnexus.consensus.block import InvalidTransactionError
+from bitnexus.consensus.block import InvalidTransactionError, Sealer
 from bitnexus.consensus.block import transaction_id as id_of
+from bitnexus.consensus.leadership import RaftConfig
+from bitnexus.consensus.raft import Raft
 from bitnexus.node import VERSION
 from bitnexus.node.aio.futures import cancelled, resolver
 from bitnexus.node.bootstrap import check_name, load_bootstrap
@@ -33,10 +35,12 @@ from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import PIPELINE_BLOCKS, Replica
 from bitnexus.node.outcomes import (
+    BehindError,
     ClusterStatus,
     HistoryPart,
     HistoryRow,
     NodeFailedError,
+    NoLeaderError,
     Outcome,
     Receipt,
     ReceiptStatus,
@@ -52,15 +56,13 @@ from bitnexus.node.peers.transport import Transport
 from bitnexus.node.proofs.make import Proving
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
-from bitnexus.node.runtime.assembly import MICROS_PER_MILLI, make_raft
-from bitnexus.node.runtime.calls import Calls, new_transaction
-from bitnexus.node.runtime.damage import Repairs
+from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
+from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.node.runtime.loop import MemberLoop
-from bitnexus.node.runtime.members_watch import MembersWatch
-from bitnexus.node.runtime.queries import Reading
-from bitnexus.node.runtime.read_waits import wait_applied, wait_confirmed
+from bitnexus.node.runtime.members_watch import MemberMonitor
+from bitnexus.node.runtime.queries import QueryService
 from bitnexus.node.runtime.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.status import (
@@ -87,6 +89,8 @@ if TYPE_CHECKING:
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.storage.index.recent import Place
+
+MICROS_PER_MILLI: Final = 1_000
 
 
 class Node:
@@ -166,7 +170,7 @@ class Node:
         """Stops."""
         await self.stop()
 
-    # Calls
+    # SubmissionTracker
 
     async def record_transaction(
         self,
@@ -255,31 +259,50 @@ class Node:
         """
         self._check_running()
         started_s = time.monotonic()
+        running = asyncio.get_running_loop()
+        done: asyncio.Future[int | None] = running.create_future()
+        confirm = resolver(done)
+        timer = running.call_later(timeout_s, confirm, None)
+        number = self._loop.read(confirm)
         try:
-            return await wait_confirmed(
-                self._loop, self._replica, timeout_s=timeout_s, cause=self._delay_cause
+            if (index := await done) is not None:
+                return index
+            suffix = f": {reason}" if (reason := self._delay_cause()) else ""
+            if number is None or (read_index := self._replica.confirmed_index(number)) is None:
+                raise NoLeaderError(f"no leader confirmed the read within {timeout_s:g} s{suffix}")
+            raise BehindError(
+                f"the read needs block {read_index}, but after {timeout_s:g} s this node has only "
+                f"applied block {self.applied_index}{suffix}"
             )
         finally:
+            timer.cancel()
+            if number is not None:
+                self._loop.forget_read(number)
             self._read_durations.observe(time.monotonic() - started_s)
 
     async def wait_applied(self, index: int, *, timeout_s: float) -> int:
         """How far is applied here, once that is `index`; raises BehindError, NodeFailedError."""
         self._check_running()
-        return await wait_applied(self._loop, index, timeout_s=timeout_s)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._loop.wait_applied(index - 1)
+        except TimeoutError as error:
+            here = f"block {index} is not applied here within {timeout_s:g} s"
+            raise BehindError(f"{here}, but {self.applied_index}") from error
 
     async def history(
         self, user_id: str, *, after: Place | None, limit: int, newest_first: bool
     ) -> list[HistoryRow]:
         """A user's applied transactions strictly beyond `after`, at most `limit`."""
         self._check_running()
-        return await self._reading.history(
+        return await self._queries.history(
             user_id, after=after, limit=limit, newest_first=newest_first
         )
 
     async def select(self, wanted: Selection, *, limit: int) -> HistoryPart:
         """The next applied transactions of a selection, at most `limit`; see `HistoryPart`."""
         self._check_running()
-        return await self._reading.select(wanted, limit=limit)
+        return await self._queries.select(wanted, limit=limit)
 
     def users(self, prefix: str, *, after: str = "", limit: int) -> list[str]:
         """Users of applied transactions whose names begin so and come after a name, in order.
@@ -288,12 +311,12 @@ class Node:
             UsersNotReadyError: this node is still making the list.
         """
         self._check_running()
-        return self._reading.users(prefix, after=after, limit=limit)
+        return self._queries.users(prefix, after=after, limit=limit)
 
     async def first_block_at(self, timestamp_us: int) -> int:
         """The first applied block that is not older than a time; the next index where all are."""
         self._check_running()
-        return await self._reading.first_block_at(timestamp_us, self.applied_index)
+        return await self._queries.first_block_at(timestamp_us, self.applied_index)
 
     async def receipt_status(self, transaction_id: IdLike) -> ReceiptStatus:
         """What this node knows of a transaction.
@@ -304,7 +327,7 @@ class Node:
         self._check_running()
         if not isinstance(transaction_id, bytes):
             transaction_id = id_bytes(transaction_id)
-        recorded = await self._reading.receipt(transaction_id)
+        recorded = await self._queries.receipt(transaction_id)
         if recorded is not None:
             return recorded
         is_pending = self._replica.is_pending(transaction_id)
@@ -313,7 +336,7 @@ class Node:
     def receipts_at_hand(self, transaction_ids: Sequence[bytes]) -> list[ReceiptStatus | None]:
         """Those that are recorded in blocks in memory; None where `receipt_status` must tell."""
         self._check_running()
-        return self._reading.receipts_at_hand(transaction_ids)
+        return self._queries.receipts_at_hand(transaction_ids)
 
     async def block(self, index: int) -> Block:
         """The committed block at `index`.
@@ -325,7 +348,7 @@ class Node:
         self._check_running()
         if not 0 <= index <= self.applied_index:
             raise BlockNotFoundError(index, self.applied_index)
-        return await self._reading.block(index)
+        return await self._queries.block(index)
 
     async def find_block(self, block_hash: HashLike) -> Block | None:
         """The applied block with that hash; a second or more for each million blocks after it.
@@ -334,7 +357,7 @@ class Node:
             DamagedBlockError: it is damaged on this disk.
         """
         self._check_running()
-        return await self._reading.find_block(to_hash(block_hash), self.applied_index)
+        return await self._queries.find_block(to_hash(block_hash), self.applied_index)
 
     @property
     def administration(self) -> Administration:
@@ -385,7 +408,7 @@ class Node:
     @property
     def obstacle(self) -> str | None:
         """Why this node takes no part at all though it runs: it is removed, or CORRUPT."""
-        return self._replica.obstacle if self._running else None
+        return self._replica.halt_reason if self._running else None
 
     @property
     def is_full(self) -> bool:
@@ -406,7 +429,7 @@ class Node:
         if reason := self.obstacle or stalls or self._watch.leaderless_reason:
             return reason
         if self._raft.is_disk_full and self._watch.is_behind:
-            return self._replica.shortage
+            return self._replica.no_space_reason
         behind = self.commit_index - self.applied_index
         return f"{behind} blocks are not applied yet" if behind > PIPELINE_BLOCKS else None
 
@@ -445,7 +468,7 @@ class Node:
         self._chain = await open_repaired(config, self._bootstrap, is_stopped)
         opened.callback(self._chain.close)
         self.cluster_id = self._chain.cluster_id
-        self._repairs = Repairs(self._chain, dsn=config.postgres_dsn, on_index=self.fail)
+        self._repairs = DamageHandler(self._chain, dsn=config.postgres_dsn, on_index=self.fail)
         self._indexer = Indexer(
             on_applied=self._on_indexed,
             on_failure=self.fail,
@@ -482,13 +505,7 @@ class Node:
         lookup = Lookup(self._index, recent)
         seed = secrets.randbits(256)
         self._random = random.Random(seed)  # noqa: S311 - timeouts and nonces are no secrets
-        self._raft = make_raft(
-            config,
-            self._bootstrap.identity,
-            chain=self._chain,
-            applied_index=self._index.applied_index,
-            random=self._random,
-        )
+        self._raft = self._make_raft()
         self._bootstrap = self._bootstrap.without_old_invitation(self._raft.log.roster.incarnations)
         self._indexer.block_in_memory = self._raft.log.recent_block
         self._replica = Replica(
@@ -514,7 +531,7 @@ class Node:
             ),
         )
         opened.push_async_callback(self._loop.close)
-        self._calls = Calls(offer=self._loop.submit, expire=self._expire)
+        self._calls = SubmissionTracker(offer=self._loop.submit, expire=self._expire)
         self._repairs.attach(self._loop, self._replica.fetching)
         self._open_reads(lookup)
         self._administration = Administration(self._loop, self._replica)
@@ -536,9 +553,26 @@ class Node:
         self._run_task(opened, self._stalls.run())
         opened.push_async_callback(self._readers.start(on_failure=self.fail))
 
+    def _make_raft(self) -> Raft:
+        config, chain, identity = self.config, self._chain, self._bootstrap.identity
+        return Raft(
+            config=RaftConfig(
+                heartbeat_us=config.heartbeat_ms * MICROS_PER_MILLI,
+                election_min_us=config.election_timeout_min_ms * MICROS_PER_MILLI,
+                election_max_us=config.election_timeout_max_ms * MICROS_PER_MILLI,
+            ),
+            member=identity.public_key,
+            cluster_id=chain.cluster_id,
+            sealer=Sealer(identity.signing_key, chain.cluster_id, self._random),
+            chain=chain,
+            hard_state=chain.hard_state,
+            applied_index=self._index.applied_index,
+            random=self._random,
+        )
+
     def _open_reads(self, lookup: Lookup) -> None:
         """What answers from the applied blocks."""
-        self._reading = Reading(
+        self._queries = QueryService(
             lookup,
             self._index,
             self._chain,
@@ -571,7 +605,7 @@ class Node:
             hello=self._key_guard.hello,
             on_failure=self.fail,
         )
-        self._watch = MembersWatch(
+        self._watch = MemberMonitor(
             self._replica,
             own_report=self._report,
             connected=lambda: self._transport.connected,
@@ -637,7 +671,7 @@ class Node:
     def _delay_cause(self) -> str:
         """Why requests time out on this node, or an empty string if no cause is known."""
         replica = self._replica
-        cause = replica.obstacle or self._watch.leaderless_reason or replica.shortage
+        cause = replica.halt_reason or self._watch.leaderless_reason or replica.no_space_reason
         return cause or "; ".join(self._stalls.alarms)
 
     def _connect_peers(self) -> None:
@@ -664,7 +698,7 @@ class Node:
             applied_index=self.applied_index,
             disk_free_bytes=self._loop.free_bytes,
             disk_total_bytes=self._disk_space.total_bytes,
-            shortage=self._replica.shortage,
+            shortage=self._replica.no_space_reason,
             alarms=self._own_alarms,
             version=VERSION,
             disk_id=self._key_guard.disk_id,

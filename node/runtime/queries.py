@@ -9,6 +9,7 @@ Relies on `storage.index.recent` for places, and on the chain store, which verif
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -22,7 +23,6 @@ from bitnexus.node.outcomes import (
     TransactionState,
     UsersNotReadyError,
 )
-from bitnexus.node.runtime.block_times import BlockTimes
 from bitnexus.storage.errors import (
     BlockNotFoundError,
     DamagedBlockError,
@@ -47,12 +47,14 @@ MANY_ROWS: Final = 32
 SEARCHED_HEADERS: Final = 1_000
 """Those that are searched for a hash in one go, in a millisecond or two."""
 
+_MAX_CACHED_TIMES: Final = 1_024
+
 _Found = TypeVar("_Found")
 _Rows = dict["Place", StoredRow | None]
 """What stands at each place, None where nothing does."""
 
 
-class Reading:
+class QueryService:
     """The reads of one running node."""
 
     def __init__(
@@ -247,6 +249,46 @@ class Reading:
         error = IndexMistakenError(what)
         self._on_fault(error)
         return error
+
+
+class BlockTimes:
+    """The times of one chain. Any thread may ask."""
+
+    def __init__(self, chain: ChainStore) -> None:
+        """Read from this chain."""
+        self._chain = chain
+        self._known: dict[int, int] = {}
+        """Where the blocks of a time begin, once there is one: pages of a day ask again."""
+
+    def first_at(self, timestamp_us: int, last_index: int) -> int:
+        """Return the first block that is not older than a time, `last_index` + 1 where all are.
+
+        `last_index` is committed. Costs some 25 headers among ten million blocks, and the proof of
+        two. Raises DamagedBlockError.
+        """
+        known = self._known.get(timestamp_us)
+        if known is not None:
+            return min(known, last_index + 1)
+
+        def search(time_of: Callable[[int], int]) -> int:
+            return bisect_left(range(last_index + 1), timestamp_us, key=time_of)
+
+        found = search(lambda index: self._chain.header(index).header.timestamp_us)
+        if not self._is_border(found, timestamp_us, last_index):
+            found = search(self._proven_time)  # somebody has changed a header that led here
+        if found <= last_index:
+            if len(self._known) >= _MAX_CACHED_TIMES:
+                self._known.clear()
+            self._known[timestamp_us] = found
+        return found
+
+    def _is_border(self, index: int, timestamp_us: int, last_index: int) -> bool:
+        """Whether the newest block proves that this one is the first."""
+        is_after_older = index == 0 or self._proven_time(index - 1) < timestamp_us
+        return is_after_older and (index > last_index or self._proven_time(index) >= timestamp_us)
+
+    def _proven_time(self, index: int) -> int:
+        return self._chain.tip(index).timestamp_us
 
 
 def _is_within(wanted: Selection, place: Place) -> bool:

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.index.process_handle import Indexer
-    from bitnexus.node.index.scrubber import Pass
+    from bitnexus.node.index.scrubber import ScrubPass
     from bitnexus.node.member.replica import Replica
     from bitnexus.node.outcomes import MemberHealth
     from bitnexus.node.peers.transport import TransportCounters
     from bitnexus.node.runtime.checkpointer import Checkpointer
-    from bitnexus.node.runtime.damage import Repairs
+    from bitnexus.node.runtime.damage import DamageHandler
     from bitnexus.node.runtime.loop import MemberLoop
-    from bitnexus.node.runtime.members_watch import MembersWatch
+    from bitnexus.node.runtime.members_watch import MemberMonitor
     from bitnexus.storage.chain.contract import Chain
 
 COPY_LOOK_S: Final = 3.0
@@ -43,7 +43,7 @@ def cluster_status(
     incarnation: bytes,
     alarms: tuple[str, ...],
     checkpointer: Checkpointer | None,
-    watch: MembersWatch,
+    watch: MemberMonitor,
 ) -> ClusterStatus:
     """The cluster called `name` as the member `node` sees it."""
     health = watch.health()
@@ -95,19 +95,19 @@ def _member_status(member: Member, raft: Raft, health: MemberHealth | None) -> M
 
 
 def alarms_of(
-    replica: Replica, repairs: Repairs, indexer: Indexer, checkpointer: Checkpointer | None
+    replica: Replica, repairs: DamageHandler, indexer: Indexer, checkpointer: Checkpointer | None
 ) -> tuple[str, ...]:
     """What a person must look at, of the chain and of what is made from it."""
     checkpoint = None if checkpointer is None else checkpointer.alarm
     damage = repairs.alarm
     # An index that waits for a damaged block says the same again.
-    waits = indexer.obstacle if damage is None else None
+    waits = indexer.wait_reason if damage is None else None
     clocks = clock_alarm(replica.raft)
-    found = (replica.obstacle, replica.shortage, clocks, damage, checkpoint, waits)
+    found = (replica.halt_reason, replica.no_space_reason, clocks, damage, checkpoint, waits)
     return tuple(alarm for alarm in found if alarm)
 
 
-def members_metrics(watch: MembersWatch) -> dict[str, int]:
+def members_metrics(watch: MemberMonitor) -> dict[str, int]:
     """Gauges of what this member hears of the others, by name."""
     states = Counter(health.state for health in watch.health().values())
     return {
@@ -152,7 +152,7 @@ def node_metrics(
     }
 
 
-def scrub_metrics(scrubbed: Pass, rows_repaired: int) -> dict[str, int]:
+def scrub_metrics(scrubbed: ScrubPass, rows_repaired: int) -> dict[str, int]:
     """Counters and gauges of the walk over the chain, by name."""
     return {
         "scrub_next_index": scrubbed.next_index,

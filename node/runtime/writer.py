@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 
-class SavingThread:
+class WriterThread:
     """Carries out saves, in the order given. Its callbacks come on the loop that starts it."""
 
     def __init__(

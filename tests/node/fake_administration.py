@@ -11,7 +11,7 @@ from bitnexus.consensus.membership.changes import (
     change_transaction,
 )
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.runtime.administration import MadeChange
+from bitnexus.node.runtime.administration import CommittedChange
 
 
 class FakeAdministration:
@@ -97,4 +97,4 @@ class FakeAdministration:
         self._node.seal([change_transaction(change, self._node.membership, change_id=change_id)])
         self._node.membership = after
         block = self._node.blocks[-1]
-        return MadeChange(block.index, block.hash, after)
+        return CommittedChange(block.index, block.hash, after)

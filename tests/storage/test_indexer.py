@@ -17,7 +17,7 @@ import pytest_asyncio
 
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.index import process as index_process
-from bitnexus.node.index.batches import NameMaker
+from bitnexus.node.index.batches import UserListBuilder
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
@@ -94,7 +94,7 @@ def test_a_damaged_block_keeps_the_list_of_users_waiting(tmp_path, author, chain
     ) as index:
         index.lists_users = False
         index.apply([author.genesis, *blocks])
-        names = NameMaker(chain, index)
+        names = UserListBuilder(chain, index)
         assert 0 == names.wait_s(100.0)
         read = ChainStore.block
 
@@ -348,7 +348,7 @@ async def test_a_damaged_block_is_reported_and_waited_for(tmp_path, chain, autho
     assert "block 3 is damaged on disk" in str(error)
     assert chain.repair(blocks[2])
     await indexer.catch_up(4)
-    assert ("", []) == (indexer.obstacle, heard.failures)
+    assert ("", []) == (indexer.wait_reason, heard.failures)
     await indexer.close()
 
 
@@ -504,7 +504,7 @@ async def test_waiting_for_a_full_disk_ends_and_its_reason_stays(
     for _ in range(2):
         await indexer.catch_up(0)
         assert indexer.applied_index == -1
-        assert "NOSPACE for the index" in indexer.obstacle
+        assert "NOSPACE for the index" in indexer.wait_reason
     await indexer.close()
 
     assert [] == heard.failures

@@ -131,7 +131,7 @@ async def test_enough_transactions_do_not_end_the_pause_after_damage(
     await indexer.start(tmp_path)
     await indexer.catch_up(0)
     indexer.request(1)
-    while not indexer.obstacle:
+    while not indexer.wait_reason:
         await indexer._wait_for_news()
     indexer.request(3)
     assert indexer._asked is None

@@ -64,7 +64,7 @@ def early_acknowledgement():
     def request_saved(self, index):
         request(self, min([index, *(chain.last_index for chain in chains)]))
 
-    _replace(saving.SavingThread, "_work", work)
+    _replace(saving.WriterThread, "_work", work)
     # It would not find what is not saved yet, and stop the node: an own defence, switched off here.
     _replace(indexer.Indexer, "request", request_saved)
 

@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from unittest import mock
 
+import bitnexus.node.member.deduplication
 import bitnexus.node.member.effects
-import bitnexus.node.member.replica
 import bitnexus.storage.chain.rows
 from bitnexus.cluster.simulation.disk import Disk, SimulatedIndex
 from bitnexus.cluster.simulation.disk_reads import DiskReads
@@ -26,7 +26,7 @@ from bitnexus.consensus.raft import Raft
 from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.pending_submissions import PendingSubmissions
-from bitnexus.node.member.reads import Barriers
+from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.replica import Replica
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.index.recent import Lookup, RecentIndex
@@ -267,7 +267,7 @@ DEFECTS = (
     ),
     Defect(
         "a read is answered before it is applied",
-        ((Barriers, "release", answers_unapplied),),
+        ((ReadBarriers, "release", answers_unapplied),),
         "stale",
     ),
     Defect("memory forgets what the index lacks", ((Replica, "flushed", drops_too_much),), "."),
@@ -284,7 +284,7 @@ DEFECTS = (
     Defect("the tail is not asked for ids", ((Replica, "__init__", forgets_tail),), "twice|."),
     Defect(
         "a new leader forgets the ids of its tail",
-        ((bitnexus.node.member.replica, "unapplied_ids", replaced(lambda _log: ())),),
+        ((bitnexus.node.member.deduplication, "unapplied_ids", replaced(lambda _log: ())),),
         ".",
     ),
     Defect(

@@ -387,7 +387,7 @@ def forgets_tail(right):
 
     def init(self, **given):
         right(self, **given)
-        self._tail = Forgetful()
+        self._dedup.unapplied = Forgetful()
 
     return init
 

@@ -16,7 +16,7 @@ from bitnexus.node.identity import create_identity, load_identity
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.runtime.queries import Reading
+from bitnexus.node.runtime.queries import QueryService
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, IndexUnusableError
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY
 from bitnexus.storage.index.recent import Lookup, Place, RecentIndex
@@ -59,7 +59,7 @@ class Stage:
             closing(self.open_index()) as index,
         ):
             lookup = Lookup(index, RecentIndex())
-            yield Reading(lookup, index, chain, recent=lambda _: None, on_fault=lambda _: None)
+            yield QueryService(lookup, index, chain, recent=lambda _: None, on_fault=lambda _: None)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from bitnexus.node.outcomes import (
     TransactionState,
 )
 from bitnexus.node.runtime import queries as reading
-from bitnexus.node.runtime.queries import Reading, rows_of
+from bitnexus.node.runtime.queries import QueryService, rows_of
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, IndexMistakenError
 from bitnexus.storage.index.recent import Lookup, Place, RecentIndex, kind_tag
@@ -97,7 +97,7 @@ def read_disk(folder, faults, recent=lambda _: None):
         closing(open_store(folder / "chain")) as chain,
         closing(open_index(folder, chain)) as index,
     ):
-        yield Reading(
+        yield QueryService(
             Lookup(index, RecentIndex()),
             index,
             chain,

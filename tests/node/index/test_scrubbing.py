@@ -7,7 +7,7 @@ import pytest
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import LEAST_REST_S, RESTS, ScrubClock, ScrubPace
-from bitnexus.node.index.scrubber import Pass, Scrubber
+from bitnexus.node.index.scrubber import Scrubber, ScrubPass
 from bitnexus.storage.chain.rows import put_again
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
@@ -74,7 +74,7 @@ def test_a_sound_chain_is_walked_to_its_committed_end(store, max_bytes):
     put(store, "bodies", (LAST + 1).to_bytes(8, "big"), b"\x90")
     found = Found(store, max_bytes)
     assert ([], []) == (found.blocks, found.rows)
-    assert Pass(0, LAST + 1, 1) == found.scrubber.progress
+    assert ScrubPass(0, LAST + 1, 1) == found.scrubber.progress
 
 
 @pytest.mark.parametrize("max_bytes", [1, 1_000, 1 << 20])

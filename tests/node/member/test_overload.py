@@ -52,7 +52,7 @@ class Committing:
 
     def __init__(self, clock):
         self.applied_index = 0
-        self.obstacle = None
+        self.halt_reason = None
         self.raft = SimpleNamespace(
             leader=None,
             term=0,

@@ -1,4 +1,4 @@
-"""When a block that is not full is sealed: the rules of `Pace`, in virtual time."""
+"""When a block that is not full is sealed: the rules of `SealingPace`, in virtual time."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from bitnexus.node.member.sealing_pace import (
     LARGE_BATCH,
     MANY_WAITING,
     MOST_SKIPPED,
-    Pace,
+    SealingPace,
 )
 
 NOW_US = 1_000_000
@@ -19,7 +19,7 @@ TOOK_US = 3_000
 
 def pace_after(answered, *, took_us=TOOK_US):
     """Now a block is committed that took so long, and so many clients have their answers."""
-    pace = Pace()
+    pace = SealingPace()
     pace.sealed(NOW_US - took_us)
     pace.answered(answered, NOW_US)
     return pace
@@ -30,7 +30,7 @@ def pace_after(answered, *, took_us=TOOK_US):
 )
 def test_few_are_sealed_at_once(queued, on_their_way):
     """Beside a block that is under way, too."""
-    pace = Pace()
+    pace = SealingPace()
     pace.sealed(NOW_US)
     due_us = pace.due_us(NOW_US, queued=queued, on_their_way=on_their_way, under_way=1)
     assert due_us == NOW_US
@@ -39,7 +39,7 @@ def test_few_are_sealed_at_once(queued, on_their_way):
 @pytest.mark.parametrize(("queued", "on_their_way"), [(1, MANY_WAITING - 1), (MANY_WAITING, 0)])
 def test_many_clients_have_one_block_under_way(queued, on_their_way):
     """The next one waits for it, but not for a slow one."""
-    pace = Pace()
+    pace = SealingPace()
     pace.sealed(NOW_US)
     due_us = pace.due_us(NOW_US + 1, queued=queued, on_their_way=on_their_way, under_way=1)
     assert due_us == NOW_US + APART_US
@@ -58,7 +58,7 @@ def test_many_clients_have_one_block_under_way(queued, on_their_way):
 )
 def test_a_batch_waits_for_one_that_is_being_decoded(queued, decoding, since_us, waits):
     """But not for long, and neither a small call for a batch nor a batch for a small call."""
-    pace = Pace()
+    pace = SealingPace()
     pace.sealed(NOW_US - since_us)
     due_us = pace.due_us(NOW_US, queued=queued, on_their_way=0, under_way=0, decoding=decoding)
     assert due_us == NOW_US + waits

@@ -1,6 +1,6 @@
 """Linearizable reads of a replica: confirmed by a majority, applied here, forgotten in time."""
 
-from bitnexus.node.member.reads import Barriers
+from bitnexus.node.member.reads import ReadBarriers
 from tests.node.replica_network import transaction
 
 
@@ -48,7 +48,7 @@ def test_reads_that_come_meanwhile_share_a_round(network):
 
 def test_slow_answers_confirm_the_reads_they_were_asked_for():
     """A reply that takes longer than the timeout still answers: repeating must not starve it."""
-    barriers = Barriers(timeout_us=100)
+    barriers = ReadBarriers(timeout_us=100)
     answers = []
     barriers.add(answers.append)
     first = barriers.next_token(0)

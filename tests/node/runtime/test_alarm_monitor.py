@@ -10,10 +10,17 @@ from structlog.testing import capture_logs
 
 from bitnexus.cluster.new import authority
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority
-from bitnexus.node.runtime.certificate_alarm import DAY_S, CertificateWatch
+from bitnexus.node.runtime.alarm_monitor import (
+    HOUR_S,
+    LAG_S,
+    NEVER,
+    OUTAGE_ALARM_S,
+    SAMPLE_S,
+    CheckpointLagMonitor,
+    DiskFillForecast,
+)
+from bitnexus.node.runtime.certificate_alarm import DAY_S, CertificateMonitor
 from bitnexus.node.runtime.clock_alarm import CHAIN_AHEAD_S, chain_ahead_s, chain_alarm
-from bitnexus.node.runtime.copy_alarm import AWAY_S, LAG_S, CopyWatch
-from bitnexus.node.runtime.disk_pace import HOUR_S, NEVER, SAMPLE_S, DiskPace
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders
 from tests.node.transport_members import until
@@ -22,7 +29,7 @@ from tests.node.transport_members import until
 def test_a_certificate_is_told_of_30_and_7_days_before_it_ends(tmp_path):
     file = tmp_path / "tls.pem"
     file.write_text(Authority.create("test").certify("node1", "127.0.0.1"))
-    watch = CertificateWatch(file)
+    watch = CertificateMonitor(file)
     end_s = (datetime.now(UTC) + timedelta(days=NODE_DAYS)).timestamp()
     found = []
     with capture_logs() as lines:
@@ -40,7 +47,7 @@ def test_a_renewed_certificate_ends_the_alarm(tmp_path):
     file, new = tmp_path / "tls.pem", tmp_path / "new.pem"
     signer = Authority.create("test")
     file.write_text(signer.certify("node1", "127.0.0.1"))
-    watch = CertificateWatch(file)
+    watch = CertificateMonitor(file)
     watch.look(0)
     file.write_text("no certificate")
     watch.look(0)
@@ -69,7 +76,7 @@ class Copy:
 
 def test_a_copy_that_lags_or_is_gone_is_told():
     copy = Copy()
-    watch = CopyWatch(copy)
+    watch = CheckpointLagMonitor(copy)
     for now_s in range(0, LAG_S + 20, 10):
         copy.checkpointed_index += 5  # it works, and new blocks come as quickly
         copy.lag = 20
@@ -83,7 +90,7 @@ def test_a_copy_that_lags_or_is_gone_is_told():
     assert "11 min behind" in str(watch.alarm)
     copy.last_error = "connection refused"
     watch.look(5_000)
-    watch.look(5_000 + AWAY_S)
+    watch.look(5_000 + OUTAGE_ALARM_S)
     assert "has failed for 10 s (connection refused)" in str(watch.alarm)
     copy.checkpointed_index += copy.lag
     copy.last_error, copy.lag = None, 0
@@ -93,11 +100,11 @@ def test_a_copy_that_lags_or_is_gone_is_told():
 
 def test_a_disk_that_fills_within_three_days_is_told():
     gib = 1 << 30
-    pace = DiskPace()
+    pace = DiskFillForecast()
     pace.look(0, 100 * gib)
     pace.look(SAMPLE_S, 10 * gib)
     assert (NEVER, None) == (pace.hours_left, pace.alarm)  # ten minutes tell no pace
-    pace = DiskPace()
+    pace = DiskFillForecast()
     for hour in range(11):
         pace.look(hour * HOUR_S, (100 - hour) * gib)
     assert (90, None) == (pace.hours_left, pace.alarm)

@@ -9,7 +9,7 @@ from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.outcomes import Accepted, Receipt, Refusal, RefusalReason, Wait
-from bitnexus.node.runtime.calls import Calls
+from bitnexus.node.runtime.calls import SubmissionTracker
 
 pytestmark = pytest.mark.asyncio
 
@@ -28,7 +28,7 @@ class Desk:
 
     def __init__(self):
         self.waiting = PendingSubmissions()
-        self.calls = Calls(offer=self._offer, expire=self._expire)
+        self.calls = SubmissionTracker(offer=self._offer, expire=self._expire)
         self.answers = []
         self.offered = []
         self.expired = 0
@@ -147,7 +147,7 @@ async def test_deadline_holds_while_an_old_retry_is_read():
         waiting.add(call.ids[0], Waiter(call.transactions[0], call, 0))
         waiting.note_forward(call.ids[0], 7)
 
-    calls = Calls(offer=offer, expire=waiting.expire)
+    calls = SubmissionTracker(offer=offer, expire=waiting.expire)
     answered = asyncio.Event()
 
     def answer(outcomes):

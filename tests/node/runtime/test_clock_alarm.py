@@ -17,8 +17,8 @@ def test_a_wrong_clock_is_an_alarm_and_one_line_of_the_log():
     network.elect("a")
     network.run(SECOND_US)
     raft = network["a"]
-    replica = SimpleNamespace(raft=raft, obstacle=None, shortage="")
-    sound = SimpleNamespace(alarm=None, obstacle=None)
+    replica = SimpleNamespace(raft=raft, halt_reason=None, no_space_reason="")
+    sound = SimpleNamespace(alarm=None, wait_reason=None)
 
     def alarms():
         return alarms_of(replica, sound, sound, None)

@@ -12,7 +12,7 @@ from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
 from bitnexus.node.runtime import disk_space
 from bitnexus.node.runtime.disk_probe import sync_time_us
 from bitnexus.node.runtime.disk_space import LOOK_BYTES, PROBE_S, ChainDiskSpace, DiskSpaceMonitor
-from bitnexus.node.runtime.writer import SavingThread
+from bitnexus.node.runtime.writer import WriterThread
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import NoSpaceError
@@ -44,7 +44,7 @@ async def test_a_repair_without_room_stops_nobody(tmp_path):
     def refuse():
         raise NoSpaceError(tmp_path, free_bytes=0, needed_bytes=1)
 
-    saver = SavingThread(
+    saver = WriterThread(
         chain,
         on_saved=fail,
         on_refused=fail,

@@ -29,7 +29,7 @@ class Gathering:
 
     def __init__(self):
         self.applied_index = 0
-        self.obstacle = None
+        self.halt_reason = None
         self.load = Load(0, 0, 0)
         self.transactions_answered = 0
         self.raft = SimpleNamespace(

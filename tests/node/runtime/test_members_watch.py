@@ -11,7 +11,7 @@ from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import InvalidMessageError, decode_message
 from bitnexus.node.outcomes import MemberState
 from bitnexus.node.peers.report import MAX_ALARMS, Report, decode_report, encode_report
-from bitnexus.node.runtime.members_watch import MembersWatch
+from bitnexus.node.runtime.members_watch import MemberMonitor
 
 REPORT = Report(0, 0, 5, 9, "", (), "0.3.0")
 IDS = (b"a" * 32, b"b" * 32, b"c" * 32)
@@ -26,13 +26,13 @@ class Stage:
         log = SimpleNamespace(commit_index=0, roster=SimpleNamespace(latest=Membership(members)))
         self.raft = SimpleNamespace(member=A, leader=A, log=log)
         self.replica = SimpleNamespace(
-            raft=self.raft, obstacle=None, shortage="", transactions_applied=0
+            raft=self.raft, halt_reason=None, no_space_reason="", transactions_applied=0
         )
         self.own = REPORT
         self.connected = {B, C}
         self.sent = []
         self.now_s = 100.0
-        self.watch = MembersWatch(
+        self.watch = MemberMonitor(
             self.replica,
             own_report=lambda: self.own,
             connected=lambda: self.connected,
@@ -215,7 +215,7 @@ def test_verdict_names_the_cause_for_which_a_member_is_behind(alarm, text):
 def test_corrupt_node_reports_only_its_corruption():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
-    stage.raft.leader, stage.replica.obstacle = None, "CORRUPT: block 4 differs"
+    stage.raft.leader, stage.replica.halt_reason = None, "CORRUPT: block 4 differs"
     with capture_logs() as logs:
         stage.pass_time(20)
     assert "down: This node does not serve. CORRUPT: block 4 differs" == stage.words

@@ -1,0 +1,49 @@
+"""Applies committed blocks: indexes their ids in memory and settles the waiting requests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.raft import Raft
+    from bitnexus.node.member.deduplication import Deduplicator
+    from bitnexus.node.member.pending_submissions import PendingSubmissions
+    from bitnexus.storage.index.recent import RecentIndex
+
+
+class BlockApplier:
+    """Applies committed blocks to one member's state, in log order."""
+
+    def __init__(
+        self, raft: Raft, recent: RecentIndex, pending: PendingSubmissions, dedup: Deduplicator
+    ) -> None:
+        self._raft = raft
+        self._recent = recent
+        self._pending = pending
+        self._dedup = dedup
+        self._changes: list[tuple[Block, Callable[[bool], None]]] = []
+
+    def watch_change(self, block: Block, on_settled: Callable[[bool], None]) -> None:
+        """Call `on_settled` with True if this membership block commits, or False if it is lost."""
+        self._changes.append((block, on_settled))
+
+    def apply(self, block: Block) -> int:
+        """Apply the next committed block and return its number of transactions."""
+        ids = self._recent.add(block)
+        if self._recent.doubled is not None:
+            self._raft.raise_alarm(str(self._recent.doubled))
+        if self._changes:
+            self._settle_changes(block)
+        self._dedup.unapplied.difference_update(ids)
+        self._pending.settle_block(block, ids)
+        return len(ids)
+
+    def _settle_changes(self, applied: Block) -> None:
+        """Settle the changes up to this index. A change is lost if another block replaced it."""
+        settled = [change for change in self._changes if change[0].index <= applied.index]
+        self._changes = [change for change in self._changes if change not in settled]
+        for block, on_settled in settled:
+            on_settled(block.hash == applied.hash)

@@ -1,0 +1,89 @@
+"""Deduplicates transactions by id, so that each is recorded exactly once.
+
+The leader never seals an id that is in the index, in an unapplied block or in its mempool. A
+transaction can therefore be resent to any leader any number of times, and a client's retry receives
+the original receipt.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.block import TRANSACTION_ID_BYTES, transaction_ids
+from bitnexus.node.member.effects import Recorded
+from bitnexus.node.member.forward_checks import valid_transactions
+from bitnexus.storage.index.recent import ids_of
+
+if TYPE_CHECKING:
+    from collections import Counter
+    from collections.abc import Iterable, Sequence
+
+    from bitnexus.consensus.log import Log
+    from bitnexus.node.member.forward_checks import Identified
+    from bitnexus.node.member.mempool import Mempool
+    from bitnexus.node.member.pending_submissions import Submission
+    from bitnexus.storage.index.recent import Lookup, Place
+
+_READ_BLOCKS: Final = 16
+_READ_BYTES: Final = 1 << 20
+
+
+class Deduplicator:
+    """Detects transactions whose ids are already queued, sealed or applied."""
+
+    def __init__(self, log: Log, lookup: Lookup, mempool: Mempool) -> None:
+        self._log = log
+        self._lookup = lookup
+        self._mempool = mempool
+        self.unapplied: set[bytes] = set()
+        """The ids in the leader's unapplied blocks. Empty on a follower."""
+        self.retries: list[Recorded] = []
+        """Retries that cannot be settled until their block has been read from disk."""
+
+    def reset(self, *, is_leader: bool) -> None:
+        """Rebuild `unapplied` after this member has gained or lost leadership."""
+        self.unapplied.clear()
+        if is_leader:
+            self.unapplied.update(unapplied_ids(self._log))
+
+    def is_in_flight(self, transaction_id: bytes) -> bool:
+        """Return True if the id is in the leader's mempool or in an unapplied block."""
+        return transaction_id in self.unapplied or transaction_id in self._mempool
+
+    def without_duplicates(
+        self, transactions: Sequence[bytes], dropped: Counter[str]
+    ) -> Identified:
+        """Return the transactions that are neither applied nor in flight, with their ids.
+
+        This runs before validation, because most transactions that are resent after a leader change
+        are already committed. The index accepts only full-length ids, so a malformed id causes the
+        whole batch to be validated first.
+        """
+        pairs: Identified = [
+            (transaction_id, raw)
+            for transaction_id, raw in zip(transaction_ids(transactions), transactions, strict=True)
+            if not self.is_in_flight(transaction_id)
+        ]
+        if any(len(transaction_id) != TRANSACTION_ID_BYTES for transaction_id, _ in pairs):
+            pairs = valid_transactions(pairs, dropped)
+        places = self._lookup.places([transaction_id for transaction_id, _ in pairs])
+        return [pair for pair, place in zip(pairs, places, strict=True) if place is None]
+
+    def settle_retry(self, submission: Submission, slot: int, place: Place) -> None:
+        """Settle a retry with the original receipt, or with a conflict if its content differs."""
+        retry = Recorded(submission, slot, place)
+        block = self._log.recent_block(place.index)
+        if block is None:
+            self.retries.append(retry)
+        else:
+            retry.settle(block)
+
+
+def unapplied_ids(log: Log) -> Iterable[bytes]:
+    """Yield the ids in all unapplied blocks. A new leader must not seal them again."""
+    index = log.applied_index + 1
+    while index <= log.last_index:
+        blocks = log.blocks_from(index, max_blocks=_READ_BLOCKS, max_bytes=_READ_BYTES)
+        for block in blocks:
+            yield from ids_of(block)
+        index = blocks[-1].index + 1
