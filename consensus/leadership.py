@@ -323,7 +323,7 @@ class Leadership:
         if progress.fetching and is_near and saves:
             progress.stop_fetching(min(reply.last_index, self._log.last_index) + 1)
         timeout_us = 2 * self._config.heartbeat_us
-        lost = progress.looks_lost(
+        lost = progress.needs_retransmit(
             follower_last=reply.last_index,
             follower_saved=reply.saved_index,
             now_us=now_us,
@@ -438,7 +438,7 @@ class Leadership:
     def _append_for(self, progress: Progress, now_us: int) -> Append:
         previous = self._log.tip_at(progress.next_index - 1)
         blocks = self._log.blocks_from(
-            progress.next_index, max_blocks=progress.room_blocks, max_bytes=MAX_APPEND_BYTES
+            progress.next_index, max_blocks=progress.available_blocks, max_bytes=MAX_APPEND_BYTES
         )
         progress.sent(
             last_index=previous.index + len(blocks),

@@ -66,7 +66,7 @@ class Progress:
         )
 
     @property
-    def room_blocks(self) -> int:
+    def available_blocks(self) -> int:
         """The maximum number of blocks in the next append."""
         return MAX_INFLIGHT_BLOCKS - self.inflight_blocks
 
@@ -126,7 +126,7 @@ class Progress:
         self.inflight_blocks = 0
         self.inflight_bytes = 0
 
-    def looks_lost(
+    def needs_retransmit(
         self, *, follower_last: int, follower_saved: int, now_us: int, timeout_us: int
     ) -> bool:
         """Return True if an append or its acknowledgement has timed out and must be resent.

@@ -53,7 +53,7 @@ __all__ = [
     "RecordedChange",
     "change_transaction",
     "check_change",
-    "hides_change",
+    "has_misplaced_change",
     "holds_change",
     "is_of_cluster",
     "may_use_reserve",
@@ -214,7 +214,7 @@ def holds_change(block: Block) -> bool:
     return block.transactions[0].startswith(_MARK, _MARK_OFFSET)
 
 
-def hides_change(block: Block) -> bool:
+def has_misplaced_change(block: Block) -> bool:
     """Return True if a block that fails `holds_change` has a `membership` transaction anyway.
 
     A substring search of the body avoids decoding in the common case.

@@ -17,7 +17,7 @@ from bitnexus.consensus.membership.changes import (
     ChangeRefusal,
     Membership,
     check_change,
-    hides_change,
+    has_misplaced_change,
     holds_change,
     recorded_change,
 )
@@ -116,7 +116,7 @@ class Roster:
         Only earlier blocks are considered, because `block` may replace the block at its index.
         """
         if not holds_change(block):
-            if hides_change(block):
+            if has_misplaced_change(block):
                 detail = "a membership change must be the only transaction in its block"
                 raise InvalidBlockError(Rule.MEMBERSHIP, detail)
             return

@@ -34,7 +34,7 @@ class ChangeError(PicklableError, ValueError):
         self.detail = detail
 
 
-PASSING_REASONS: Final = frozenset(
+TRANSIENT_REFUSALS: Final = frozenset(
     {
         ChangeRefusal.TRANSFER_UNDER_WAY,
         ChangeRefusal.CHANGE_UNDER_WAY,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final, TypeAlias, assert_never
 
-from bitnexus.consensus.membership.rules import PASSING_REASONS, ChangeError, ChangeRefusal
+from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS, ChangeError, ChangeRefusal
 from bitnexus.node.api.problem_kinds import (
     TYPE_PREFIX,
     ProblemError,
@@ -97,7 +97,7 @@ def full_problem() -> Problem:
 def change_problem(error: ChangeError) -> Problem:
     """Return what a change of the members that is not made is answered with."""
     kind = _KIND_OF_CHANGE.get(error.reason, ProblemKind.CHANGE_REFUSED)
-    retry_after_s = _RETRY_AFTER_S if error.reason in PASSING_REASONS else None
+    retry_after_s = _RETRY_AFTER_S if error.reason in TRANSIENT_REFUSALS else None
     return make_problem(kind, error.detail, retry_after_s=retry_after_s, reason=error.reason.value)
 
 

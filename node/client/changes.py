@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
 
-from bitnexus.consensus.membership.rules import PASSING_REASONS
+from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
 from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError
 from bitnexus.node.client.http import ConnectError, RequestError, origin_of
@@ -122,7 +122,7 @@ def _may_try_again(problem: Problem) -> bool:
         return True
     if problem.status in RETRIED:
         raise UnknownChangeFateError(f"the change may be made: {problem.detail}")
-    return problem.status == _REFUSED and problem.reason in PASSING_REASONS
+    return problem.status == _REFUSED and problem.reason in TRANSIENT_REFUSALS
 
 
 def _location(response: Response, request: Request) -> str:

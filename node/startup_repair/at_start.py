@@ -44,7 +44,7 @@ from bitnexus.storage.chain.salvage import (
     Salvage,
     check_pages,
     finish_rebuild,
-    known_place,
+    known_membership,
 )
 from bitnexus.storage.errors import (
     DamagedBlockError,
@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.index.process_handle import Indexer
-    from bitnexus.storage.chain.salvage import KnownPlace
+    from bitnexus.storage.chain.salvage import KnownMembership
     from bitnexus.storage.chain.store import ChainStore
 
 SUSPECT_FILE: Final = "chain.suspect"
@@ -276,11 +276,11 @@ async def _rebuild(
     """Salvage what is left, fetch the headers that are not, and put the store together."""
     try:
         salvage = await asyncio.to_thread(Salvage, config.chain_dir, genesis)
-    except DamagedStoreError as error:  # LostPromisesError, or hardly a page is left
+    except DamagedStoreError as error:  # DurableStateLostError, or hardly a page is left
         raise lost_chain(config, f"the chain is damaged ({error.what})") from error
     headers = DamagedHeaders(salvage, genesis)
     if headers.wanted():
-        await _Asking(config, bootstrap, salvage.known_place(), headers).run(is_stopped)
+        await _Asking(config, bootstrap, salvage.known_membership(), headers).run(is_stopped)
         salvage = headers.salvage
     lost = await asyncio.to_thread(
         salvage.rebuild, map_bytes=config.map_bytes, reserve_bytes=config.reserve_bytes
@@ -305,7 +305,7 @@ async def heal_blocks(
     _log.error("blocks_damaged", blocks=damaged.indexes)
     changes = chain.change_indexes()
     known = [chain.block(index) for index in changes if is_readable(chain, index)]
-    place = known_place(genesis, known, changes, chain.hard_state.commit_index)
+    place = known_membership(genesis, known, changes, chain.hard_state.commit_index)
     place = place._replace(incarnations=_incarnations(chain))
     await _Asking(config, bootstrap, place, damaged).run(is_stopped)
 
@@ -333,7 +333,7 @@ class _Asking:
         self,
         config: NodeConfig,
         bootstrap: Bootstrap,
-        place: KnownPlace,
+        place: KnownMembership,
         damaged: DamagedBlocks | DamagedHeaders,
     ) -> None:
         """`place` is what this node's own chain still knows."""

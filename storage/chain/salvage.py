@@ -86,7 +86,7 @@ _ROW_BYTES: Final = 4096
 """Upper bound on the space that a block needs in addition to its body."""
 
 
-class LostPromisesError(DamagedStoreError):
+class DurableStateLostError(DamagedStoreError):
     """The member's durable state is unreadable, so the member must never vote again."""
 
 
@@ -140,7 +140,7 @@ class Salvage:
     """Recovers the valid rows of a damaged store and builds a new store from them."""
 
     def __init__(self, path: Path, genesis: Block) -> None:
-        """Scan the whole file. Raises LostPromisesError if the last write's marker is lost."""
+        """Scan the whole file. Raises DurableStateLostError if the last write's marker is lost."""
         self.path = path
         self._genesis = genesis
         self._pages = PageFile(path)
@@ -200,13 +200,13 @@ class Salvage:
         stored = self._header(index, wanted)
         return None if stored is None else self._with_body(index, stored)
 
-    def known_place(self) -> KnownPlace:
+    def known_membership(self) -> KnownMembership:
         """Return the membership according to the blocks above the highest missing header."""
         self.missing()
         highest_missing = self.marker.last_index - len(self._chain)
         changes, commit_index = self.marker.changes, self.marker.hard_state.commit_index
         known = self.blocks(index for index in changes if index > highest_missing)
-        return known_place(self._genesis, known, changes, commit_index)
+        return known_membership(self._genesis, known, changes, commit_index)
 
     def blocks(self, indexes: Iterable[int]) -> list[Block]:
         """Return the intact blocks among `indexes`. Their headers must not be missing."""
@@ -397,9 +397,9 @@ class Salvage:
                 return marker
         raise self._lost()
 
-    def _lost(self) -> LostPromisesError:
+    def _lost(self) -> DurableStateLostError:
         what = "this member's durable state (its vote and its last block) cannot be read"
-        return LostPromisesError(self.path, what)
+        return DurableStateLostError(self.path, what)
 
     def _note(self, place: int, item: Item) -> None:
         index = int.from_bytes(item.key, "big")
@@ -412,7 +412,7 @@ class Salvage:
         self._bodies.note(_key_of(index), place)
 
 
-class KnownPlace(NamedTuple):
+class KnownMembership(NamedTuple):
     """The cluster membership that can still be read from a damaged chain."""
 
     roster: Roster
@@ -423,16 +423,16 @@ class KnownPlace(NamedTuple):
     """The cluster's incarnations, oldest first."""
 
 
-def known_place(
+def known_membership(
     genesis: Block, known: Iterable[Block], changes: Sequence[int], commit_index: int
-) -> KnownPlace:
+) -> KnownMembership:
     """Derive the membership from genesis and `known`, the readable blocks among `changes`."""
     roster = Roster(genesis)
     for block in known:
         roster.append(block)
     if roster.latest_index != max(changes, default=0):
         commit_index = min(commit_index, roster.latest_index)
-    return KnownPlace(roster, commit_index, roster.incarnations)
+    return KnownMembership(roster, commit_index, roster.incarnations)
 
 
 def finish_rebuild(path: Path) -> None:

@@ -60,8 +60,8 @@ from bitnexus.storage.sorted_runs.names import NameWriter
 from bitnexus.storage.sorted_runs.runs import (
     APPLIED_KEY,
     KEY_BYTES,
-    DoubledKeyError,
-    MisplacedChunkError,
+    CorruptRunError,
+    DuplicateKeyError,
     RunReader,
     databases_of,
 )
@@ -233,7 +233,7 @@ class IndexStore:
             read = records_of(blocks)
             id_records = self._refuse_duplicates(read.ids, read.id_records)
             self._write(blocks, (id_records, read.user_records), read.names)
-        except DoubledKeyError as error:
+        except DuplicateKeyError as error:
             self._forget_merges()
             raise _duplicate(error.first, error.second[KEY_BYTES:]) from error
         except StorageError as error:
@@ -486,7 +486,7 @@ class IndexStore:
         """Run `work` through `read`, converting a corrupt chunk to DamagedStoreError."""
         try:
             return read(work)
-        except MisplacedChunkError as error:
+        except CorruptRunError as error:
             raise DamagedStoreError(self._environment.path, str(error)) from error
 
 

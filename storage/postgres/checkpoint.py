@@ -33,7 +33,7 @@ from bitnexus.storage.postgres.rows import (
 from bitnexus.storage.postgres.schema import (
     LOCK_KEY,
     CheckpointError,
-    MissingRightError,
+    MissingPrivilegeError,
     grant,
     installed_version,
     migrate,
@@ -188,7 +188,7 @@ class CheckpointStore:
     async def _writing(self) -> AsyncIterator[None]:
         """Open an SQL transaction that holds the writer lock.
 
-        Raises CheckpointLockedError, PoolerError or MissingRightError.
+        Raises CheckpointLockedError, PoolerError or MissingPrivilegeError.
         """
         try:
             async with self.connection.transaction():
@@ -196,7 +196,7 @@ class CheckpointStore:
                     raise CheckpointLockedError
                 yield
         except errors.InsufficientPrivilege as error:
-            raise MissingRightError(self.connection, error) from error
+            raise MissingPrivilegeError(self.connection, error) from error
         except OperationalError as error:
             if _STATEMENT_POOLING in str(error):
                 raise PoolerError from error
@@ -219,7 +219,7 @@ class CheckpointStore:
     async def progress(self) -> Progress | None:
         """Return the last copied block, or None if no block or no table exists yet.
 
-        Raises CheckpointSchemaError, CheckpointClusterError or MissingRightError.
+        Raises CheckpointSchemaError, CheckpointClusterError or MissingPrivilegeError.
         """
         try:
             if await installed_version(self.connection) is None:
@@ -228,7 +228,7 @@ class CheckpointStore:
                 "SELECT cluster_id, index, hash FROM bitnexus.checkpoint"
             )
         except errors.InsufficientPrivilege as error:
-            raise MissingRightError(self.connection, error) from error
+            raise MissingPrivilegeError(self.connection, error) from error
         row = await cursor.fetchone()
         if row is None:
             return None

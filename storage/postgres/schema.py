@@ -42,7 +42,7 @@ class CheckpointSchemaError(CheckpointError):
     """The database has no checkpoint tables, or its schema or encoding is not supported."""
 
 
-class MissingRightError(CheckpointSchemaError):
+class MissingPrivilegeError(CheckpointSchemaError):
     """The role lacks a privilege on the checkpoint tables. The message explains the fix."""
 
     def __init__(self, connection: AsyncConnection, error: errors.InsufficientPrivilege) -> None:

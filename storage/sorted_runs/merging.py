@@ -32,9 +32,9 @@ from bitnexus.storage.sorted_runs.runs import (
     CHUNK_RECORDS,
     NUMBER,
     RECORD_BYTES,
-    DoubledKeyError,
+    CorruptRunError,
+    DuplicateKeyError,
     Manifest,
-    MisplacedChunkError,
     Run,
     RunReader,
     chunk_key,
@@ -222,7 +222,7 @@ class RunWriter(RunReader):
         """Plan a new run for `records` and advance the active merges.
 
         The records must come later in the chain than all stored records. The caller must next call
-        `write` or `forget`. Raises MisplacedChunkError, or DoubledKeyError for a duplicate key.
+        `write` or `forget`. Raises CorruptRunError, or DuplicateKeyError for a duplicate key.
         """
         plan = Plan()
         manifest = self.manifest(txn)
@@ -341,17 +341,17 @@ def _is_small(run: Run) -> bool:
 
 
 def reject_duplicates(records: Columns) -> None:
-    """Raise DoubledKeyError if two adjacent records have the same key."""
+    """Raise DuplicateKeyError if two adjacent records have the same key."""
     at = find_duplicate(records)
     if at is not None:
-        raise DoubledKeyError(
+        raise DuplicateKeyError(
             bytes_of(records[:, at : at + 1]), bytes_of(records[:, at + 1 : at + 2])
         )
 
 
 def _check_count(number: int, found: int, expected: int) -> None:
     if found != expected:
-        raise MisplacedChunkError(f"run {number} has {found} records, but {expected} are expected")
+        raise CorruptRunError(f"run {number} has {found} records, but {expected} are expected")
 
 
 def _keys_from(cursor: lmdb.Cursor[bytes], key: bytes, number: int) -> Iterator[bytes]:

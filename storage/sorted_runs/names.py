@@ -24,7 +24,7 @@ import msgspec
 
 from bitnexus.storage.index.keyed_sums import NO_KEY, SUM_BYTES, keyed_sum
 from bitnexus.storage.lmdb.environment import META
-from bitnexus.storage.sorted_runs.runs import APPLIED_KEY, NUMBER, MisplacedChunkError
+from bitnexus.storage.sorted_runs.runs import APPLIED_KEY, NUMBER, CorruptRunError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -94,18 +94,18 @@ class NameReader:
         self._directories: dict[bytes, _Entries] = {}
 
     def manifest(self, txn: Transaction) -> NameManifest:
-        """Return the verified manifest. Raises MisplacedChunkError."""
+        """Return the verified manifest. Raises CorruptRunError."""
         applied = txn.get(APPLIED_KEY, b"", db=self._meta)
         raw = txn.get(self._key, b"", db=self._meta)
         found, value = raw[:SUM_BYTES], raw[SUM_BYTES:]
         if found != keyed_sum(self._sum_key, applied + value):
-            raise MisplacedChunkError("its list of users fails its checksum")
+            raise CorruptRunError("its list of users fails its checksum")
         return _MANIFESTS.decode(value)
 
     def names_from(
         self, txn: Transaction, start: bytes, runs: Sequence[NameRun] | None = None
     ) -> Iterator[bytes]:
-        """Yield the distinct names from `start` in order. Raises MisplacedChunkError."""
+        """Yield the distinct names from `start` in order. Raises CorruptRunError."""
         last = None
         runs = self.manifest(txn).runs if runs is None else runs
         for name in merge(*(self._walk(txn, run, start) for run in runs)):
@@ -135,7 +135,7 @@ class NameReader:
     def _read_verified(self, txn: Transaction, run: NameRun, key: bytes, wanted: bytes) -> bytes:
         value = txn.get(NUMBER.pack(run.number) + key, b"", db=self._rows)
         if keyed_sum(self._sum_key, value) != wanted:
-            raise MisplacedChunkError(f"user names in run {run.number} are missing or corrupt")
+            raise CorruptRunError(f"user names in run {run.number} are missing or corrupt")
         return value
 
 
@@ -187,7 +187,7 @@ class NameWriter(NameReader):
     def plan(self, txn: Transaction, names: Iterable[bytes], *, blocks: int) -> NamePlan:
         """Plan adding `names`, so that the table covers `blocks` blocks, and advance the merge.
 
-        The caller must next call `write` or `forget`. Raises MisplacedChunkError.
+        The caller must next call `write` or `forget`. Raises CorruptRunError.
         """
         plan = NamePlan()
         manifest = self.manifest(txn)

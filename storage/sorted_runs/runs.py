@@ -97,11 +97,11 @@ _MANIFEST_ENCODER: Final = msgspec.msgpack.Encoder()
 _MANIFEST_DECODER: Final = msgspec.msgpack.Decoder(Manifest)
 
 
-class MisplacedChunkError(Exception):
+class CorruptRunError(Exception):
     """A chunk, filter or manifest is missing or corrupt, so the table cannot be trusted."""
 
 
-class DoubledKeyError(Exception):
+class DuplicateKeyError(Exception):
     """A key occurs twice in a table whose keys must be unique."""
 
     def __init__(self, first: bytes, second: bytes) -> None:
@@ -133,7 +133,7 @@ class RunReader:
         self._parts_bytes = 0
 
     def manifest(self, txn: Transaction | BufferTransaction) -> Manifest:
-        """Return the verified manifest as of `txn`. Raises MisplacedChunkError."""
+        """Return the verified manifest as of `txn`. Raises CorruptRunError."""
         applied = bytes(txn.get(APPLIED_KEY, b"", db=self.meta))
         raw = bytes(txn.get(self.key, b"", db=self.meta))
         known, manifest = self._read
@@ -142,14 +142,14 @@ class RunReader:
             self._read = (applied, raw), manifest
             self._forget_parts({one for run in manifest.runs for one in run.filter_sums})
         if applied[:_APPLIED_BYTES] < self.min_applied:
-            raise MisplacedChunkError("the index was rolled back to an older state")
+            raise CorruptRunError("the index was rolled back to an older state")
         self.min_applied = applied[:_APPLIED_BYTES]
         return manifest
 
     def find(
         self, txn: BufferTransaction, keys: Sequence[bytes], *, max_level: int | None = None
     ) -> dict[bytes, bytes]:
-        """Return the place of each key that is present. Raises MisplacedChunkError.
+        """Return the place of each key that is present. Raises CorruptRunError.
 
         Runs are searched newest first, because clients usually retry soon. Runs above `max_level`
         are skipped.
@@ -195,7 +195,7 @@ class RunReader:
     def scan(
         self, txn: Transaction, key: bytes, *, after: bytes | None, newest_first: bool
     ) -> Iterator[bytes]:
-        """Yield the places of one key strictly beyond `after`. Raises MisplacedChunkError.
+        """Yield the places of one key strictly beyond `after`. Raises CorruptRunError.
 
         The order is ascending, or descending with `newest_first`.
         """
@@ -208,7 +208,7 @@ class RunReader:
                     yield from self._scan_forward(cursor, run, key, after or b"")
 
     def chunk_at(self, cursor: _Cursor, run: Run) -> bytes:
-        """Return the chunk at the cursor. Raise MisplacedChunkError unless it belongs to `run`."""
+        """Return the chunk at the cursor. Raise CorruptRunError unless it belongs to `run`."""
         key, chunk = bytes(cursor.key()), bytes(cursor.value())
         if self.sum_key is None:
             is_right = key[:-SUM_BYTES] == NUMBER.pack(run.number) + chunk[-RECORD_BYTES:]
@@ -221,11 +221,11 @@ class RunReader:
     def _decode_manifest(self, applied: bytes, raw: bytes) -> Manifest:
         found, value = raw[:SUM_BYTES], raw[SUM_BYTES:]
         if self.sum_key is not None and found != keyed_sum(self.sum_key, applied + value):
-            raise MisplacedChunkError("its list of runs fails its checksum")
+            raise CorruptRunError("its list of runs fails its checksum")
         try:
             return _MANIFEST_DECODER.decode(value)
         except msgspec.MsgspecError as error:
-            raise MisplacedChunkError("its list of runs cannot be decoded") from error
+            raise CorruptRunError("its list of runs cannot be decoded") from error
 
     def _filter_part(self, txn: BufferTransaction, run: Run, number: int) -> bytes:
         """Return a verified in-memory copy of a filter part, because the file could change."""
@@ -236,7 +236,7 @@ class RunReader:
             key = NUMBER.pack(run.number) + NUMBER.pack(number)
             part = bytes(txn.get(key, b"", db=self.filters))
             if keyed_sum(self.sum_key, part) != wanted:
-                raise MisplacedChunkError(f"the filter of run {run.number} fails its checksum")
+                raise CorruptRunError(f"the filter of run {run.number} fails its checksum")
             self._parts_bytes += len(part)
             while self._parts and self._parts_bytes > FILTER_MEMORY_BYTES:
                 self._parts_bytes -= len(self._parts.pop(next(iter(self._parts))))
@@ -317,7 +317,7 @@ class RunReader:
     def _chunk_for(self, cursor: _Cursor, run: Run, border: bytes) -> bytes:
         """Return the run's first chunk that ends at or after `border`, or b"" if there is none.
 
-        Raises MisplacedChunkError if that chunk is missing.
+        Raises CorruptRunError if that chunk is missing.
         """
         if border > run.last:
             return b""
@@ -345,8 +345,8 @@ def _check_neighbours(run: Run, earlier: bytes, later: bytes) -> None:
         raise _missing_chunk(run)
 
 
-def _missing_chunk(run: Run) -> MisplacedChunkError:
-    return MisplacedChunkError(f"a chunk of run {run.number} is missing or corrupt")
+def _missing_chunk(run: Run) -> CorruptRunError:
+    return CorruptRunError(f"a chunk of run {run.number} is missing or corrupt")
 
 
 def _first_of(chunk: bytes) -> bytes:

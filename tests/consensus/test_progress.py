@@ -29,9 +29,9 @@ def send(progress, *, blocks=1, size_bytes=100, now_us=0):
     progress.sent(last_index=last_index, blocks=blocks, size_bytes=size_bytes, now_us=now_us)
 
 
-def looks_lost(progress, *, last, saved, now_us):
+def needs_retransmit(progress, *, last, saved, now_us):
     """Whether a heartbeat reply with these numbers shows a loss."""
-    return progress.looks_lost(
+    return progress.needs_retransmit(
         follower_last=last, follower_saved=saved, now_us=now_us, timeout_us=ANSWER_TIMEOUT_US
     )
 
@@ -59,9 +59,9 @@ def test_window_counts_blocks_and_bytes():
     """It is full with sixteen blocks, or with eight mebibytes."""
     progress = replicating()
     send(progress, blocks=MAX_INFLIGHT_BLOCKS - 1)
-    assert (True, 1) == (progress.has_room, progress.room_blocks)
+    assert (True, 1) == (progress.has_room, progress.available_blocks)
     send(progress)
-    assert (False, 0) == (progress.has_room, progress.room_blocks)
+    assert (False, 0) == (progress.has_room, progress.available_blocks)
     progress = replicating()
     send(progress, size_bytes=MAX_INFLIGHT_BYTES - 1)
     assert progress.has_room
@@ -149,10 +149,10 @@ def test_probe_never_goes_behind_what_matches():
 def test_probe_is_lost_after_a_while():
     """Not before the timeout is over, and not if none was sent."""
     progress = Progress(next_index=5, last_heard_us=0)
-    assert not looks_lost(progress, last=0, saved=0, now_us=1_000)
+    assert not needs_retransmit(progress, last=0, saved=0, now_us=1_000)
     progress.sent(last_index=4, blocks=0, size_bytes=0, now_us=1_000)
-    assert not looks_lost(progress, last=0, saved=0, now_us=1_000 + ANSWER_TIMEOUT_US - 1)
-    assert looks_lost(progress, last=99, saved=99, now_us=1_000 + ANSWER_TIMEOUT_US)
+    assert not needs_retransmit(progress, last=0, saved=0, now_us=1_000 + ANSWER_TIMEOUT_US - 1)
+    assert needs_retransmit(progress, last=99, saved=99, now_us=1_000 + ANSWER_TIMEOUT_US)
 
 
 def test_lost_probe_is_repeated_at_its_place():
@@ -191,12 +191,12 @@ def test_losses_show(last, saved, now_us, *, lost):
     progress = replicating()
     send(progress, blocks=2, now_us=0)
     send(progress, blocks=2, now_us=50)
-    assert lost == looks_lost(progress, last=last, saved=saved, now_us=now_us)
+    assert lost == needs_retransmit(progress, last=last, saved=saved, now_us=now_us)
 
 
 def test_nothing_in_flight_is_never_lost():
     """A follower that lags behind for other reasons is served when there is something to send."""
-    assert not looks_lost(replicating(), last=0, saved=0, now_us=1_000_000)
+    assert not needs_retransmit(replicating(), last=0, saved=0, now_us=1_000_000)
 
 
 @given(
@@ -212,7 +212,7 @@ def test_invariants_hold_in_any_order(events):
     progress = Progress(next_index=20, last_heard_us=0)
     for event, number, flag in events:
         if event == "send" and progress.has_room:
-            send(progress, blocks=min(1 + number % 3, progress.room_blocks))
+            send(progress, blocks=min(1 + number % 3, progress.available_blocks))
         elif event == "ack":
             progress.acknowledged(number, NOW_US)
         elif event == "reject":
@@ -235,8 +235,8 @@ def test_timeout_follows_the_slowest_round_trip():
     send(progress, now_us=0)
     progress.acknowledged(11, 10 * ANSWER_TIMEOUT_US)
     send(progress, now_us=10 * ANSWER_TIMEOUT_US)
-    assert not looks_lost(progress, last=11, saved=11, now_us=29 * ANSWER_TIMEOUT_US)
-    assert looks_lost(progress, last=11, saved=11, now_us=30 * ANSWER_TIMEOUT_US)
+    assert not needs_retransmit(progress, last=11, saved=11, now_us=29 * ANSWER_TIMEOUT_US)
+    assert needs_retransmit(progress, last=11, saved=11, now_us=30 * ANSWER_TIMEOUT_US)
 
 
 def test_timeout_doubles_with_each_loss_and_has_an_end():
@@ -246,7 +246,7 @@ def test_timeout_doubles_with_each_loss_and_has_an_end():
     for _ in range(20):
         send(progress, now_us=0)
         wait_us = ANSWER_TIMEOUT_US
-        while not looks_lost(progress, last=10, saved=10, now_us=wait_us):
+        while not needs_retransmit(progress, last=10, saved=10, now_us=wait_us):
             wait_us *= 2
         waits.append(wait_us)
         progress.retry(timeout_us=ANSWER_TIMEOUT_US)
@@ -257,4 +257,4 @@ def test_timeout_doubles_with_each_loss_and_has_an_end():
         send(progress, now_us=0)
         progress.acknowledged(index, 0)
     send(progress, now_us=0)
-    assert looks_lost(progress, last=119, saved=119, now_us=2 * ANSWER_TIMEOUT_US)
+    assert needs_retransmit(progress, last=119, saved=119, now_us=2 * ANSWER_TIMEOUT_US)

@@ -24,7 +24,7 @@ from bitnexus.storage.postgres.schema import (
     LOCK_KEY,
     SCHEMA_VERSION,
     CheckpointSchemaError,
-    MissingRightError,
+    MissingPrivilegeError,
 )
 from tests.postgres_fixture import Chain
 
@@ -252,11 +252,11 @@ async def test_a_missing_right_is_told_with_its_remedy(database, chain):
         async with await CheckpointStore.connect(
             f"{database} user=Late-comer", cluster_id=cluster_id
         ) as store:
-            with pytest.raises(MissingRightError, match="--role Late-comer`") as refusal:
+            with pytest.raises(MissingPrivilegeError, match="--role Late-comer`") as refusal:
                 await store.progress()
             connection.execute(sql_in(refusal.value))
             assert Progress(0, chain.blocks[0].hash) == await store.progress()
-            with pytest.raises(MissingRightError, match="permission denied"):
+            with pytest.raises(MissingPrivilegeError, match="permission denied"):
                 await store.append(chain.blocks)
         connection.execute("DROP SCHEMA bitnexus CASCADE")
 

@@ -13,8 +13,8 @@ from bitnexus.storage.sorted_runs.columns import columns_of, count_through
 from bitnexus.storage.sorted_runs.merging import MERGED_RUNS, SMALL_RUN, RunWriter
 from bitnexus.storage.sorted_runs.runs import (
     CHUNK_RECORDS,
-    DoubledKeyError,
-    MisplacedChunkError,
+    CorruptRunError,
+    DuplicateKeyError,
     RunReader,
     databases_of,
 )
@@ -248,7 +248,7 @@ def test_a_key_that_was_added_twice_is_found_when_its_runs_are_merged(tmp_path, 
             other[0] = doubled + place(9_999)
             for batch in batches:
                 table.add(sorted(batch))
-            with pytest.raises(DoubledKeyError, match=doubled.hex()):
+            with pytest.raises(DuplicateKeyError, match=doubled.hex()):
                 table.add([])
 
 
@@ -259,9 +259,9 @@ def test_a_chunk_that_is_not_that_of_its_key_is_refused(table, value):
     table.add(records)
     (key,) = chunks_of(table)
     table.write(lambda txn: txn.put(key, value, db=table.reader.chunks))
-    with pytest.raises(MisplacedChunkError):
+    with pytest.raises(CorruptRunError):
         table.find([records[0][:16]])
-    with pytest.raises(MisplacedChunkError):
+    with pytest.raises(CorruptRunError):
         table.scan(records[0][:16], after=None, newest_first=True)
 
 
@@ -295,7 +295,7 @@ def test_a_filter_that_rotted_hides_no_key(table):
     for offset in range(0, CHUNK_RECORDS * 2, 7):
         table.restart()
         rot(table, TABLE + "-filters", bytes(8), offset)
-        with pytest.raises(MisplacedChunkError, match="filter"):
+        with pytest.raises(CorruptRunError, match="filter"):
             table.find([records[0][:16]])
         rot(table, TABLE + "-filters", bytes(8), offset)
     assert table.find([records[0][:16]]) == {records[0][:16]: records[0][16:]}
@@ -309,7 +309,7 @@ def test_a_filter_that_is_gone_or_cut_off_is_damage(table):
     for value in (b"", b"odd"):
         table.write(lambda txn, value=value: txn.put(bytes(8), value, db=table.reader.filters))
         table.restart()
-        with pytest.raises(MisplacedChunkError, match="filter"):
+        with pytest.raises(CorruptRunError, match="filter"):
             table.find([records[0][:16]])
 
 
@@ -320,7 +320,7 @@ def test_a_byte_of_a_chunk_that_rotted_hides_no_key(table):
     (key,) = chunks_of(table)
     for number, record in enumerate(records[:-1]):
         rot(table, TABLE, key, 24 * number + number % 24)
-        with pytest.raises(MisplacedChunkError):
+        with pytest.raises(CorruptRunError):
             table.find([record[:16]])
         rot(table, TABLE, key, 24 * number + number % 24)
 
@@ -331,7 +331,7 @@ def test_a_list_of_runs_that_rotted_is_not_believed(table, offset):
     records = new_records(Random(1), 0, CHUNK_RECORDS)
     table.add(records)
     rot(table, "meta", TABLE.encode(), offset)
-    with pytest.raises(MisplacedChunkError, match="list of runs"):
+    with pytest.raises(CorruptRunError, match="list of runs"):
         table.find([records[0][:16]])
 
 
@@ -350,7 +350,7 @@ def test_a_chunk_that_is_gone_is_missed_when_its_run_is_copied(
         table.add(new_records(random, 9_999 * run, 3 * CHUNK_RECORDS))
     gone = chunks_of(table)[1]
     table.write(lambda txn: txn.delete(gone, db=table.reader.chunks))
-    with pytest.raises(MisplacedChunkError, match="records"):
+    with pytest.raises(CorruptRunError, match="records"):
         table.add(new_records(random, 99_999, added))
 
 

@@ -16,7 +16,7 @@ from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.salvage import (
-    LostPromisesError,
+    DurableStateLostError,
     Salvage,
     _Places,
     check_pages,
@@ -115,7 +115,7 @@ def test_any_page_can_be_lost(path, blocks, kind, offsets):
         except DamagedStoreError:
             try:
                 store, _ = repair(path, blocks)
-            except LostPromisesError:
+            except DurableStateLostError:
                 lost += 1
             else:
                 expect_whole(store, blocks)
@@ -221,7 +221,7 @@ def test_a_vote_that_was_cut_short_never_takes_the_place_of_one_that_was_sent(pa
         store.save(hard_state=HardState(2, b"b" * 32, 0), truncate_from=None, blocks=[])
     assert b"b" * 32 == Salvage(path, author.genesis).marker.hard_state.vote
     file.write_bytes(file.read_bytes().replace(b"b" * 32, b"c" * 32))
-    with pytest.raises(LostPromisesError):
+    with pytest.raises(DurableStateLostError):
         Salvage(path, author.genesis)
 
 
