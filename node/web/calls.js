@@ -37,6 +37,8 @@ export async function askText(path, { query = {}, body, timeoutMs = TIMEOUT_MS }
   for (const [name, value] of Object.entries(query)) {
     if (value !== null && value !== undefined && value !== "") url.searchParams.set(name, value);
   }
+  // URLSearchParams encodes a space as "+", which the node reads as a plus sign.
+  url.search = url.search.replaceAll("+", "%20");
   const headers = { "X-Requested-With": "XMLHttpRequest" };
   const shown = token;
   if (shown) headers.Authorization = `Bearer ${shown}`;

@@ -6,6 +6,8 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
+from bitnexus import Ledger
+
 pytestmark = pytest.mark.cluster
 
 PAGE_ROWS = 50
@@ -78,3 +80,18 @@ def test_a_block_of_2000_is_shown_in_pages(page, cluster):
     page.get_by_role("link", name="More").click()
     expect(page.get_by_text(f"{PAGE_ROWS + 1} to {2 * PAGE_ROWS} of")).to_be_visible()
     assert PAGE_ROWS == len(memos(page))
+
+
+@pytest.mark.parametrize("text", ["wire fee", "wire+fee"])
+def test_search_and_kind_filter_accept_spaces_and_plus_signs(page, cluster, text):
+    with Ledger(cluster.urls) as ledger:
+        ledger.record_transaction(user_id=f"{text} payer", kind="other", payload={"memo": "no"})
+        ledger.record_transaction(user_id=f"{text} payer", kind=text, payload={"memo": "yes"})
+    page.goto(cluster.url("node1"))
+    with page.expect_response("**/api/v1/ledger/users?*") as response:
+        page.get_by_role("combobox", name="Search").fill(text)
+    assert [f"{text} payer"] == [user["user_id"] for user in response.value.json()["users"]]
+    page.get_by_role("option", name=f"{text} payer").click()
+    page.get_by_label("Kind").fill(text)
+    page.keyboard.press("Tab")
+    expect(page.locator(".statement .memo")).to_have_text(["yes"])
