@@ -1,31 +1,31 @@
-// One block: when and by whom it was sealed, and its transactions, a page at a time.
+// The block view: timestamp, sealer, hashes and a paginated list of transactions.
 
 import { html } from "./vendor/preact.js";
-import { addressOf } from "./address.js";
-import { ask } from "./calls.js";
+import { addressOf } from "./router.js";
+import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
-import { Answer, Code, Facts, Moment, PageLink, Title, TransactionLink, UserLink, useAnswer } from "./parts.js";
+import { QueryResult, Code, Facts, Timestamp, PageLink, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { StatementCells } from "./user.js";
-import { count, number, size } from "./words.js";
+import { count, number, size } from "./format.js";
 
 const PAGE_ROWS = 50;
 
-export function BlockView({ subject, filters, seen }) {
-  const found = useAnswer(`block ${subject}`, () => ask(`api/v1/ledger/blocks/${encodeURIComponent(subject)}`));
-  return html`<${Answer} of=${found}>${(block) => html`
+export function BlockView({ subject, filters, clusterState }) {
+  const found = useQuery(`block ${subject}`, () => fetchJson(`api/v1/ledger/blocks/${encodeURIComponent(subject)}`));
+  return html`<${QueryResult} of=${found}>${(block) => html`
     <${Title} kind="Block">${number(block.index)}<//>
-    <p class="lead">Sealed ${block.index === 0 ? "when the ledger began" : html`by <b>${nameOf(seen.cluster, block.sealer) ?? "a former member"}</b>`}
-      ${" "}on <${Moment} at=${block.timestamp} />, with ${count(block.transaction_count, "transaction")} in ${size(block.size_bytes)}.</p>
+    <p class="lead">Sealed ${block.index === 0 ? "when the ledger was created" : html`by <b>${nameOf(clusterState.cluster, block.sealer) ?? "a former member"}</b>`}
+      ${" "}on <${Timestamp} at=${block.timestamp} />, with ${count(block.transaction_count, "transaction")} in ${size(block.size_bytes)}.</p>
     <nav class="pages" aria-label="Blocks">
       <${PageLink} to=${block.index > 0 && addressOf("block", block.index - 1)}>Previous block<//>
-      <${PageLink} to=${block.index < (seen.cluster?.applied_index ?? Infinity) && addressOf("block", block.index + 1)}>Next block<//>
+      <${PageLink} to=${block.index < (clusterState.cluster?.applied_index ?? Infinity) && addressOf("block", block.index + 1)}>Next block<//>
     </nav>
     <details class="fold"><summary>Hashes and signature</summary><${Facts} rows=${[
-      ["Hash of this block", html`<${Code} text=${block.hash} what="the hash" isWhole />`],
-      ["Hash of the block before", html`<${Code} text=${block.previous_hash} what="the hash before" isWhole />`],
-      ["Root over its transactions", html`<${Code} text=${block.transactions_root} what="the root" isWhole />`],
-      ["Root over all history", html`<${Code} text=${block.history_root} what="the root" isWhole />`],
-      ["Key of whoever sealed it", html`<${Code} text=${block.sealer} what="the key" isWhole />`],
+      ["Block hash", html`<${Code} text=${block.hash} what="block hash" isWhole />`],
+      ["Previous block hash", html`<${Code} text=${block.previous_hash} what="previous block hash" isWhole />`],
+      ["Transactions root", html`<${Code} text=${block.transactions_root} what="transactions root" isWhole />`],
+      ["History root", html`<${Code} text=${block.history_root} what="history root" isWhole />`],
+      ["Sealer's public key", html`<${Code} text=${block.sealer} what="public key" isWhole />`],
       ["Signature", html`<${Code} text=${block.signature} what="the signature" isWhole />`],
       ["Term", number(block.term)],
     ]} /></details>
@@ -49,7 +49,7 @@ function Transactions({ block, page }) {
           <td class="more"><${TransactionLink} id=${row.id}>Open<//></td></tr>`)}</tbody>
       </table></div>
       <nav class="pages" aria-label="Pages">
-        <${PageLink} to=${to(page - 1)}>Back<//><${PageLink} to=${to(page + 1)}>More<//>
+        <${PageLink} to=${to(page - 1)}>Previous page<//><${PageLink} to=${to(page + 1)}>Next page<//>
       </nav>
     </section>`;
 }

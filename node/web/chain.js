@@ -1,35 +1,40 @@
-// All blocks, by number or by date; the signed head to keep, or to check; and who the members were.
+// The chain view: the block list, the signed head and the membership history.
 
 import { html, useState } from "./vendor/preact.js";
-import { addressOf, go } from "./address.js";
-import { ask } from "./calls.js";
+import { addressOf, go } from "./router.js";
+import { fetchJson } from "./api.js";
 import { HeadCheck } from "./head_check.js";
 import { BlockTable } from "./latest_blocks.js";
-import { MemberHistory } from "./member_history.js";
-import { Answer, PageLink, Title, Trouble, useAnswer, useWork } from "./parts.js";
-import { count } from "./words.js";
+import { fetchFresh, historyPath } from "./history.js";
+import { QueryResult, BlockLink, Timestamp, PageLink, Title, ErrorNote, useQuery, useAction } from "./components.js";
+import { count, day } from "./format.js";
 
 const PAGE_BLOCKS = 50;
 const PATH = "api/v1/ledger/blocks";
+const MAX_CHANGES = 100;
+const CHANGES = new Map([
+  ["add", "joined as a learner"], ["promote", "was promoted to voter"], ["remove", "was removed"],
+  ["move", "changed its address"], ["recover", "became the only member in a forced recovery"],
+]);
 
-export function ChainView({ filters, seen, access }) {
+export function ChainView({ filters, clusterState, access }) {
   if (access.users.length > 0 || !access.may.includes("read")) {
-    return html`<${Title}>Chain<//><p>Blocks tell of all users, and you may see only some.</p><${HeadCheck} />`;
+    return html`<${Title}>Chain<//><p>Viewing blocks requires a token that can read all users.</p><${HeadCheck} />`;
   }
   const top = /^\d+$/.test(filters.from ?? "") ? Number(filters.from) : null;
-  const found = useAnswer(`chain ${top}`, async () => {
+  const found = useQuery(`chain ${top}`, async () => {
     const first = top === null ? null : Math.max(0, top - PAGE_BLOCKS + 1);
-    return ask(PATH, { query: { first, limit: top === null ? PAGE_BLOCKS : top - first + 1 } });
+    return fetchJson(PATH, { query: { first, limit: top === null ? PAGE_BLOCKS : top - first + 1 } });
   });
   return html`
     <${Title}>Chain<//>
-    <p class="lead">Each block holds the hash of the one before it. To change one is to break all that follow.</p>
+    <p class="lead">Each block contains the hash of the previous block. Changing one block invalidates all later blocks.</p>
     <div class="side-by-side"><${HeadCheck} /><${MemberHistory} /></div>
     <section aria-labelledby="blocks-title">
       <div class="heading"><h2 id="blocks-title">Blocks</h2><${Jump} /></div>
-      <${Answer} of=${found}>${({ blocks, last_index: last }) => html`
+      <${QueryResult} of=${found}>${({ blocks, last_index: last }) => html`
         ${blocks.length === 0 && html`<p class="empty">The chain has ${count(last + 1, "block")}.</p>`}
-        <div class="panel"><${BlockTable} blocks=${blocks.toReversed()} cluster=${seen.cluster} /></div>
+        <div class="panel"><${BlockTable} blocks=${blocks.toReversed()} cluster=${clusterState.cluster} /></div>
         <nav class="pages" aria-label="Pages">
           <${PageLink} to=${top !== null && addressOf("chain")}>Newest<//>
           <${PageLink} to=${blocks[0]?.index > 0 && addressOf("chain", null, { from: blocks[0].index - 1 })}>Older<//>
@@ -37,10 +42,26 @@ export function ChainView({ filters, seen, access }) {
     </section>`;
 }
 
-/** Goes to a number, or to the first block of a day. */
+function MemberHistory() {
+  const found = useQuery("members", () => fetchFresh(historyPath("cluster"), { limit: MAX_CHANGES }));
+  return html`
+    <section class="card" aria-labelledby="members-title"><h2 id="members-title">Membership history</h2>
+      <${QueryResult} of=${found}>${({ transactions }) => html`
+        <ol class="events">${transactions.map((change) => html`<li key=${change.id}>
+          <${Timestamp} at=${change.timestamp} show=${day} /><span>${describeChange(change)}</span>
+          <small>block <${BlockLink} index=${change.index} /></small></li>`)}</ol>`}<//>
+    </section>`;
+}
+
+function describeChange({ kind, payload }) {
+  if (kind === "genesis") return `The cluster was created with ${payload.members.map((member) => member.name).join(", ")}`;
+  return `${payload.member?.name} ${CHANGES.get(payload.change) ?? "was changed"}`;
+}
+
+/** A form that jumps to a block number or to the first block of a day. */
 function Jump() {
   const [number, setNumber] = useState("");
-  const [findDay, isBusy, problem] = useWork(async (day) => {
+  const [findDay, isBusy, problem] = useAction(async (day) => {
     if (!day) return;
     const index = await firstSince(new Date(`${day}T00:00:00`).getTime());
     go(addressOf("chain", null, { from: index }));
@@ -55,13 +76,13 @@ function Jump() {
       <label>Day <input type="date" disabled=${isBusy} onChange=${(event) => findDay(event.target.value)} /></label>
       <button>Go</button>
     </form>
-    ${problem && html`<${Trouble} problem=${problem} />`}`;
+    ${problem && html`<${ErrorNote} problem=${problem} />`}`;
 }
 
-/** The first block sealed at a time or later, else the last: no block is older than the one before. */
+/** Binary-search for the first block sealed at or after `time`, or else the last block. Timestamps never decrease. */
 async function firstSince(time) {
-  const blockAt = async (first) => (await ask(PATH, { query: { first, limit: 1 } })).blocks[0];
-  let [low, high] = [0, (await ask(PATH, { query: { limit: 1 } })).last_index];
+  const blockAt = async (first) => (await fetchJson(PATH, { query: { first, limit: 1 } })).blocks[0];
+  let [low, high] = [0, (await fetchJson(PATH, { query: { limit: 1 } })).last_index];
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
     if (Date.parse((await blockAt(middle)).timestamp) < time) low = middle + 1;

@@ -1,79 +1,79 @@
-// What this node says of itself and the others, asked for each second while the page is looked at.
+// Polls the node for the cluster status once per second while the page is visible.
 
 import { useEffect, useState } from "./vendor/preact.js";
-import { ask } from "./calls.js";
-import { duration } from "./words.js";
+import { fetchJson } from "./api.js";
+import { duration } from "./format.js";
 
-const RENEW_MS = 1000;
-const LOOKS = new Map([["healthy", "good"], ["degraded", "warn"], ["down", "bad"]]);
+const POLL_MS = 1000;
+const TONES = new Map([["healthy", "good"], ["degraded", "warn"], ["down", "bad"]]);
 const listeners = new Set();
-let state = { cluster: null, heardAt: null, isSilent: false };
-let turn = null;
+let state = { cluster: null, updatedAt: null, isUnreachable: false };
+let activePoll = null;
 
-/** Return the latest `{cluster, heardAt, isSilent}`, and render again when there is a newer one. */
+/** Return the latest `{cluster, updatedAt, isUnreachable}` and re-render when it changes. */
 export function useCluster() {
-  const [seen, setSeen] = useState(state);
+  const [clusterState, setClusterState] = useState(state);
   useEffect(() => {
-    listeners.add(setSeen);
-    setSeen(state);
-    return () => listeners.delete(setSeen);
+    listeners.add(setClusterState);
+    setClusterState(state);
+    return () => listeners.delete(setClusterState);
   }, []);
-  return seen;
+  return clusterState;
 }
 
-/** Ask once, and then each second until `stopAsking`. */
-export async function startAsking() {
+/** Fetch the cluster status now and then once per second until `stopPolling` is called. */
+export async function startPolling() {
   const own = {};
-  turn = own;
-  await renew();
-  goOn(own);
+  activePoll = own;
+  await refresh();
+  poll(own);
 }
 
-export function stopAsking() {
-  turn = null;
+export function stopPolling() {
+  activePoll = null;
 }
 
-async function goOn(own) {
-  while (turn === own) {
+async function poll(own) {
+  while (activePoll === own) {
     await pause();
-    if (turn === own && !document.hidden) await renew();
+    if (activePoll === own && !document.hidden) await refresh();
   }
 }
 
-/** The verdict as `{look, text}`: good, warn or bad. An older node says only who leads. */
-export function verdictOf({ cluster, heardAt, isSilent }) {
-  if (isSilent) {
+/** Return the cluster health as `{tone, text}`. Older nodes report only the leader. */
+export function verdictOf({ cluster, updatedAt, isUnreachable }) {
+  if (isUnreachable) {
     const name = cluster?.node ?? "This node";
-    const since = heardAt === null ? "" : ` for ${duration((Date.now() - heardAt) / 1000)}`;
-    return { look: "bad", text: `${name} does not answer${since}` };
+    const since = updatedAt === null ? "" : duration((Date.now() - updatedAt) / 1000);
+    return { tone: "bad", text: `${name} is unreachable${since && ` (last response ${since} ago)`}` };
   }
-  if (cluster === null) return { look: "idle", text: "Asking this node…" };
-  if (cluster.verdict) return { look: LOOKS.get(cluster.verdict.state) ?? "warn", text: cluster.verdict.text };
-  if (cluster.leader === null) return { look: "bad", text: "No leader is known here" };
-  return { look: cluster.alarms.length ? "warn" : "idle", text: `${cluster.leader} leads` };
+  if (cluster === null) return { tone: "idle", text: "Connecting…" };
+  if (cluster.verdict) return { tone: TONES.get(cluster.verdict.state) ?? "warn", text: cluster.verdict.text };
+  if (cluster.leader === null) return { tone: "bad", text: "No known leader" };
+  return { tone: cluster.alarms.length ? "warn" : "idle", text: `${cluster.leader} is the leader` };
 }
 
-/** Whether this node has nothing newer to tell: it is silent, or has no majority or no leader. */
-export const isCutOff = (seen = state) =>
-  seen.isSilent || (seen.cluster !== null && (seen.cluster.leader === null || seen.cluster.verdict?.state === "down"));
+/** True if this node's data may be stale: it is unreachable, or has no quorum or no leader. */
+export const mayBeStale = (clusterState = state) =>
+  clusterState.isUnreachable || (clusterState.cluster !== null && (clusterState.cluster.leader === null || clusterState.cluster.verdict?.state === "down"));
 
-/** The name of whoever has a public key now. */
+/** Return the name of the current member with this public key, or null. */
 export const nameOf = (cluster, key) => cluster?.members.find((member) => member.public_key === key)?.name ?? null;
 
-/** The address of a member's own page, at the same view. */
+/** Return the URL of the current view on another member. */
 export function pageOf(member) {
   const [, host, port] = member.http.match(/^(.*):(\d+)$/);
   const isAnywhere = host === "0.0.0.0" || host === "[::]";
   return `${location.protocol}//${isAnywhere ? location.hostname : host}:${port}/${location.hash}`;
 }
 
-async function renew() {
+async function refresh() {
   try {
-    const cluster = await ask("api/v1/cluster");
-    state = { cluster, heardAt: Date.now(), isSilent: false };
+    const cluster = await fetchJson("api/v1/cluster");
+    state = { cluster, updatedAt: Date.now(), isUnreachable: false };
   } catch (problem) {
     if (problem.status === 401) return;
-    state = { ...state, isSilent: true };
+    state = { ...state, isUnreachable: true };
   }
   for (const listener of listeners) listener(state);
 }
@@ -85,7 +85,7 @@ function pause() {
       clearTimeout(due);
       resolve();
     };
-    const due = setTimeout(end, RENEW_MS);
+    const due = setTimeout(end, POLL_MS);
     addEventListener("visibilitychange", end, true);
   });
 }

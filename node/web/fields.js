@@ -1,29 +1,29 @@
-// A payload as fields: lists of alike things as tables, ids as links, and the JSON to copy.
+// Renders a payload as labelled fields. Lists of objects become tables and ids become links.
 
 import { html } from "./vendor/preact.js";
-import { Copy, TransactionLink, UserLink } from "./parts.js";
+import { Copy, TransactionLink, UserLink } from "./components.js";
 import { amountOf } from "./money.js";
-import { label, number } from "./words.js";
-import { writeJson } from "./calls.js";
+import { label, number } from "./format.js";
+import { writeJson } from "./api.js";
 
 const ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const USER_FIELDS = new Set(["to", "from", "user", "user_id", "account"]);
 const AMOUNT_FIELDS = new Set(["amount", "amount_cents", "currency"]);
-const MOST_ROWS = 100;
+const MAX_ROWS = 100;
 
 const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
 
-/** Every field of a payload, and its JSON folded away. */
+/** All fields of a payload, followed by its JSON in a collapsed section. */
 export const Payload = ({ payload }) => {
   const text = writeJson(payload);
   return html`
     ${isObject(payload) ? html`<${Fields} of=${payload} />` : html`<p><${Value} value=${payload} /></p>`}
-    <details class="fold"><summary>As JSON</summary>
+    <details class="fold"><summary>Raw JSON</summary>
       <div class="source"><${Copy} text=${text} what="the JSON" /><pre tabindex="0">${text}</pre></div>
     </details>`;
 };
 
-/** The amount with its currency, then what is short, then lists. */
+/** The fields of an object: first the amount and currency, then scalars, then nested values. */
 function Fields({ of: object }) {
   const money = amountOf(object);
   const entries = Object.entries(object).filter(([name]) => money === null || !AMOUNT_FIELDS.has(name));
@@ -51,17 +51,17 @@ function Value({ name, value }) {
 
 function List({ items }) {
   if (items.length === 0) return html`<span class="soft">none</span>`;
-  const shown = items.slice(0, MOST_ROWS);
-  const more = items.length > shown.length && html`<p class="soft">${number(items.length - shown.length)} more in the JSON.</p>`;
+  const shown = items.slice(0, MAX_ROWS);
+  const more = items.length > shown.length && html`<p class="soft">${number(items.length - shown.length)} more in the raw JSON.</p>`;
   if (!items.every(isObject)) {
     return html`<ol class="items">${shown.map((item) => html`<li><${Value} value=${item} /></li>`)}</ol>${more}`;
   }
   const names = [...new Set(shown.flatMap(Object.keys))];
-  const look = (name) => (shown.every((item) => typeof item[name] === "number") ? "n" : "");
+  const alignment = (name) => (shown.every((item) => typeof item[name] === "number") ? "n" : "");
   return html`
     <div class="scroll" tabindex="0" role="group" aria-label="List"><table class="inner">
-      <thead><tr>${names.map((name) => html`<th scope="col" class=${look(name)}>${label(name)}</th>`)}</tr></thead>
+      <thead><tr>${names.map((name) => html`<th scope="col" class=${alignment(name)}>${label(name)}</th>`)}</tr></thead>
       <tbody>${shown.map((item) => html`<tr>${names.map((name) => html`
-        <td class=${look(name)}>${Object.hasOwn(item, name) && html`<${Value} name=${name} value=${item[name]} />`}</td>`)}</tr>`)}</tbody>
+        <td class=${alignment(name)}>${Object.hasOwn(item, name) && html`<${Value} name=${name} value=${item[name]} />`}</td>`)}</tr>`)}</tbody>
     </table></div>${more}`;
 }

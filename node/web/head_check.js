@@ -1,24 +1,24 @@
-// The signed head of the chain: to keep outside the cluster, and to hold against the chain later.
+// Downloads the signed head of the chain, and verifies the chain against a previously saved head.
 
 import { html, useState } from "./vendor/preact.js";
-import { ask, askText } from "./calls.js";
+import { fetchJson, fetchText } from "./api.js";
 import { historyPath } from "./history.js";
-import { Trouble, saveFile, useWork } from "./parts.js";
+import { ErrorNote, saveFile, useAction } from "./components.js";
 import { Steps } from "./steps.js";
 
-const MOST_BYTES = 1 << 16;
-const LEDGER_ID = /^bitnexus-ledger\/([0-9a-f]{64})$/;
+const MAX_BYTES = 1 << 16;
+const CLUSTER_ID = /^bitnexus-ledger\/([0-9a-f]{64})$/;
 
 export function HeadCheck() {
   const [result, setResult] = useState(null);
   const [isOver, setOver] = useState(false);
-  const [save, , saveProblem] = useWork(async () => {
-    const note = await askText("api/v1/ledger/head");
+  const [save, , saveProblem] = useAction(async () => {
+    const note = await fetchText("api/v1/ledger/head");
     saveFile(`head-${sizeOf(note)}.txt`, note, "text/plain;charset=utf-8");
   });
-  const [check, isBusy, problem] = useWork(async (file) => {
+  const [check, isBusy, problem] = useAction(async (file) => {
     setResult(null);
-    if (file) setResult(await checkKept(await file.slice(0, MOST_BYTES).text()));
+    if (file) setResult(await checkSaved(await file.slice(0, MAX_BYTES).text()));
   });
   const drop = (event) => {
     event.preventDefault();
@@ -36,34 +36,34 @@ export function HeadCheck() {
   };
   return html`
     <section class="card head" aria-labelledby="head-title"><h2 id="head-title">Signed head</h2>
-      <p>A few lines in which a node signs for every block so far. Keep them outside the cluster: they show later whether
-        the chain has only grown, or was rewritten.</p>
-      <p class="take-away"><button type="button" class="main" onClick=${save}>Save the head of today</button></p>
+      <p>A signed head is a node's signature over all blocks so far. Store it outside the cluster, and use it later to
+        verify that those blocks have not been rewritten.</p>
+      <p class="take-away"><button type="button" class="main" onClick=${save}>Download signed head</button></p>
       <label class="drop ${isOver ? "over" : ""}" onDragOver=${hover} onDragLeave=${hover} onDrop=${drop}>
-        <b>Check a head that you have kept</b><span>Drop the file here, or choose it</span>
+        <b>Verify a saved head</b><span>Drop the file here or click to choose it</span>
         <input type="file" disabled=${isBusy} onChange=${choose} />
       </label>
-      ${result && html`<${Steps} key=${result} result=${result} good="The chain has only grown since then."
-        bad="This head does not lead to the chain of today. Ask another node, and whoever runs them." />`}
-      ${(problem ?? saveProblem) && html`<${Trouble} problem=${problem ?? saveProblem} />`}
+      ${result && html`<${Steps} key=${result} result=${result} good="Verified: no block in the saved head has changed."
+        bad="The saved head does not match the current chain. Try another node and contact the cluster operator." />`}
+      ${(problem ?? saveProblem) && html`<${ErrorNote} problem=${problem ?? saveProblem} />`}
     </section>`;
 }
 
 const sizeOf = (note) => Number(note.split("\n")[1]);
 
-/** Hold a kept head against what this node says today, which leads from the ledger id of the head. */
-async function checkKept(kept) {
-  const ledgerId = LEDGER_ID.exec(kept.split(/\r?\n/, 1)[0])?.[1];
-  if (!ledgerId || !(sizeOf(kept) > 0)) throw new Error("This file is no signed head of a ledger");
+/** Verify this node's chain against a saved head, trusting only the cluster id in that head. */
+async function checkSaved(saved) {
+  const clusterId = CLUSTER_ID.exec(saved.split(/\r?\n/, 1)[0])?.[1];
+  if (!clusterId || !(sizeOf(saved) > 0)) throw new Error("This file is not a signed head");
   if (!globalThis.crypto?.subtle) {
-    throw new Error("This browser offers no cryptography to a page over plain HTTP. Use `bitnexus head verify FILE`");
+    throw new Error("The browser disables cryptography on plain HTTP pages. Run `bitnexus head verify FILE` instead");
   }
   const { checkHead } = await import("./proof.js");
-  const beginning = await ask(historyPath("cluster"), { query: { order: "asc", limit: 1, consistency: "local" } });
-  const proof = await askText(`api/v1/ledger/proofs/${beginning.transactions[0].id}`, { query: { consistency: "local" } });
+  const beginning = await fetchJson(historyPath("cluster"), { query: { order: "asc", limit: 1, consistency: "local" } });
+  const proof = await fetchText(`api/v1/ledger/proofs/${beginning.transactions[0].id}`, { query: { consistency: "local" } });
   const { size } = JSON.parse(proof);
-  const isShorter = size < sizeOf(kept);
-  const query = { from: sizeOf(kept), to: size };
-  const consistency = isShorter ? null : await askText("api/v1/ledger/consistency", { query });
-  return checkHead(kept, { proof, consistency }, ledgerId);
+  const isShorter = size < sizeOf(saved);
+  const query = { from: sizeOf(saved), to: size };
+  const consistency = isShorter ? null : await fetchText("api/v1/ledger/consistency", { query });
+  return checkHead(saved, { proof, consistency }, clusterId);
 }

@@ -1,40 +1,40 @@
-// What stands above and below each view: ledger, node, verdict, search, and what the reader may do.
+// The page header (ledger name, search, navigation, health, signed-in client) and footer.
 
 import { html } from "./vendor/preact.js";
-import { addressOf } from "./address.js";
+import { addressOf } from "./router.js";
 import { verdictOf } from "./cluster.js";
-import { Code, Mark, Seal } from "./parts.js";
+import { Code, StatusIcon, Logo } from "./components.js";
 import { Search } from "./search.js";
 
 const TABS = [["overview", "Overview"], ["chain", "Chain"], ["record", "Record"]];
 const HOME = new Map([["block", "chain"]]);
 
-export function Header({ seen, access, view, onSignOut }) {
-  const { cluster } = seen;
-  const verdict = verdictOf(seen);
+export function Header({ clusterState, access, view, onSignOut }) {
+  const { cluster } = clusterState;
+  const verdict = verdictOf(clusterState);
   const tabs = TABS.filter(([name]) => name !== "record" || access.may.includes("record"));
   return html`
     <header class="top"><div class="inside">
       <a class="ledger" href="#overview">
-        <${Seal} />
-        <span><b>${cluster?.name ?? "Ledger"}</b>${cluster && html`<small>seen by ${cluster.node}</small>`}</span>
+        <${Logo} />
+        <span><b>${cluster?.name ?? "Ledger"}</b>${cluster && html`<small>served by ${cluster.node}</small>`}</span>
       </a>
       <${Search} />
       <nav aria-label="Views">${tabs.map(([name, title]) => html`
         <a key=${name} href=${addressOf(name)} aria-current=${(HOME.get(view) ?? view) === name ? "page" : null}>${title}</a>`)}</nav>
-      <p class="verdict-line ${verdict.look}" role="status" hidden=${view === "overview"}><${Mark} look=${verdict.look} /><span>${verdict.text}</span></p>
+      <p class="verdict-line ${verdict.tone}" role="status" hidden=${view === "overview"}><${StatusIcon} tone=${verdict.tone} /><span>${verdict.text}</span></p>
       ${access.guarded && html`<div class="who">
-        <p><b>${access.name}</b> <span>you may: ${access.may.join(", ")}</span></p>
+        <p><b>${access.name}</b> <span>rights: ${access.may.join(", ")}</span></p>
         <button type="button" onClick=${onSignOut}>Sign out</button>
       </div>`}
     </div></header>`;
 }
 
-export function Footer({ seen: { cluster }, access }) {
+export function Footer({ clusterState: { cluster }, access }) {
   if (cluster === null) return null;
   return html`
     <footer><div class="inside">
-      <p>Ledger id <${Code} text=${cluster.cluster_id} what="the ledger id" isWhole /></p>
-      <p>${!access.guarded && "This node asks nobody for a token. "}${access.users.length > 0 && `You see the users ${access.users.join(", ")}. `}${cluster.version && `Version ${cluster.version}`}</p>
+      <p>Cluster id <${Code} text=${cluster.cluster_id} what="the cluster id" isWhole /></p>
+      <p>${!access.guarded && "Authentication is disabled on this node. "}${access.users.length > 0 && `Your token is scoped to these users: ${access.users.join(", ")}. `}${cluster.version && `Version ${cluster.version}`}</p>
     </div></footer>`;
 }

@@ -1,40 +1,40 @@
-// A user's history as the views ask for it: fresh where a leader confirms it, else what is here.
+// Reads user histories. Reads are linearizable if a leader is available, and local otherwise.
 
-import { ask } from "./calls.js";
-import { isCutOff } from "./cluster.js";
+import { fetchJson } from "./api.js";
+import { mayBeStale } from "./cluster.js";
 
 const CONFIRM_MS = 3000;
-const MOST_AT_ONCE = 1000;
+const MAX_PAGE_ROWS = 1000;
 
-/** Ask for something of the ledger; `isOld` says that no leader has confirmed the answer. */
-export async function askFresh(path, query = {}) {
-  if (!isCutOff()) {
+/** Try a linearizable read and fall back to a local read. `isStale` is true after the fallback. */
+export async function fetchFresh(path, query = {}) {
+  if (!mayBeStale()) {
     try {
-      return { ...(await ask(path, { query: { ...query, timeout_ms: CONFIRM_MS } })), isOld: false };
+      return { ...(await fetchJson(path, { query: { ...query, timeout_ms: CONFIRM_MS } })), isStale: false };
     } catch (problem) {
       if (problem.status !== 503) throw problem;
     }
   }
-  return { ...(await ask(path, { query: { ...query, consistency: "local" } })), isOld: true };
+  return { ...(await fetchJson(path, { query: { ...query, consistency: "local" } })), isStale: true };
 }
 
 export const historyPath = (user) => `api/v1/ledger/transactions/${encodeURIComponent(user)}`;
 
-/** Read a whole history, up to `most` rows; `tell` hears how many there are so far. */
-export async function readAll(user, query, most, tell = () => {}) {
+/** Read up to `limit` rows of a history, calling `onProgress` with the row count after each page. */
+export async function readAll(user, query, limit, onProgress = () => {}) {
   const rows = [];
   let after = null;
   let page;
   do {
-    page = await askFresh(historyPath(user), { ...query, after, limit: Math.min(MOST_AT_ONCE, most - rows.length) });
+    page = await fetchFresh(historyPath(user), { ...query, after, limit: Math.min(MAX_PAGE_ROWS, limit - rows.length) });
     rows.push(...page.transactions);
     after = page.next;
-    tell(rows.length);
-  } while (after !== null && rows.length < most);
-  return { rows, isWhole: after === null, isOld: page.isOld, readIndex: page.read_index };
+    onProgress(rows.length);
+  } while (after !== null && rows.length < limit);
+  return { rows, isWhole: after === null, isStale: page.isStale, readIndex: page.read_index };
 }
 
-/** The filters of an address as the node takes them: a day is the reader's own, from end to end. */
+/** Convert view filters to query parameters. Dates cover whole days in the browser's time zone. */
 export function filterQuery({ from, to, kind }) {
   return { from: from && startOf(from), to: to && endOf(to), kind };
 }

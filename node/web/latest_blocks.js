@@ -1,15 +1,15 @@
-// The latest blocks. They hold still while somebody points at one or has the focus in them, and on
-// a touch screen always: no tap may hit a block that has just moved there.
+// The table of latest blocks. It stops updating while it is hovered or focused, and never updates
+// automatically on touch screens, so that a row cannot move just before a click or tap.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
-import { ask } from "./calls.js";
+import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
-import { BlockLink, Moment } from "./parts.js";
-import { clock, count, number, size } from "./words.js";
+import { BlockLink, Timestamp } from "./components.js";
+import { clock, count, number, size } from "./format.js";
 
 const SHOWN = 10;
 
-export function LatestBlocks({ cluster, isSilent }) {
+export function LatestBlocks({ cluster, isUnreachable }) {
   const [shown, setShown] = useState([]);
   const [latest, setLatest] = useState([]);
   const [isHeld, setHeld] = useState(false);
@@ -18,21 +18,21 @@ export function LatestBlocks({ cluster, isSilent }) {
   const last = cluster.applied_index;
 
   useEffect(() => {
-    if (isSilent) return undefined;
-    let isWanted = true;
-    ask("api/v1/ledger/blocks", { query: { limit: SHOWN } }).then(
-      (page) => isWanted && setLatest(page.blocks.toReversed()),
-      () => {}, // the next second asks again
+    if (isUnreachable) return undefined;
+    let isCurrent = true;
+    fetchJson("api/v1/ledger/blocks", { query: { limit: SHOWN } }).then(
+      (page) => isCurrent && setLatest(page.blocks.toReversed()),
+      () => {}, // retried when the next block is applied
     );
     return () => {
-      isWanted = false;
+      isCurrent = false;
     };
-  }, [last, isSilent]);
+  }, [last, isUnreachable]);
 
-  const isStill = (isHeld || isTouch) && shown.length > 0;
+  const isFrozen = (isHeld || isTouch) && shown.length > 0;
   useEffect(() => {
-    if (!isStill) setShown(latest);
-  }, [latest, isStill]);
+    if (!isFrozen) setShown(latest);
+  }, [latest, isFrozen]);
 
   const news = latest.length && shown.length ? latest[0].index - shown[0].index : 0;
   const leave = (event) => {
@@ -51,14 +51,14 @@ export function LatestBlocks({ cluster, isSilent }) {
     </section>`;
 }
 
-/** Blocks as rows, in the order given. */
+/** A table of blocks in the given order. */
 export const BlockTable = ({ blocks, cluster, show }) => html`
   <table class="blocks">
     <thead><tr><th scope="col" class="n">Block</th><th scope="col">Time</th><th scope="col">Sealed by</th>
       <th scope="col" class="n">Transactions</th><th scope="col" class="n">Size</th></tr></thead>
     <tbody>${blocks.map((block) => html`<tr key=${block.index}>
       <td class="n"><${BlockLink} index=${block.index} /></td>
-      <td><${Moment} at=${block.timestamp} show=${show} /></td>
+      <td><${Timestamp} at=${block.timestamp} show=${show} /></td>
       <td>${block.index === 0 ? "–" : (nameOf(cluster, block.sealer) ?? "a former member")}</td>
       <td class="n">${number(block.transaction_count)}</td>
       <td class="n">${size(block.size_bytes)}</td></tr>`)}</tbody>

@@ -1,6 +1,6 @@
-// The amount of a transaction, as docs/money.md has people write it: exact, never through a float.
+// Parses and formats transaction amounts (see docs/money.md) as exact decimals.
 
-import { groupDigits } from "./words.js";
+import { groupDigits } from "./format.js";
 
 const DECIMAL = /^[+-]?\d{1,40}(\.\d{1,40})?$/;
 const CURRENCY = /^[A-Z]{3}$/;
@@ -12,7 +12,7 @@ const CODES_BY_DECIMALS = [
   [4, /^(CLF|UYW)$/i],
 ];
 
-/** Return `{amount, currency}` as text with grouped digits, or null where there is no amount. */
+/** Return `{amount, currency}` formatted for display, or null if the payload has no amount. */
 export function amountOf(payload) {
   if (!isObject(payload)) return null;
   const currency = typeof payload.currency === "string" ? payload.currency : "";
@@ -20,16 +20,16 @@ export function amountOf(payload) {
   return amount === null ? null : { amount: showAmount(amount, currency), currency };
 }
 
-/** Return an amount as `{name, decimal}`, where `name` is the member that has it; null where none is exact. */
+/** Return `{name, decimal}`, where `name` is the payload key that was read, or null if there is no exact amount. */
 export function exactAmount(payload) {
   if (!isObject(payload)) return null;
   const { amount, amount_cents: cents, currency = null } = payload;
   if (currency !== null && (typeof currency !== "string" || [...currency].length > MAX_CURRENCY_LETTERS)) return null;
-  if (isWhole(amount) || (typeof amount === "string" && DECIMAL.test(amount))) return { name: "amount", decimal: String(amount) };
-  return isWhole(cents) ? { name: "amount_cents", decimal: fromMinorUnits(String(cents), decimalsOf(currency ?? "")) } : null;
+  if (isInteger(amount) || (typeof amount === "string" && DECIMAL.test(amount))) return { name: "amount", decimal: String(amount) };
+  return isInteger(cents) ? { name: "amount_cents", decimal: fromMinorUnits(String(cents), decimalsOf(currency ?? "")) } : null;
 }
 
-/** Group the digits of a decimal, with as many after the point as its currency has at least. */
+/** Format a decimal with digit grouping and at least as many decimal places as its currency has. */
 export function showAmount(decimal, currency) {
   const [whole, fraction = ""] = decimal.replace("+", "").split(".");
   const digits = fraction.padEnd(CURRENCY.test(currency) ? decimalsOf(currency) : 0, "0");
@@ -41,7 +41,7 @@ const roundedAmount = ({ amount }) => (typeof amount === "number" && DECIMAL.tes
 
 const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
 
-const isWhole = (value) => typeof value === "bigint" || Number.isSafeInteger(value);
+const isInteger = (value) => typeof value === "bigint" || Number.isSafeInteger(value);
 
 const decimalsOf = (currency) => CODES_BY_DECIMALS.find(([, codes]) => codes.test(currency))?.[0] ?? 2;
 

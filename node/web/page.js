@@ -1,25 +1,24 @@
-// The page: its header, the view that the address names, and who is signed in.
-//
-// Relies on this node's HTTP interface alone. Whatever the ledger holds reaches the document as text.
+// The explorer's entry point: handles sign-in and renders the view selected by the URL fragment.
+// It uses only this node's HTTP API. Ledger data is always rendered as text, never as markup.
 
 import { html, render, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
-import { followAddress, readAddress, restorePlace } from "./address.js";
+import { followAddress, readAddress, restoreScroll } from "./router.js";
 import { BlockView } from "./block.js";
-import { ask, useToken, whenRefused } from "./calls.js";
+import { fetchJson, setToken, onUnauthorized } from "./api.js";
 import { ChainView } from "./chain.js";
-import { startAsking, stopAsking, useCluster } from "./cluster.js";
-import { CutOff } from "./cut_off.js";
+import { startPolling, stopPolling, useCluster } from "./cluster.js";
+import { StaleNotice } from "./stale_notice.js";
 import { Footer, Header } from "./header.js";
 import { Overview } from "./overview.js";
-import { Title, focusTitle, forgetAnswers } from "./parts.js";
+import { Title, focusTitle, clearCache } from "./components.js";
 import { RecordView } from "./record.js";
 import { SignIn } from "./sign_in.js";
 import { StatementView } from "./statement.js";
 import { TransactionView } from "./transaction.js";
 import { UserView } from "./user.js";
 
-const NOT_KNOWN = "This ledger does not know your token, or no longer does.";
-const ANYBODY = { guarded: false, name: null, may: ["read", "record"], users: [] };
+const INVALID_TOKEN = "This token is invalid or has been revoked.";
+const OPEN_ACCESS = { guarded: false, name: null, may: ["read", "record"], users: [] };
 const SUBJECT_VIEWS = new Map([
   ["user", [UserView, (subject) => subject]],
   ["statement", [StatementView, (subject) => `Statement of ${subject}`]],
@@ -32,43 +31,43 @@ const VIEWS = new Map([
   ["record", [RecordView, () => "Record"]],
 ]);
 
-const Nothing = () => html`<${Title}>There is no such page<//><p>Search above, or go to the <a href="#overview">overview</a>.</p>`;
+const NotFound = () => html`<${Title}>Page not found<//><p>Use the search box or go to the <a href="#overview">overview</a>.</p>`;
 
 function find({ view, subject }) {
   const found = subject ? SUBJECT_VIEWS.get(view) : VIEWS.get(view);
-  return found ?? [Nothing, () => "No such page"];
+  return found ?? [NotFound, () => "Page not found"];
 }
 
 function Page() {
   const [access, setAccess] = useState(null);
   const [refusal, setRefusal] = useState(null);
   const [address, setAddress] = useState(readAddress);
-  const seen = useCluster();
+  const clusterState = useCluster();
 
   const signOut = (reason) => {
-    stopAsking();
-    useToken("");
-    forgetAnswers();
+    stopPolling();
+    setToken("");
+    clearCache();
     setAccess(null);
-    setRefusal((told) => reason || told || ""); // a call without a token takes no reason back
+    setRefusal((previous) => reason || previous || ""); // a later 401 without a token must not clear the message
   };
   const enter = async (known) => {
-    await startAsking(); // so that each view knows from the start whether this node is cut off
+    await startPolling(); // views need the cluster status to choose the consistency of their first read
     setRefusal(null);
     setAccess(known);
   };
 
   useEffect(() => {
-    whenRefused((hadToken) => signOut(hadToken ? NOT_KNOWN : ""));
+    onUnauthorized((hadToken) => signOut(hadToken ? INVALID_TOKEN : ""));
     followAddress(() => setAddress(readAddress()));
     readAccess().then(enter, (problem) => {
-      // A node that does not answer may do so again: its state is asked for each second.
-      if (problem.status !== 401) enter(ANYBODY);
+      // Render the page even if the node is unreachable. Polling detects when it is back.
+      if (problem.status !== 401) enter(OPEN_ACCESS);
     });
   }, []);
 
   const [View, titleOf] = find(address);
-  const ledger = seen.cluster?.name ?? "Ledger";
+  const ledger = clusterState.cluster?.name ?? "Ledger";
   useEffect(() => {
     document.title = refusal === null ? `${titleOf(address.subject)} · ${ledger}` : `Sign in · ${ledger}`;
   });
@@ -76,21 +75,21 @@ function Page() {
   if (access === null && refusal === null) return null;
   if (refusal !== null) return html`<${SignIn} reason=${refusal} onToken=${async () => enter(await readAccess())} />`;
   return html`
-    <a class="skip" href="#main" onClick=${skipToMain}>Skip to the content</a>
-    <${Header} seen=${seen} access=${access} view=${address.view} onSignOut=${() => signOut("")} />
+    <a class="skip" href="#main" onClick=${skipToMain}>Skip to content</a>
+    <${Header} clusterState=${clusterState} access=${access} view=${address.view} onSignOut=${() => signOut("")} />
     <main id="main" tabindex="-1">
-      ${address.view !== "overview" && html`<${CutOff} seen=${seen} />`}
-      <${Placed} key=${`${address.view}/${address.subject}`} address=${address}>
-        <${View} ...${address} seen=${seen} access=${access} />
+      ${address.view !== "overview" && html`<${StaleNotice} clusterState=${clusterState} />`}
+      <${ScrollRestorer} key=${`${address.view}/${address.subject}`} address=${address}>
+        <${View} ...${address} clusterState=${clusterState} access=${access} />
       <//>
     </main>
-    <${Footer} seen=${seen} access=${access} />`;
+    <${Footer} clusterState=${clusterState} access=${access} />`;
 }
 
-/** Puts the reader where a view begins, or where they were before they left it. */
-function Placed({ address, children }) {
+/** Restore the scroll position and focus the title after each navigation. */
+function ScrollRestorer({ address, children }) {
   useLayoutEffect(() => {
-    restorePlace();
+    restoreScroll();
     focusTitle();
   }, [address]);
   return children;
@@ -98,10 +97,10 @@ function Placed({ address, children }) {
 
 async function readAccess() {
   try {
-    return await ask("api/v1/access");
+    return await fetchJson("api/v1/access");
   } catch (problem) {
     if (problem.status !== 404) throw problem;
-    return ANYBODY; // an older node, which let the page itself in
+    return OPEN_ACCESS; // older nodes lack this route and authenticate the page request itself
   }
 }
 

@@ -1,108 +1,108 @@
-// Checks, without trust in any node, that a transaction is in a ledger, and that a chain has only grown.
+// Verifies inclusion and consistency proofs without trusting any node.
 //
-// Everything follows from the ledger id, which is the hash of block 0: see docs/formats.md, "Proofs". What
-// `bitnexus proof verify` accepts is accepted here, and nothing else: node/proofs/verify.py has the same
-// rules in the same order. Relies on WebCrypto for hashes, and on noble-ed25519 for the curve: browsers differ
-// in which odd keys and signatures they accept, and some know no Ed25519.
+// The only trusted input is the cluster id, which is the hash of block 0 (docs/formats.md, "Proofs").
+// This module must accept exactly the proofs that node/proofs/verify.py accepts, and applies the same
+// rules in the same order. Signatures are verified with noble-ed25519 instead of WebCrypto, because
+// browsers disagree on edge-case keys and signatures, and some lack Ed25519.
 
 import { Point } from "./vendor/noble.js";
 
 const FORMAT = "bitnexus-proof/1";
 const BLOCK_VERSION = 1n;
-const MOST_PROOF_BYTES = 16 << 20;
-const MOST_TRANSACTION_BYTES = 65_536;
-const MOST_NOTE_BYTES = 65_536;
-const MOST_DIGITS = 4_300;
-const MOST_DEPTH = 32;
-const MOST_MEMBERS = 9;
+const MAX_PROOF_BYTES = 16 << 20;
+const MAX_TRANSACTION_BYTES = 65_536;
+const MAX_NOTE_BYTES = 65_536;
+const MAX_DIGITS = 4_300;
+const MAX_DEPTH = 32;
+const MAX_MEMBERS = 9;
 const LATEST_US = 253_402_300_799_999_999n;
 const EMPTY_ROOT = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const ORIGIN = "bitnexus-ledger/";
 
-/** What does not hold: `field` is its place in the proof, and the message says it to people. */
-class Refusal extends Error {
+/** A failed verification. `field` is the path of the invalid part of the proof. */
+class VerificationError extends Error {
   constructor(field, detail) {
     super(detail);
     this.field = field;
   }
 }
 
-const refuse = (field, detail) => {
-  throw new Refusal(field, detail);
+const fail = (field, detail) => {
+  throw new VerificationError(field, detail);
 };
 
 /**
- * Check a proof, as text or as the bytes of its file, against the ledger id that the reader knows.
+ * Verify a proof, given as text or bytes, against a trusted cluster id.
  *
- * Resolves to `{ holds, steps, transaction, block, members, head }`. Each step is `{ title, detail, holds }`; the
- * first that does not hold is the last, and has the `field` that is wrong. The rest is there only where all holds.
+ * Resolves to `{ ok, steps, transaction, block, members, head }`. Each step is `{ title, detail, ok }`. Verification
+ * stops at the first failed step, which also names the invalid `field`. On failure, only `ok` and `steps` are set.
  */
-export async function checkProof(proof, ledgerId) {
-  return inSteps((step) => follow(step, proof, ledgerId));
+export async function checkProof(proof, clusterId) {
+  return inSteps((step) => verifyProof(step, proof, clusterId));
 }
 
 /**
- * Check that a chain has only grown since the signed head `kept`, a text that somebody has kept.
+ * Verify that the current chain extends the signed head `saved`.
  *
- * `latest` is what a node says today, as text: `proof`, that of any transaction (`/ledger/proofs/{id}`), whose head
- * counts, and `consistency` (`/ledger/consistency?from=SIZE OF KEPT&to=SIZE OF PROOF`), null where that is shorter.
- * Resolves to `{ holds, steps, kept, latest }`, the last two being heads.
+ * `latest` holds two response bodies as text. `proof` is the proof of any transaction (`/ledger/proofs/{id}`) and
+ * supplies the current head. `consistency` is `/ledger/consistency?from=SAVED_SIZE&to=CURRENT_SIZE`, or null if the
+ * current chain is shorter. Resolves to `{ ok, steps, saved, latest }`, where the last two are heads.
  */
-export async function checkHead(kept, latest, ledgerId) {
+export async function checkHead(saved, latest, clusterId) {
   return inSteps(async (step) => {
-    const old = await step("The file is a signed head of this ledger", () => {
-      const head = parseHead(decodeText(kept).replace(/\r\n?/g, "\n"));
-      if (head.origin !== ORIGIN + ledgerId) refuse("head", "It is a head of another ledger.");
+    const old = await step("The file is a signed head of this cluster", () => {
+      const head = parseHead(decodeText(saved).replace(/\r\n?/g, "\n"));
+      if (head.origin !== ORIGIN + clusterId) fail("head", "The head belongs to a different cluster.");
       return [`It covers ${blocks(head.size)}.`, head];
     });
-    const today = await follow(step, latest.proof, ledgerId);
-    const known = new Map(today.members.map((member) => [member.public_key, member]));
-    await step("A member signed the head that you kept", async () => {
+    const current = await verifyProof(step, latest.proof, clusterId);
+    const known = new Map(current.members.map((member) => [member.public_key, member]));
+    await step("A member signed the saved head", async () => {
       const signer = known.get(await signerOf(old, known.keys()));
       return [`${signer.name} signed it.`];
     });
-    await step("The chain has only grown since", () => checkGrowth(old, parseHead(today.head.note), latest.consistency));
-    return { kept: describeHead(old), latest: today.head };
+    await step("The current chain extends the saved head", () => checkConsistency(old, parseHead(current.head.note), latest.consistency));
+    return { saved: describeHead(old), latest: current.head };
   });
 }
 
-/** Do `work`, which calls `step(title, check)` for each thing it checks, and tell how it went. */
+/** Run `work`, which calls `step(title, check)` for each check, and collect the results of the steps. */
 async function inSteps(work) {
   const steps = [];
   const step = async (title, check) => {
     try {
       const [detail, value] = await check();
-      steps.push({ title, detail, holds: true });
+      steps.push({ title, detail, ok: true });
       return value;
     } catch (error) {
-      if (error instanceof Refusal) steps.push({ title, detail: error.message, holds: false, field: error.field });
+      if (error instanceof VerificationError) steps.push({ title, detail: error.message, ok: false, field: error.field });
       throw error;
     }
   };
   try {
-    return { holds: true, steps, ...(await work(step)) };
+    return { ok: true, steps, ...(await work(step)) };
   } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
-    return { holds: false, steps };
+    if (!(error instanceof VerificationError)) throw error;
+    return { ok: false, steps };
   }
 }
 
-async function follow(step, given, ledgerId) {
+async function verifyProof(step, given, clusterId) {
   const proof = await step("The file is a proof", () => [`Its format is ${FORMAT}.`, readProof(given)]);
-  await step("It is of the ledger whose id you gave", () => {
-    if (toHex(proof.cluster_id) !== ledgerId) {
-      refuse("cluster_id", `It is of another ledger, whose id is ${toHex(proof.cluster_id)}.`);
+  await step("The proof matches the cluster id", () => {
+    if (toHex(proof.cluster_id) !== clusterId) {
+      fail("cluster_id", `The proof belongs to a different cluster, with id ${toHex(proof.cluster_id)}.`);
     }
-    return [`The id is ${ledgerId}.`];
+    return [`The cluster id is ${clusterId}.`];
   });
-  const head = await step("It has a signed head of that ledger", () => readHead(proof, ledgerId));
-  const roster = await step("Every member is known, from block 0 on", () => readMembers(proof, head));
+  const head = await step("The proof contains a signed head of that cluster", () => readHead(proof, clusterId));
+  const roster = await step("The membership history is valid from block 0", () => readMembers(proof, head));
   const block = await step("The block is in the chain, and a member sealed it", () => readBlock(proof, head, roster));
   const transaction = await step("The transaction is in that block, unchanged", () => readTransaction(proof, block));
-  const signer = await step("A member has signed for the whole chain", async () => {
-    const key = await signerOf(head, roster.everybody.keys());
-    const { name } = roster.everybody.get(key);
-    return [`${name} signed the head, and with it all ${blocks(head.size)}.`, name];
+  const signer = await step("A member signed the chain head", async () => {
+    const key = await signerOf(head, roster.allMembers.keys());
+    const { name } = roster.allMembers.get(key);
+    return [`${name} signed the head, which covers ${blocks(head.size)}.`, name];
   });
   return {
     transaction,
@@ -114,7 +114,7 @@ async function follow(step, given, ledgerId) {
       time: isoOf(block.timestamp),
       sealer: block.sealerName,
     },
-    members: [...roster.everybody.values()],
+    members: [...roster.allMembers.values()],
     head: { ...describeHead(head), signer },
   };
 }
@@ -123,107 +123,107 @@ const describeHead = ({ size, root, note }) => ({ size: Number(size), root: toHe
 
 // The parts of a proof
 
-function readHead(proof, ledgerId) {
+function readHead(proof, clusterId) {
   const head = parseHead(proof.head);
-  if (head.origin !== ORIGIN + ledgerId) refuse("head", "The head is of another ledger.");
-  if (head.size !== proof.size) refuse("size", `The proof speaks of ${blocks(proof.size)}, and its head of ${blocks(head.size)}.`);
-  return [`It covers ${blocks(head.size)}. Who signed it is checked at the end.`, head];
+  if (head.origin !== ORIGIN + clusterId) fail("head", "The head belongs to a different cluster.");
+  if (head.size !== proof.size) fail("size", `The proof is for ${blocks(proof.size)}, but its head covers ${blocks(head.size)}.`);
+  return [`It covers ${blocks(head.size)}. Its signature is verified in a later step.`, head];
 }
 
-/** Follow the members from block 0 on, as every node does when it takes a block. */
+/** Replay the membership changes from block 0, with the checks that a follower applies. */
 async function readMembers(proof, head) {
-  const told = [];
+  const events = [];
   let roster = null;
   for (const [number, part] of proof.members.entries()) {
     const field = `members[${number}]`;
     const block = await openBlock(field, part);
-    if (block.count !== 1n || !isSame(await leafOf(part.transaction), block.root)) {
-      refuse(field, `The transaction given for block ${block.index} is not the one in it.`);
+    if (block.count !== 1n || !isEqual(await leafOf(part.transaction), block.root)) {
+      fail(field, `The transaction given for block ${block.index} does not match that block's transactions root.`);
     }
     if (roster === null) {
-      if (!isSame(block.hash, proof.cluster_id)) refuse(field, "The first block's hash is not the ledger id.");
+      if (!isEqual(block.hash, proof.cluster_id)) fail(field, "The hash of the first block does not match the cluster id.");
       roster = new Roster(await readGenesis(field, block, part));
-      told.push(`Block 0, whose hash is the ledger id, names ${list(roster.latest.members.map(({ name }) => name))}.`);
+      events.push(`Block 0, whose hash is the cluster id, lists ${list(roster.latest.members.map(({ name }) => name))}.`);
     } else {
-      if (block.index <= roster.latest.index) refuse(`${field}.index`, "The changes of the members are out of order.");
+      if (block.index <= roster.latest.index) fail(`${field}.index`, "The membership changes are out of order.");
       await checkSeal(field, block, proof.cluster_id, roster);
       const recorded = readChange(field, part.transaction);
       roster.take(field, block, recorded);
-      told.push(`Block ${block.index} ${DONE[recorded.change]} ${recorded.member.name}.`);
+      events.push(`Block ${block.index} ${CHANGE_VERBS[recorded.change]} ${recorded.member.name}.`);
     }
-    await checkPlace(field, part, block, head);
+    await checkInclusion(field, part, block, head);
   }
-  return [told.join(" "), roster];
+  return [events.join(" "), roster];
 }
 
-const DONE = {
+const CHANGE_VERBS = {
   add: "added",
-  promote: "gave a vote to",
+  promote: "promoted",
   remove: "removed",
-  move: "has another address for",
-  recover: "gave up the other members, and went on with",
+  move: "changed the address of",
+  recover: "is a forced recovery that kept only",
 };
 
 async function readBlock(proof, head, roster) {
   const block = await openBlock("block", proof.block);
-  await checkPlace("block", proof.block, block, head);
+  await checkInclusion("block", proof.block, block, head);
   if (block.index === 0n) {
-    if (!isSame(block.hash, proof.cluster_id)) refuse("block", "It is not the block whose hash is the ledger id.");
-    if (!isZero(proof.block.signature)) refuse("block.signature", "Block 0 has a signature, and nobody signs that one.");
-    return [`It is block 0, with which the ledger began on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName: null }];
+    if (!isEqual(block.hash, proof.cluster_id)) fail("block", "The hash of block 0 does not match the cluster id.");
+    if (!isZero(proof.block.signature)) fail("block.signature", "Block 0 must not have a signature.");
+    return [`It is the genesis block, created on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName: null }];
   }
   await checkSeal("block", block, proof.cluster_id, roster);
-  const sealerName = roster.everybody.get(toHex(block.sealer)).name;
+  const sealerName = roster.allMembers.get(toHex(block.sealer)).name;
   return [`It is block ${block.index}, which ${sealerName} sealed on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName }];
 }
 
 async function readTransaction(proof, block) {
   const { id, user, kind, payload } = decodeTransaction("transaction", proof.transaction);
   const uuid = toHex(id).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
-  if (proof.id !== uuid) refuse("id", `The transaction has the id ${uuid}, not the one that stands in the proof.`);
+  if (proof.id !== uuid) fail("id", `The transaction's id, ${uuid}, differs from the id stated in the proof.`);
   const leaf = await leafOf(proof.transaction);
-  if (!(await leads(leaf, proof.position, block.count, proof.transaction_path, block.root))) {
-    refuse("transaction_path", "The transaction's hash does not lead to that of its block: it was changed, or is not in there.");
+  if (!(await isIncluded(leaf, proof.position, block.count, proof.transaction_path, block.root))) {
+    fail("transaction_path", "The transaction does not match the block's transactions root. It was modified or is not in that block.");
   }
   const texts = { payload_json: toJson(payload), payload_fields: toFields(payload) };
   const transaction = { id: uuid, user_id: user, kind, payload: toPlain(payload), ...texts };
-  const place = block.count === 1n ? "the only one" : `number ${proof.position + 1n} of the ${block.count}`;
+  const place = block.count === 1n ? "the only transaction" : `transaction ${proof.position + 1n} of ${block.count}`;
   return [`It is ${place} in block ${block.index}.`, transaction];
 }
 
-/** A block without its transactions: the fields of its header, its hash and its signature. */
+/** Decode and check a block header. Returns its fields, its hash and its signature. */
 async function openBlock(field, { index, header, signature }) {
-  if (signature.length !== 64) refuse(`${field}.header`, `A signature has 64 bytes, not ${signature.length}.`);
+  if (signature.length !== 64) fail(`${field}.header`, `The block signature has ${signature.length} bytes instead of 64.`);
   const block = decodeHeader(`${field}.header`, header);
   if (block.version !== BLOCK_VERSION) {
-    refuse(`${field}.header`, `Its version is ${block.version}, and this page knows only ${BLOCK_VERSION}.`);
+    fail(`${field}.header`, `The block has format version ${block.version}, but this page supports only version ${BLOCK_VERSION}.`);
   }
-  if (block.index !== index) refuse(`${field}.index`, `It is said to be block ${index}, and is block ${block.index}.`);
-  if (block.timestamp > LATEST_US) refuse(`${field}.header`, "Its time is later than any that a block may have.");
+  if (block.index !== index) fail(`${field}.index`, `The proof states block ${index}, but the header is that of block ${block.index}.`);
+  if (block.timestamp > LATEST_US) fail(`${field}.header`, "The block's timestamp is out of range.");
   return { ...block, hash: await sha256(header), signature };
 }
 
 async function checkSeal(field, block, clusterId, roster) {
   const sealer = toHex(block.sealer);
-  if (!isSame(block.clusterId, clusterId)) refuse(`${field}.header`, `Block ${block.index} is of another ledger.`);
+  if (!isEqual(block.clusterId, clusterId)) fail(`${field}.header`, `Block ${block.index} belongs to a different cluster.`);
   if (!roster.electors(block.index).has(sealer)) {
-    refuse(`${field}.header`, `Block ${block.index} was sealed by ${sealer}, who was no member then.`);
+    fail(`${field}.header`, `Block ${block.index} was sealed by key ${sealer}, which was not a member at that time.`);
   }
   if (!(await isSigned(block.sealer, block.hash, block.signature))) {
-    refuse(`${field}.signature`, `The signature of block ${block.index} does not hold: its header was changed.`);
+    fail(`${field}.signature`, `The signature of block ${block.index} does not match its header.`);
   }
 }
 
-async function checkPlace(field, { history_path: path }, { index, hash }, { size, root }) {
-  if (index >= size) refuse(`${field}.index`, `Block ${index} is not among the ${blocks(size)} of the head.`);
-  if (!(await leads(await leafOf(hash), index, size, path, root))) {
-    refuse(`${field}.history_path`, `The hash of block ${index} does not lead to that of the chain: it is not in it.`);
+async function checkInclusion(field, { history_path: path }, { index, hash }, { size, root }) {
+  if (index >= size) fail(`${field}.index`, `Block ${index} is beyond the signed head, which covers ${blocks(size)}.`);
+  if (!(await isIncluded(await leafOf(hash), index, size, path, root))) {
+    fail(`${field}.history_path`, `Block ${index} does not match the root of the signed head, so it is not in that chain.`);
   }
 }
 
-// The members
+// Membership
 
-/** Who the members are after each block that changes them. */
+/** The membership after each block that changes it. */
 class Roster {
   constructor(members) {
     this.entries = [{ index: 0n, members, isFresh: false }];
@@ -234,12 +234,12 @@ class Roster {
     return this.entries.at(-1);
   }
 
-  /** Each that is or was a member, by key. */
-  get everybody() {
+  /** All current and former members, by public key. */
+  get allMembers() {
     return new Map([...this.former, ...this.latest.members.map((member) => [member.public_key, member])]);
   }
 
-  /** Who may have sealed a block: the members before it, and those before their last change. */
+  /** Return the keys allowed to seal block `index`: the members before it, and those before the preceding change. */
   electors(index) {
     const position = this.entries.findLastIndex((entry) => entry.index < index);
     const { members, isFresh } = this.entries[position];
@@ -247,14 +247,14 @@ class Roster {
     return new Set([...members, ...before].map((member) => member.public_key));
   }
 
-  /** Take a change of the members, if it is a lawful one. */
+  /** Validate and apply a membership change. */
   take(field, { index, sealer }, { change, member, text }) {
     const before = this.latest.members;
     const after = membersAfter(change, { ...member, since: Number(index), until: null }, before);
-    const isWhole = after !== null && text === describeChange(change, member, change === "remove" ? before : after, after);
-    const isNew = change !== "add" || ![...this.everybody.keys()].some((key) => bareKey(key) === bareKey(member.public_key));
+    const isValid = after !== null && text === describeChange(change, member, change === "remove" ? before : after, after);
+    const isNew = change !== "add" || ![...this.allMembers.keys()].some((key) => bareKey(key) === bareKey(member.public_key));
     const isOwn = change !== "recover" || toHex(sealer) === member.public_key;
-    if (!isWhole || !isNew || !isOwn) refuse(field, `Block ${index} holds no lawful change of the members.`);
+    if (!isValid || !isNew || !isOwn) fail(field, `Block ${index} contains an invalid membership change.`);
     this.entries.push({ index, members: after, isFresh: change === "recover" });
     const stays = new Set(after.map((one) => one.public_key));
     for (const gone of before.filter((one) => !stays.has(one.public_key))) {
@@ -263,7 +263,7 @@ class Roster {
   }
 }
 
-/** The members after a change, or null where it makes no sense. */
+/** Return the members after a change, or null if the change is invalid. */
 function membersAfter(change, member, before) {
   const named = before.find((one) => one.name === member.name);
   const isSameKey = named?.public_key === member.public_key;
@@ -282,7 +282,7 @@ function membersAfter(change, member, before) {
 
 const byName = (one, other) => (one.name < other.name ? -1 : 1);
 
-/** The payload that a change has, in the order of its keys; the role is that among `described`. */
+/** Return the expected payload of a change as JSON with sorted keys. The member's role is taken from `described`. */
 function describeChange(change, member, described, after) {
   const show = ({ http, name, peer, public_key, role }) => ({ http, name, peer, public_key, role });
   const { role } = described.find((one) => one.public_key === member.public_key);
@@ -290,36 +290,36 @@ function describeChange(change, member, described, after) {
 }
 
 function readChange(field, raw) {
-  const isChange = isSame(raw.subarray(CHANGE_AT, CHANGE_AT + CHANGE.length), CHANGE);
-  if (!isChange) refuse(`${field}.transaction`, "It is no change of the members.");
+  const isChange = isEqual(raw.subarray(CHANGE_AT, CHANGE_AT + CHANGE.length), CHANGE);
+  if (!isChange) fail(`${field}.transaction`, "The transaction is not a membership change.");
   const { payload } = decodeTransaction(field, raw);
   const { change, member } = toPlain(payload) ?? {};
   const isMember = member && [member.name, member.public_key, member.peer, member.http].every((one) => typeof one === "string");
-  if (!isMember) refuse(field, "It names no member.");
+  if (!isMember) fail(field, "The membership change does not specify a member.");
   return { change, member, text: toJson(payload) };
 }
 
-/** User and kind of a transaction that changes the members, as msgpack, and where they stand: behind the id. */
+/** The msgpack-encoded user and kind of a membership change, and their offset (just after the id). */
 const CHANGE = join([Uint8Array.of(0xa7), encode("cluster"), Uint8Array.of(0xaa), encode("membership")]);
 const CHANGE_AT = 19;
 
-/** The members that block 0 names, which must be just what its own words make of it. */
+/** Return the initial members, after checking that block 0 is exactly the block that its payload determines. */
 async function readGenesis(field, block, { transaction }) {
   const { id, user, kind, payload, payloadBytes } = decodeTransaction(field, transaction);
   const { name, created, members } = toPlain(payload) ?? {};
   const isDocument = isName(name) && Array.isArray(members) && members.every((one) => one) && areMembers(members);
-  if (!isDocument) refuse(field, "Block 0 does not say who the members are.");
+  if (!isDocument) fail(field, "Block 0 does not contain a valid member list.");
   const ordered = members.map(({ http, name, peer, public_key }) => ({ http, name, peer, public_key })).sort(byName);
   const zeros = [block.clusterId, block.previousHash, block.sealer, block.signature];
-  const isWhole =
+  const isValid =
     toJson(payload) === JSON.stringify({ created, members: ordered, name }) &&
-    isSame(id, (await sha256(payloadBytes)).subarray(0, 16)) &&
+    isEqual(id, (await sha256(payloadBytes)).subarray(0, 16)) &&
     [user, kind].join() === "cluster,genesis" &&
     [block.version, block.index, block.term, block.nonce].join() === "1,0,0,0" &&
     zeros.every(isZero) &&
     toHex(block.historyRoot) === EMPTY_ROOT &&
     block.timestamp === microsOf(created);
-  if (!isWhole) refuse(field, "Block 0 is not what its own words make of it.");
+  if (!isValid) fail(field, "Block 0 is not the genesis block that its payload describes.");
   return ordered.map((member) => ({ ...member, role: "voter", since: 0, until: null }));
 }
 
@@ -331,7 +331,7 @@ function isAddress(address) {
   return match[1] === undefined || isIpv6(match[1]);
 }
 
-/** Whether a text is an IPv6 address; browsers differ in what else they take for one. */
+/** True if `text` is an IPv6 address. Parsed here because browsers disagree on edge cases. */
 function isIpv6(text) {
   const halves = text.split("::");
   const groups = halves.flatMap((half) => (half === "" ? [] : half.split(":")));
@@ -348,49 +348,49 @@ function areMembers(members) {
     isName(name) && typeof key === "string" && /^[0-9a-f]{64}$/.test(key) && isAddress(peer) && isAddress(http);
   const isUnique = (values) => new Set(values).size === members.length;
   return (
-    members.length >= 1 && members.length <= MOST_MEMBERS && members.every(isMember) &&
+    members.length >= 1 && members.length <= MAX_MEMBERS && members.every(isMember) &&
     isUnique(members.map(({ name }) => name)) &&
     isUnique(members.map(({ public_key: key }) => bareKey(key))) &&
     isUnique(members.map(({ peer }) => peer))
   );
 }
 
-/** A key without the sign of its point: two that differ in it alone are one to the nodes' connections. */
+/** Clear the sign bit of a key. Peer connections treat two keys that differ only in this bit as the same key. */
 const bareKey = (key) => key.slice(0, 62) + (parseInt(key.slice(62), 16) & 0x7f).toString(16).padStart(2, "0");
 
-/** The microseconds since 1970 of a time such as 2025-01-31T12:00:00.000001Z; null for any other text. */
+/** Parse a timestamp such as 2025-01-31T12:00:00.000001Z into Unix microseconds. Returns null if it is invalid. */
 function microsOf(text) {
   const match = typeof text === "string" && /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)\.(\d{6})Z$/.exec(text);
   const milliseconds = match ? Date.parse(`${match[1]}Z`) : NaN;
-  const isThere = milliseconds >= 0 && new Date(milliseconds).toISOString().startsWith(match[1]);
-  return isThere ? BigInt(milliseconds) * 1000n + BigInt(match[2]) : null;
+  const isValid = milliseconds >= 0 && new Date(milliseconds).toISOString().startsWith(match[1]);
+  return isValid ? BigInt(milliseconds) * 1000n + BigInt(match[2]) : null;
 }
 
 // Signed heads: C2SP tlog-checkpoint
 
-/** Read a signed head: `{ origin, size, root, text, note, signatures }`. No signature is checked by that. */
+/** Parse a signed head into `{ origin, size, root, text, note, signatures }` without verifying its signatures. */
 export function parseHead(note) {
-  const other = (why) => refuse("head", `It is no signed head: ${why}.`);
-  if (encode(note).length > MOST_NOTE_BYTES) other("it is too long");
-  if (/[\x00-\x09\x0b-\x1f]/.test(note)) other("it has a control character");
+  const other = (why) => fail("head", `Invalid signed head: ${why}.`);
+  if (encode(note).length > MAX_NOTE_BYTES) other("it is too long");
+  if (/[\x00-\x09\x0b-\x1f]/.test(note)) other("it contains a control character");
   const end = note.lastIndexOf("\n\n");
-  if (end < 0 || !note.endsWith("\n") || end === note.length - 2) other("it has no signatures after an empty line");
+  if (end < 0 || !note.endsWith("\n") || end === note.length - 2) other("expected an empty line followed by signatures");
   const lines = note.slice(0, end).split("\n");
   const [origin, size, encoded] = lines;
-  if (lines.length < 3 || !lines.every(Boolean)) other("it has not the lines of ledger, size and root");
-  if (!/^(0|[1-9][0-9]{0,18})$/.test(size)) other("its size is not a whole number");
+  if (lines.length < 3 || !lines.every(Boolean)) other("expected lines for the origin, size and root");
+  if (!/^(0|[1-9][0-9]{0,18})$/.test(size)) other("the size is not a whole number");
   const root = fromBase64(encoded);
-  if (root?.length !== 32) other("its root is no hash");
+  if (root?.length !== 32) other("the root is not 32 bytes of base64");
   const signatures = note.slice(end + 2, -1).split("\n").map((line) => {
     const [, name, signature] = /^\u2014 ([^ ]*) ?(.*)$/su.exec(line) ?? [];
     const raw = name && fromBase64(signature);
-    if (!raw || raw.length <= 4 || /\+|\x85|[^\S\ufeff]/.test(name)) other("it has a line that is no signature");
+    if (!raw || raw.length <= 4 || /\+|\x85|[^\S\ufeff]/.test(name)) other("a signature line is malformed");
     return { name, keyId: raw.subarray(0, 4), signature: raw.subarray(4) };
   });
   return { origin, size: BigInt(size), root, text: note.slice(0, end + 1), note, signatures };
 }
 
-/** Which of these keys has signed a head; one of theirs that does not hold spoils all. */
+/** Return the key among `keys` that signed a head. An invalid signature by any of them rejects the head. */
 async function signerOf({ origin, text, signatures }, keys) {
   const known = new Map();
   for (const key of keys) {
@@ -402,26 +402,26 @@ async function signerOf({ origin, text, signatures }, keys) {
     const key = name === origin ? known.get(toHex(keyId)) : undefined;
     if (key === undefined) continue;
     if (!(await isSigned(fromHex(key), encode(text), signature))) {
-      refuse("head", "The signature of the head does not hold: the head was changed.");
+      fail("head", "The signature of the head does not match its contents.");
     }
     signer ??= key;
   }
-  return signer ?? refuse("head", "Nobody who is or was a member has signed the head.");
+  return signer ?? fail("head", "The head is not signed by any current or former member.");
 }
 
-/** Check that the first blocks of today's chain are those of an old head (RFC 9162, section 2.1.4.2). */
-async function checkGrowth(old, today, consistency) {
+/** Verify that the chain of an old head is a prefix of the current chain (RFC 9162, section 2.1.4.2). */
+async function checkConsistency(old, current, consistency) {
   const covered = blocks(old.size);
-  if (old.size > today.size) refuse("head", `The head covers ${covered}, and the chain has ${blocks(today.size)} today: it was cut.`);
-  const { path } = readShape(readJson(decodeText(consistency)), GROWTH, "consistency");
-  if (!(await isBeginning(old, today, path))) {
-    refuse("path", `The head covers ${covered} that are not the first ones of today's chain: it was changed since.`);
+  if (old.size > current.size) fail("head", `The saved head covers ${covered}, but the chain has only ${blocks(current.size)}. The chain was truncated.`);
+  const { path } = readShape(readJson(decodeText(consistency)), CONSISTENCY, "consistency");
+  if (!(await isPrefix(old, current, path))) {
+    fail("path", `The current chain does not start with the ${covered} of the saved head. The chain was rewritten.`);
   }
-  return [`The ${covered} of the head that you kept are the first of the ${blocks(today.size)} there are today.`];
+  return [`The current chain has ${blocks(current.size)} and starts with the ${covered} of the saved head.`];
 }
 
-async function isBeginning({ size, root }, { size: newSize, root: newRoot }, proof) {
-  if (size === newSize) return proof.length === 0 && isSame(root, newRoot);
+async function isPrefix({ size, root }, { size: newSize, root: newRoot }, proof) {
+  if (size === newSize) return proof.length === 0 && isEqual(root, newRoot);
   if (size === 0n) return proof.length === 0 && toHex(root) === EMPTY_ROOT;
   const path = (size & (size - 1n)) === 0n ? [root, ...proof] : proof;
   if (path.length === 0) return false;
@@ -436,7 +436,7 @@ async function isBeginning({ size, root }, { size: newSize, root: newRoot }, pro
     } else newHash = await nodeOf(newHash, sibling);
     [node, last] = [node >> 1n, last >> 1n];
   }
-  return last === 0n && isSame(oldHash, root) && isSame(newHash, newRoot);
+  return last === 0n && isEqual(oldHash, root) && isEqual(newHash, newRoot);
 }
 
 // Hashes and signatures
@@ -448,8 +448,8 @@ async function sha256(...parts) {
 const leafOf = (content) => sha256(Uint8Array.of(0), content);
 const nodeOf = (left, right) => sha256(Uint8Array.of(1), left, right);
 
-/** Whether a path of hashes leads from a leaf to the root of its tree (RFC 9162, section 2.1.3.2). */
-async function leads(leaf, position, size, path, root) {
+/** Verify a Merkle inclusion proof (RFC 9162, section 2.1.3.2). */
+async function isIncluded(leaf, position, size, path, root) {
   if (position >= size) return false;
   let [node, last, hash] = [position, size - 1n, leaf];
   for (const sibling of path) {
@@ -460,10 +460,10 @@ async function leads(leaf, position, size, path, root) {
     } else hash = await nodeOf(hash, sibling);
     [node, last] = [node >> 1n, last >> 1n];
   }
-  return last === 0n && isSame(hash, root);
+  return last === 0n && isEqual(hash, root);
 }
 
-/** Whether a key has signed a message, by the rule of libsodium, by which nodes decide. */
+/** Verify an Ed25519 signature with the same acceptance rules as libsodium, which the nodes use. */
 async function isSigned(key, message, signature) {
   if (signature.length !== 64) return false;
   const [point, commitment] = [pointOf(key), signature.subarray(0, 32)];
@@ -472,31 +472,31 @@ async function isSigned(key, message, signature) {
   if (point === null || point.isSmallOrder() || scalar >= order) return false;
   const hash = new Uint8Array(await crypto.subtle.digest("SHA-512", join([commitment, key, message])));
   const expected = Point.BASE.multiplyUnsafe(scalar).subtract(point.multiplyUnsafe(toNumber(hash) % order));
-  return !expected.isSmallOrder() && isSame(expected.toBytes(), commitment);
+  return !expected.isSmallOrder() && isEqual(expected.toBytes(), commitment);
 }
 
 function pointOf(key) {
   try {
     return Point.fromBytes(key);
   } catch {
-    return null; // not every 32 bytes are a point
+    return null; // not every 32-byte string encodes a curve point
   }
 }
 
-/** Whether a text is a key that a new member may have. */
+/** True if the hex string `key` is a valid public key for a new member. */
 function isPoint(key) {
   const point = /^[0-9a-f]{64}$/.test(key) ? pointOf(fromHex(key)) : null;
   return point !== null && !point.isSmallOrder() && point.isTorsionFree();
 }
 
-/** The number that bytes are, the lowest first. */
+/** Decode a little-endian unsigned integer. */
 const toNumber = (bytes) => BigInt(`0x${toHex(Uint8Array.from(bytes).reverse())}`);
 
-// Bytes and words
+// Encoding and formatting
 
 const toHex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 const fromHex = (text) => Uint8Array.from({ length: text.length / 2 }, (_, at) => parseInt(text.slice(2 * at, 2 * at + 2), 16));
-const isSame = (one, other) => one.length === other.length && one.every((byte, at) => byte === other[at]);
+const isEqual = (one, other) => one.length === other.length && one.every((byte, at) => byte === other[at]);
 const isZero = (bytes) => bytes.every((byte) => byte === 0);
 
 function encode(text) {
@@ -513,7 +513,7 @@ function join(parts) {
   return joined;
 }
 
-/** The bytes of base64 in its one spelling, else null. */
+/** Decode canonical base64. Returns null for any other text. */
 function fromBase64(text) {
   try {
     const decoded = atob(text);
@@ -526,10 +526,10 @@ function fromBase64(text) {
 const blocks = (size) => `${size.toLocaleString("en")} block${BigInt(size) === 1n ? "" : "s"}`;
 const list = (names) => names.join(", ").replace(/, ([^,]*)$/, " and $1");
 
-/** A time of microseconds since 1970, as nodes write it: 2025-01-31T12:00:00.000001Z. */
+/** Format Unix microseconds as the nodes do: 2025-01-31T12:00:00.000001Z. */
 const isoOf = (micros) => new Date(Number(micros / 1000n)).toISOString().replace("Z", `${micros % 1000n}`.padStart(3, "0") + "Z");
 
-/** Such a time for people, in UTC. */
+/** Format an ISO 8601 timestamp for display, in UTC. */
 export function showTime(iso) {
   const text = new Date(iso).toLocaleString("en-GB", { dateStyle: "long", timeStyle: "medium", timeZone: "UTC" });
   return `${text} UTC`;
@@ -537,7 +537,7 @@ export function showTime(iso) {
 
 // JSON
 
-/** The text of a file: UTF-8, or UTF-16 as some shells write it. */
+/** Decode a file as UTF-8, or as UTF-16 if it has the byte order mark that some shells write. */
 function decodeText(given) {
   if (typeof given === "string") return given;
   const bytes = new Uint8Array(given);
@@ -545,15 +545,15 @@ function decodeText(given) {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
-    return refuse("$", "It is no text.");
+    return fail("$", "The file is not UTF-8 or UTF-16 text.");
   }
 }
 
-/** Read JSON: whole numbers as BigInt, and objects as lists of names with values, so that nothing is lost. */
+/** Parse JSON losslessly: integers become BigInt, and objects become lists of `[name, value]` pairs. */
 function readJson(text) {
   const token =
     /[ \t\n\r]*(?:([{}[\],:])|("[^"\\\x00-\x1f]*(?:\\[^\x00-\x1f][^"\\\x00-\x1f]*)*")|(-?(?:0|[1-9]\d*))(\.\d+)?([eE][+-]?\d+)?|(true|false|null))/y;
-  const stop = () => refuse("$", "It is no proof: it is no JSON, or was cut off.");
+  const stop = () => fail("$", "The file is not valid JSON. It may be truncated.");
   const next = () => token.exec(text) ?? stop();
   const items = (close, depth, item) => {
     const found = [];
@@ -570,7 +570,7 @@ function readJson(text) {
   };
   const value = ([, mark, string, whole, fraction, exponent, word], depth) => {
     if (string !== undefined) return readString(string) ?? stop();
-    if (whole !== undefined) return fraction || exponent ? Number(whole + (fraction ?? "") + (exponent ?? "")) : readWhole(whole) ?? stop();
+    if (whole !== undefined) return fraction || exponent ? Number(whole + (fraction ?? "") + (exponent ?? "")) : readInteger(whole) ?? stop();
     if (word !== undefined) return JSON.parse(word);
     if (mark === "[") return items("]", depth, (one) => value(one, depth + 1));
     if (mark !== "{") stop();
@@ -587,9 +587,9 @@ function readJson(text) {
 /** The members of a JSON object. */
 class Entries extends Array {}
 
-const readWhole = (digits) => (digits.length > MOST_DIGITS ? null : BigInt(digits));
+const readInteger = (digits) => (digits.length > MAX_DIGITS ? null : BigInt(digits));
 
-/** A string of JSON, or null where an escape is none, or half a character. */
+/** Parse a JSON string. Returns null if it has an invalid escape or an unpaired surrogate. */
 function readString(text) {
   try {
     const read = JSON.parse(text);
@@ -599,20 +599,20 @@ function readString(text) {
   }
 }
 
-/** Read an object whose members are just these; each of `shape` reads one, and gives undefined for what it is not. */
+/** Read an object with exactly the keys of `shape`. Each value of `shape` is a parser that returns undefined for invalid input. */
 function readShape(entries, shape, place) {
-  if (!(entries instanceof Entries)) refuse("$", `It is no proof: ${place} is no object.`);
+  if (!(entries instanceof Entries)) fail("$", `Invalid proof: ${place} is not an object.`);
   const read = {};
   for (const [name, value] of entries) {
     const known = Object.hasOwn(shape, name) ? shape[name](value, `${place}.${name}`) : undefined;
-    read[name] = known ?? refuse("$", `It is no proof of the format ${FORMAT}: ${place}.${name} is not as it should be.`);
+    read[name] = known ?? fail("$", `Invalid proof: ${place}.${name} does not conform to the format ${FORMAT}.`);
   }
   const missing = Object.keys(shape).find((name) => !Object.hasOwn(read, name));
-  return missing === undefined ? read : refuse("$", `It is no proof: ${place} has no ${missing}.`);
+  return missing === undefined ? read : fail("$", `Invalid proof: ${place}.${missing} is missing.`);
 }
 
-const asWhole = (value) => (typeof value === "bigint" && value >= 0n ? value : undefined);
-const asSize = (value) => (asWhole(value) > 0n ? value : undefined);
+const asUnsigned = (value) => (typeof value === "bigint" && value >= 0n ? value : undefined);
+const asSize = (value) => (asUnsigned(value) > 0n ? value : undefined);
 const asText = (value) => (typeof value === "string" ? value : undefined);
 const asHex = (value) => (typeof value === "string" && value.length % 2 === 0 && /^[0-9a-f]*$/.test(value) ? fromHex(value) : undefined);
 const asHash = (value) => (value?.length === 64 ? asHex(value) : undefined);
@@ -621,32 +621,32 @@ const asList = (read) => (value, place) => {
   const items = value.map((one, number) => read(one, `${place}[${number}]`));
   return items.includes(undefined) ? undefined : items;
 };
-const SEALED = { index: asWhole, header: asHex, signature: asHex, history_path: asList(asHash) };
+const SEALED = { index: asUnsigned, header: asHex, signature: asHex, history_path: asList(asHash) };
 const MEMBERS = { ...SEALED, transaction: asHex };
 const PROOF = {
   format: (value) => (value === FORMAT ? value : undefined),
   cluster_id: asHash,
   id: asText,
   transaction: asHex,
-  position: asWhole,
+  position: asUnsigned,
   transaction_path: asList(asHash),
   block: (value, place) => readShape(value, SEALED, place),
   size: asSize,
   head: asText,
   members: (value, place) => (value?.length > 0 ? asList((one, at) => readShape(one, MEMBERS, at))(value, place) : undefined),
 };
-const GROWTH = { old_size: asSize, old_root: asHash, new_size: asSize, new_root: asHash, path: asList(asHash), head: asText };
+const CONSISTENCY = { old_size: asSize, old_root: asHash, new_size: asSize, new_root: asHash, path: asList(asHash), head: asText };
 
 function readProof(given) {
   const length = typeof given === "string" ? given.length : given.byteLength;
-  if (length > MOST_PROOF_BYTES) refuse("$", "It is too large for a proof.");
+  if (length > MAX_PROOF_BYTES) fail("$", "The file is too large to be a proof.");
   return readShape(readJson(decodeText(given)), PROOF, "proof");
 }
 
-// Transactions and headers: canonical msgpack, in which each value has one spelling
+// Transactions and headers: canonical msgpack, in which each value has exactly one encoding
 
 function decodeTransaction(field, raw) {
-  if (raw.length > MOST_TRANSACTION_BYTES) refuse(field, `A transaction has at most ${MOST_TRANSACTION_BYTES} bytes, not ${raw.length}.`);
+  if (raw.length > MAX_TRANSACTION_BYTES) fail(field, `The transaction has ${raw.length} bytes, but the limit is ${MAX_TRANSACTION_BYTES}.`);
   const reader = new Reader(field, raw);
   reader.begin(4);
   const [id, user, kind] = [reader.value(0), reader.value(0), reader.value(0)];
@@ -661,7 +661,7 @@ function decodeTransaction(field, raw) {
 function decodeHeader(field, raw) {
   const reader = new Reader(field, raw);
   reader.begin(11);
-  const whole = () => asWhole(reader.value(0)) ?? reader.stop();
+  const whole = () => asUnsigned(reader.value(0)) ?? reader.stop();
   const hash = () => {
     const value = reader.value(0);
     return value instanceof Uint8Array && value.length === 32 ? value : reader.stop();
@@ -672,7 +672,7 @@ function decodeHeader(field, raw) {
   return { version, clusterId, index, term, previousHash, root, count, historyRoot, timestamp, sealer, nonce };
 }
 
-/** Reads msgpack: whole numbers as BigInt, floats as numbers, maps as Map. Any but the canonical bytes are refused. */
+/** Decodes canonical msgpack and rejects any other encoding. Integers become BigInt, floats numbers and maps Map. */
 class Reader {
   constructor(field, data) {
     this.field = field;
@@ -682,7 +682,7 @@ class Reader {
   }
 
   stop() {
-    return refuse(this.field, "Its bytes are not those that a node records: they were changed.");
+    return fail(this.field, "A transaction or block header in the proof is not canonically encoded, so it was modified.");
   }
 
   begin(length) {
@@ -699,7 +699,7 @@ class Reader {
     return this.at <= this.data.length ? this.data.subarray(start, this.at) : this.stop();
   }
 
-  /** A number of so many bytes that would not fit into fewer: from `least` on. */
+  /** Read an unsigned integer of `bytes` bytes. A value below `least` has a shorter encoding and is rejected. */
   whole(bytes, least) {
     const value = BigInt(`0x${toHex(this.take(bytes))}`);
     return value >= least ? value : this.stop();
@@ -710,7 +710,7 @@ class Reader {
     return value < most ? value : this.stop();
   }
 
-  /** The next value. At depth 0 are the fields of a record, which may be bytes; a payload begins at depth 1. */
+  /** Read the next value. Binary values are allowed only at depth 0 (record fields). A payload starts at depth 1. */
   value(depth) {
     const mark = this.take(1)[0];
     if (mark < 0x80) return BigInt(mark);
@@ -762,15 +762,15 @@ class Reader {
   }
 
   array(length, depth) {
-    if (depth > MOST_DEPTH) this.stop();
+    if (depth > MAX_DEPTH) this.stop();
     const items = [];
     for (let left = Number(length); left > 0; left -= 1) items.push(this.value(depth + 1));
     return items;
   }
 
-  /** Its keys are text, in ascending order of their bytes, each once. */
+  /** Read a map. Its keys must be unique strings in ascending byte order. */
   map(length, depth) {
-    if (depth > MOST_DEPTH) this.stop();
+    if (depth > MAX_DEPTH) this.stop();
     const items = new Map();
     let before = null;
     for (let left = Number(length); left > 0; left -= 1) {
@@ -789,14 +789,14 @@ function isBelow(one, other) {
   return at < 0 ? one.length < other.length : one[at] < other[at];
 }
 
-/** A payload as objects and numbers; only what JavaScript would round stays a BigInt. */
+/** Convert a payload to plain objects and numbers. Only unsafe integers remain BigInt. */
 function toPlain(value) {
   if (value instanceof Map) return Object.fromEntries(Array.from(value, ([name, one]) => [name, toPlain(one)]));
   if (Array.isArray(value)) return value.map(toPlain);
   return typeof value === "bigint" && Number.isSafeInteger(Number(value)) ? Number(value) : value;
 }
 
-/** A payload as JSON in which each number has all its digits, and 1.0 is not 1. */
+/** Serialize a payload as JSON without rounding, keeping 1.0 distinct from 1. */
 function toJson(value) {
   if (value instanceof Map) return `{${Array.from(value, ([name, one]) => `${JSON.stringify(name)}:${toJson(one)}`).join()}}`;
   if (Array.isArray(value)) return `[${value.map(toJson).join()}]`;
@@ -807,7 +807,7 @@ function toJson(value) {
   return typeof value === "bigint" ? String(value) : JSON.stringify(value);
 }
 
-/** The fields of a payload as names and texts, for people. */
+/** Return the fields of a payload as `[name, text]` pairs for display. */
 function toFields(payload) {
   const show = (value) => (typeof value === "string" ? value : toJson(value));
   return payload instanceof Map ? Array.from(payload, ([name, value]) => [name, show(value)]) : [["payload", show(payload)]];

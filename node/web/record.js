@@ -1,10 +1,10 @@
-// A form that records one transaction. Its id is there before it is sent, and stays until there is a
-// receipt: sent again, after whatever happened, it is recorded once.
+// The form that records a transaction. The id is generated up front and reused until a receipt
+// arrives, so resubmitting after any failure cannot record a duplicate.
 
 import { html, useState } from "./vendor/preact.js";
-import { ask, readJson, writeJson } from "./calls.js";
-import { BlockLink, Code, Facts, Mark, Moment, Title, TransactionLink, Trouble, UserLink, useWork } from "./parts.js";
-import { number } from "./words.js";
+import { fetchJson, readJson, writeJson } from "./api.js";
+import { BlockLink, Code, Facts, StatusIcon, Timestamp, Title, TransactionLink, ErrorNote, UserLink, useAction } from "./components.js";
+import { number } from "./format.js";
 
 const DRAFT = "bitnexus-draft";
 const TIMEOUT_MS = 20_000;
@@ -19,10 +19,10 @@ export function RecordView({ access }) {
     sessionStorage.setItem(DRAFT, JSON.stringify(next));
     setDraft(next);
   };
-  const [send, isBusy, problem] = useWork(async () => {
+  const [send, isBusy, problem] = useAction(async () => {
     const transaction = { id: draft.id, user_id: draft.user.trim(), kind: draft.kind.trim(), payload: payloadOf(draft) };
     const body = writeJson(transaction, 0);
-    setReceipt(await ask("api/v1/ledger/transactions", { body, timeoutMs: TIMEOUT_MS }));
+    setReceipt(await fetchJson("api/v1/ledger/transactions", { body, timeoutMs: TIMEOUT_MS }));
     sessionStorage.removeItem(DRAFT);
   });
   const begin = () => {
@@ -33,7 +33,7 @@ export function RecordView({ access }) {
     event.preventDefault();
     send();
   };
-  if (!access.may.includes("record")) return html`<${Title}>Record<//><p>Your token does not let you record.</p>`;
+  if (!access.may.includes("record")) return html`<${Title}>Record<//><p>Your token does not have the right to record transactions.</p>`;
   if (receipt) return html`<${Receipt} receipt=${receipt} user=${draft.user.trim()} onNext=${begin} />`;
 
   const field = (name, title, more = {}) => html`
@@ -41,55 +41,54 @@ export function RecordView({ access }) {
       onInput=${(event) => change({ [name]: event.target.value })} /></label>`;
   return html`
     <${Title}>Record a transaction<//>
-    <p class="lead">What is recorded stays: nothing in the ledger is changed or deleted. A mistake is corrected by another transaction.</p>
+    <p class="lead">Recorded transactions cannot be changed or deleted. To correct a mistake, record another transaction.</p>
     <div class="side-by-side"><form class="card record" onSubmit=${submit}>
       ${field("user", "User", { required: true, placeholder: "account-0282" })}
       ${field("kind", "Kind", { required: true, placeholder: "deposit", list: "kinds" })}
       <datalist id="kinds"><option value="deposit" /><option value="payment" /><option value="withdrawal" /><option value="reversal" /></datalist>
       ${draft.isJson ? html`
-        <label class="wide">Payload, as JSON<textarea rows="8" class="code" spellcheck="false" value=${draft.json}
+        <label class="wide">Payload (JSON)<textarea rows="8" class="code" spellcheck="false" value=${draft.json}
           onInput=${(event) => change({ json: event.target.value })}></textarea></label>` : html`
         ${field("amount", "Amount", { inputmode: "decimal", placeholder: "76.65" })}
         ${field("currency", "Currency", { maxlength: 3, placeholder: "CHF" })}
         ${field("memo", "Memo", { class: "wide" })}
         ${field("reference", "Reference", { class: "wide" })}`}
-      <label class="tick wide"><input type="checkbox" checked=${draft.isJson} onChange=${(event) => change({ isJson: event.target.checked })} /> Write the payload as JSON</label>
-      ${problem && html`<div class="wide"><${Trouble} problem=${problem} />
-        ${isUnsure(problem) && html`<p>It may be recorded all the same. Send it again as it is: that is safe.</p>`}</div>`}
+      <label class="tick wide"><input type="checkbox" checked=${draft.isJson} onChange=${(event) => change({ isJson: event.target.checked })} /> Enter the payload as JSON</label>
+      ${problem && html`<div class="wide"><${ErrorNote} problem=${problem} />
+        ${isOutcomeUnknown(problem) && html`<p>The transaction may have been recorded. It is safe to send it again unchanged.</p>`}</div>`}
       <button class="main" disabled=${isBusy}>${isBusy ? "Recording…" : problem ? "Send again" : "Record"}</button>
     </form>
-    <section class="card" aria-labelledby="id-title"><h2 id="id-title">Its id</h2>
+    <section class="card" aria-labelledby="id-title"><h2 id="id-title">Transaction id</h2>
       <p><${Code} text=${draft.id} what="the id" isWhole /></p>
-      <p>Under one id a transaction is recorded once, however often you send it. This tab keeps the id until there is a receipt.</p>
+      <p>A transaction with this id is recorded only once, even if you send it several times. This tab reuses the id until it receives a receipt.</p>
     </section></div>`;
 }
 
 const Receipt = ({ receipt, user, onNext }) => html`
-  <section class="verdict good"><${Mark} look="good" /><div><${Title}>Recorded<//>
-    <p>A majority of the nodes has it on disk.</p></div></section>
+  <section class="verdict good"><${StatusIcon} tone="good" /><div><${Title}>Recorded<//>
+    <p>The transaction is stored on a majority of the nodes.</p></div></section>
   <section class="card"><h2>Receipt</h2><${Facts} rows=${[
     ["User", html`<${UserLink} user=${user} />`],
-    ["Recorded", html`<${Moment} at=${receipt.timestamp} />`],
-    ["Block", html`<${BlockLink} index=${receipt.index} />, place ${number(receipt.position + 1)}`],
+    ["Recorded", html`<${Timestamp} at=${receipt.timestamp} />`],
+    ["Block", html`<${BlockLink} index=${receipt.index} />, transaction ${number(receipt.position + 1)}`],
     ["Id", html`<${Code} text=${receipt.id} what="the id" isWhole />`],
-    ["Hash of the block", html`<${Code} text=${receipt.block_hash} what="the hash" isWhole />`],
+    ["Block hash", html`<${Code} text=${receipt.block_hash} what="the block hash" isWhole />`],
   ]} />
-  <p class="take-away"><${TransactionLink} id=${receipt.id}>Open it, and check its proof<//></p></section>
+  <p class="take-away"><${TransactionLink} id=${receipt.id}>View details and proof<//></p></section>
   <button type="button" class="main" onClick=${onNext}>Record another</button>`;
 
-/** Whether the outcome is open: no answer, or one that says so. */
-const isUnsure = (problem) => problem.status === 0 || problem.status >= 500;
+const isOutcomeUnknown = (problem) => problem.status === 0 || problem.status >= 500;
 
 function payloadOf(draft) {
   if (draft.isJson) {
     try {
       return readJson(draft.json);
     } catch (error) {
-      throw new Error(`The payload is no JSON: ${error.message}`);
+      throw new Error(`The payload is not valid JSON: ${error.message}`);
     }
   }
   const { amount, currency, memo, reference } = draft;
-  if (amount.trim() && !DECIMAL.test(amount.trim())) throw new Error("Write the amount with digits and a point, as 1234.50");
+  if (amount.trim() && !DECIMAL.test(amount.trim())) throw new Error("Enter the amount as a decimal number, such as 1234.50");
   const given = { amount: amount.trim(), currency: currency.trim().toUpperCase(), memo, reference };
   return Object.fromEntries(Object.entries(given).filter(([, value]) => value !== ""));
 }
@@ -100,7 +99,7 @@ function readDraft() {
   return kept;
 }
 
-/** A UUIDv7: its time keeps the ledger's index local. */
+/** Generate a UUIDv7. Time-ordered ids improve locality in the node's index. */
 function newId() {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   const time = Date.now().toString(16).padStart(12, "0");

@@ -1,17 +1,17 @@
-// The one search box: what is typed may be a user, a transaction's id, a block's number or hash.
+// The search box. It accepts a user, a transaction id, a block number or a block hash.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
-import { addressOf, go } from "./address.js";
-import { ask } from "./calls.js";
+import { addressOf, go } from "./router.js";
+import { fetchJson } from "./api.js";
 
 const ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const HASH = /^[0-9a-f]{64}$/i;
 const INDEX = /^\d{1,18}$/;
-const MOST_USERS = 8;
+const MAX_USERS = 8;
 const PAUSE_MS = 150;
 
-/** What a text may mean, the likeliest first, as `{kind, text, address}`. */
-function meanings(text, users) {
+/** Return the search suggestions as `{kind, text, address}`, most likely first. */
+function suggestions(text, users) {
   const found = [];
   if (INDEX.test(text)) found.push({ kind: "Block", text, address: addressOf("block", Number(text)) });
   if (HASH.test(text)) found.push({ kind: "Block", text, address: addressOf("block", text.toLowerCase()) });
@@ -28,19 +28,19 @@ export function Search() {
   const [isOpen, setOpen] = useState(false);
   const form = useRef(null);
   const wanted = text.trim();
-  const options = wanted ? meanings(wanted, users) : [];
+  const options = wanted ? suggestions(wanted, users) : [];
   const isShown = isOpen && options.length > 0;
 
   useEffect(() => {
     setUsers([]);
     if (!wanted) return undefined;
-    let isWanted = true;
+    let isCurrent = true;
     const due = setTimeout(async () => {
       const found = await findUsers(wanted);
-      if (isWanted) setUsers(found);
+      if (isCurrent) setUsers(found);
     }, PAUSE_MS);
     return () => {
-      isWanted = false;
+      isCurrent = false;
       clearTimeout(due);
     };
   }, [wanted]);
@@ -75,20 +75,20 @@ export function Search() {
     <form class="search" role="search" ref=${form} onSubmit=${submit} onFocusOut=${leave}>
       <svg viewBox="0 0 16 16" aria-hidden="true"><circle cx="7" cy="7" r="4.5" /><path d="M10.5 10.5L14 14" /></svg>
       <input type="text" role="combobox" aria-label="Search" placeholder="User, transaction id, block number or hash"
-        aria-expanded=${isShown} aria-controls="meanings" aria-autocomplete="list" autocomplete="off" spellcheck="false"
-        aria-activedescendant=${isShown ? `meaning-${active}` : null}
+        aria-expanded=${isShown} aria-controls="suggestions" aria-autocomplete="list" autocomplete="off" spellcheck="false"
+        aria-activedescendant=${isShown ? `suggestion-${active}` : null}
         value=${text} onInput=${type} onKeyDown=${press} />
-      <ul id="meanings" role="listbox" aria-label="What it may be" hidden=${!isShown}>${options.map((option, place) => html`
-        <li key=${option.address} id="meaning-${place}" role="option" aria-selected=${place === active}
+      <ul id="suggestions" role="listbox" aria-label="Suggestions" hidden=${!isShown}>${options.map((option, place) => html`
+        <li key=${option.address} id="suggestion-${place}" role="option" aria-selected=${place === active}
           onPointerDown=${(event) => event.preventDefault()} onClick=${() => choose(option)}>
           <small>${option.kind}</small><bdi>${option.text}</bdi></li>`)}</ul>
     </form>`;
 }
 
-/** The first users whose names begin so; none where the node cannot tell. */
+/** Return the first few user ids that start with `prefix`, or an empty list if the request fails. */
 async function findUsers(prefix) {
   try {
-    const page = await ask("api/v1/ledger/users", { query: { prefix, limit: MOST_USERS } });
+    const page = await fetchJson("api/v1/ledger/users", { query: { prefix, limit: MAX_USERS } });
     return page.users.map((user) => user.user_id);
   } catch {
     return [];

@@ -1,52 +1,73 @@
-// One transaction: a sentence, its fields, where it stands, and the proof that it does.
+// The transaction view: a summary, the payload, the position in the chain and the proof.
 
 import { html } from "./vendor/preact.js";
-import { ask, askText } from "./calls.js";
+import { fetchJson, fetchText } from "./api.js";
 import { Payload } from "./fields.js";
-import { askFresh } from "./history.js";
-import { Answer, BlockLink, Code, Facts, Moment, Title, UserLink, useAnswer } from "./parts.js";
+import { fetchFresh } from "./history.js";
+import { amountOf } from "./money.js";
+import { QueryResult, BlockLink, Code, Facts, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { ProofCheck } from "./proof_check.js";
-import { Sentence } from "./sentence.js";
 import { Freshness } from "./user.js";
-import { number } from "./words.js";
+import { day, label, number } from "./format.js";
 
-const WORDS = new Map([
-  ["pending", "It waits to be recorded. Look again in a moment."],
-  ["unknown", "Nothing is recorded under this id. It may still be on its way, or belong to a user whom you may not see."],
+const STATUS_MESSAGES = new Map([
+  ["pending", "This transaction is pending. Reload the page in a moment."],
+  ["unknown", "No transaction with this id was found. It may still be in flight, or belong to a user outside your token's scope."],
+]);
+const VERBS = new Map([
+  ["deposit", "deposited"], ["withdrawal", "withdrew"], ["payment", "paid"], ["transfer", "transferred"],
+  ["fee", "was charged"], ["refund", "was refunded"],
 ]);
 
-export function TransactionView({ subject: id, access, seen }) {
-  const found = useAnswer(`transaction ${id}`, () => find(id, access));
-  return html`<${Answer} of=${found}>${(answer) => html`
-    ${answer.transaction ? html`<${Recorded} ...${answer} seen=${seen} />` : html`
-      <${Title} kind="Transaction"><${Code} text=${id} what="the id" isWhole /><//><p>${WORDS.get(answer.status)}</p>`}
-    <${Freshness} answer=${answer} />`}<//>`;
+export function TransactionView({ subject: id, access, clusterState }) {
+  const found = useQuery(`transaction ${id}`, () => find(id, access));
+  return html`<${QueryResult} of=${found}>${(data) => html`
+    ${data.transaction ? html`<${Recorded} ...${data} clusterState=${clusterState} />` : html`
+      <${Title} kind="Transaction"><${Code} text=${id} what="the id" isWhole /><//><p>${STATUS_MESSAGES.get(data.status)}</p>`}
+    <${Freshness} data=${data} />`}<//>`;
 }
 
-const Recorded = ({ transaction, receipt, seen }) => html`
-  <${Title} kind="Transaction"><${Sentence} transaction=${transaction} at=${receipt.timestamp} /><//>
-  <div class="side-by-side"><section class="card"><h2>What was recorded</h2><${Payload} payload=${transaction.payload} /></section>
-  <section class="card"><h2>Where it stands</h2>
+const Recorded = ({ transaction, receipt, clusterState }) => html`
+  <${Title} kind="Transaction"><${Summary} transaction=${transaction} at=${receipt.timestamp} /><//>
+  <div class="side-by-side"><section class="card"><h2>Payload</h2><${Payload} payload=${transaction.payload} /></section>
+  <section class="card"><h2>Details</h2>
     <${Facts} rows=${[
       ["User", html`<${UserLink} user=${transaction.user_id} />`],
       ["Kind", html`<bdi>${transaction.kind}</bdi>`],
-      ["Recorded", html`<${Moment} at=${receipt.timestamp} />`],
-      ["Block", html`<${BlockLink} index=${receipt.index} />, place ${number(receipt.position + 1)}`],
+      ["Recorded", html`<${Timestamp} at=${receipt.timestamp} />`],
+      ["Block", html`<${BlockLink} index=${receipt.index} />, transaction ${number(receipt.position + 1)}`],
       ["Id", html`<${Code} text=${transaction.id} what="the id" isWhole />`],
     ]} />
   </section></div>
-  <${ProofCheck} transaction=${transaction} cluster=${seen.cluster} />`;
+  <${ProofCheck} transaction=${transaction} cluster=${clusterState.cluster} />`;
 
-async function find(id, access) {
-  const { status, receipt, isOld, read_index } = await askFresh(`api/v1/ledger/receipts/${encodeURIComponent(id)}`);
-  if (!receipt) return { status, isOld, read_index };
-  if (access.users.length > 0) return { transaction: await fromProof(id), receipt, isOld, read_index };
-  const block = await ask(`api/v1/ledger/blocks/${receipt.index}`);
-  return { transaction: block.transactions[receipt.position], receipt, isOld, read_index };
+/** A one-sentence summary for common kinds of transaction. The ledger itself does not interpret kinds. */
+function Summary({ transaction: { user_id: user, kind, payload }, at }) {
+  const money = amountOf(payload);
+  const plain = html`<bdi>${kind}</bdi> for <${UserLink} user=${user} />`;
+  if (money === null) return plain;
+  const sum = html`<b class="sum">${money.currency} ${money.amount}</b>`;
+  const date = html`on <${Timestamp} at=${at} show=${day} />`;
+  if (kind === "reversal" && typeof payload.reverses === "string") {
+    return html`Reversal of <${TransactionLink} id=${payload.reverses}>an earlier transaction<//>: ${sum} for <${UserLink} user=${user} /> ${date}`;
+  }
+  if (!VERBS.has(kind)) return plain;
+  const to = kind === "transfer" && typeof payload.to === "string" && html` to <${UserLink} user=${payload.to} />`;
+  // "withdrew -50.00" would read as a deposit.
+  if (money.amount.startsWith("\u2212")) return html`${label(kind)} of ${sum} for <${UserLink} user=${user} />${to} ${date}`;
+  return html`<${UserLink} user=${user} /> ${VERBS.get(kind)} ${sum}${to} ${date}`;
 }
 
-/** Who is held to some users may see no block, but the proof of a transaction of theirs. */
+async function find(id, access) {
+  const { status, receipt, isStale, read_index } = await fetchFresh(`api/v1/ledger/receipts/${encodeURIComponent(id)}`);
+  if (!receipt) return { status, isStale, read_index };
+  if (access.users.length > 0) return { transaction: await fromProof(id), receipt, isStale, read_index };
+  const block = await fetchJson(`api/v1/ledger/blocks/${receipt.index}`);
+  return { transaction: block.transactions[receipt.position], receipt, isStale, read_index };
+}
+
+/** Extract a transaction from its proof. Tokens scoped to users can read proofs but not blocks. */
 async function fromProof(id) {
-  const [{ checkProof }, proof] = await Promise.all([import("./proof.js"), askText(`api/v1/ledger/proofs/${encodeURIComponent(id)}`)]);
+  const [{ checkProof }, proof] = await Promise.all([import("./proof.js"), fetchText(`api/v1/ledger/proofs/${encodeURIComponent(id)}`)]);
   return (await checkProof(proof, JSON.parse(proof).cluster_id)).transaction;
 }

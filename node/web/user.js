@@ -1,64 +1,64 @@
-// A user's transactions as a statement: totals, filters, pages of 50, and each payload on demand.
+// The user view: totals, filters and a paginated list of transactions with expandable payloads.
 
 import { html, useState } from "./vendor/preact.js";
-import { addressOf, go } from "./address.js";
-import { writeJson } from "./calls.js";
+import { addressOf, go } from "./router.js";
+import { writeJson } from "./api.js";
 import { Payload } from "./fields.js";
-import { askFresh, filterQuery, historyPath, readAll } from "./history.js";
+import { fetchFresh, filterQuery, historyPath, readAll } from "./history.js";
 import { amountOf, exactAmount, showAmount } from "./money.js";
-import { Answer, BlockLink, Code, Facts, Moment, PageLink, Title, TransactionLink, Trouble, saveFile, useAnswer, useWork } from "./parts.js";
-import { csvOf } from "./table_file.js";
-import { count, label, number, timeZone } from "./words.js";
+import { QueryResult, BlockLink, Code, Facts, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
+import { csvOf } from "./csv.js";
+import { count, label, number, timeZone } from "./format.js";
 
 const PAGE_ROWS = 50;
-const MOST_IN_FILE = 100_000;
+const MAX_CSV_ROWS = 100_000;
 const KINDS = ["deposit", "fee", "payment", "reversal", "transfer", "withdrawal"];
 
 export function UserView({ subject: user, filters }) {
   const { from, to, kind, after } = filters;
   const query = filterQuery(filters);
   const name = `user ${user} ${JSON.stringify(filters)}`;
-  const page = useAnswer(name, () => askFresh(historyPath(user), { ...query, after, limit: PAGE_ROWS }));
+  const page = useQuery(name, () => fetchFresh(historyPath(user), { ...query, after, limit: PAGE_ROWS }));
   const choose = (change) => go(addressOf("user", user, { from, to, kind, ...change }));
   return html`
     <${Title} kind="User"><bdi>${user}</bdi><//>
     <${Totals} user=${user} query=${query} />
     <${Filters} ...${{ from, to, kind }} onChoose=${choose} />
-    <${Answer} of=${page}>${(answer) => html`
-      <${Freshness} answer=${answer} />
-      ${answer.transactions.length === 0
-        ? html`<p class="empty">${from || to || kind ? "Nothing here fits these filters." : "This user has no transactions."}</p>`
-        : html`<${Statement} rows=${answer.transactions} />`}
+    <${QueryResult} of=${page}>${(data) => html`
+      <${Freshness} data=${data} />
+      ${data.transactions.length === 0
+        ? html`<p class="empty">${from || to || kind ? "No transactions match these filters." : "This user has no transactions."}</p>`
+        : html`<${Statement} rows=${data.transactions} />`}
       <nav class="pages" aria-label="Pages">
         <${PageLink} to=${after && addressOf("user", user, { from, to, kind })}>Newest<//>
-        <${PageLink} to=${answer.next && addressOf("user", user, { from, to, kind, after: answer.next })}>Older<//>
+        <${PageLink} to=${data.next && addressOf("user", user, { from, to, kind, after: data.next })}>Older<//>
       </nav>`}<//>
-    <${TakeAway} user=${user} filters=${{ from, to, kind }} />`;
+    <${ExportButtons} user=${user} filters=${{ from, to, kind }} />`;
 }
 
-/** Says that a leader has not confirmed what is shown, where that is so. */
-export const Freshness = ({ answer }) => answer.isOld && html`
-  <p class="note warn">No leader has confirmed this. It is as of block ${number(answer.read_index)}, and may be old.</p>`;
+/** A warning that is shown if the data came from a local read, which may be stale. */
+export const Freshness = ({ data }) => data.isStale && html`
+  <p class="note warn">The node could not reach a leader. This data is as of block ${number(data.read_index)} and may be out of date.</p>`;
 
 export function Totals({ user, query }) {
   const path = `api/v1/ledger/totals/${encodeURIComponent(user)}`;
-  const { answer, problem } = useAnswer(`totals ${user} ${JSON.stringify(query)}`, () => askFresh(path, query));
+  const { data, problem } = useQuery(`totals ${user} ${JSON.stringify(query)}`, () => fetchFresh(path, query));
   const overLimit = problem?.faults?.find((fault) => fault.path === "query.limit");
   if (overLimit) {
     // The first sentence names the limit. The second is advice for API clients.
     const [limit] = overLimit.detail.split(". ");
     return html`<p class="soft">No totals. ${limit}. Choose a shorter period, or run <code>bitnexus totals</code>.</p>`;
   }
-  if (problem?.status === 400) return html`<p class="soft">No totals: ${problem.message}.</p>`;
-  if (!answer || (answer.totals.length === 0 && answer.without_amount === 0)) return null;
-  const leftOut = count(answer.without_amount, "transaction");
-  if (answer.totals.length === 0) return html`<p class="soft">No totals: ${leftOut} without an exact amount.</p>`;
+  if (problem?.status === 400) return html`<p class="soft">No totals: ${asSentence(problem.message)}</p>`;
+  if (!data || (data.totals.length === 0 && data.without_amount === 0)) return null;
+  const leftOut = count(data.without_amount, "transaction");
+  if (data.totals.length === 0) return html`<p class="soft">No totals: ${leftOut} without an exact amount.</p>`;
   return html`
-    <section class="cards" aria-label="Totals">${answer.totals.map((total) => html`
+    <section class="cards" aria-label="Totals">${data.totals.map((total) => html`
       <div class="card total" key=${`${total.kind} ${total.currency}`}>
         <b>${total.currency && html`<small>${total.currency}</small> `}${showAmount(total.amount, total.currency ?? "")}</b>
         <span><bdi>${label(total.kind)}</bdi> · ${count(total.transactions, "transaction")}</span></div>`)}
-      ${answer.without_amount > 0 && html`<div class="card total left-out"><b>${leftOut} left out</b>
+      ${data.without_amount > 0 && html`<div class="card total left-out"><b>${leftOut} left out</b>
         <span>The amount is missing, or is not decimal text or an integer</span></div>`}</section>`;
 }
 
@@ -71,7 +71,7 @@ function Filters({ from, to, kind, onChoose }) {
       <label>Kind <input type="text" list="kinds" value=${kind ?? ""} placeholder="all" autocomplete="off" onChange=${field("kind")} /></label>
       <datalist id="kinds">${KINDS.map((one) => html`<option value=${one} />`)}</datalist>
       ${(from || to || kind) && html`<button type="button" onClick=${() => onChoose({ from: "", to: "", kind: "" })}>Show all</button>`}
-      <span class="soft zone">Times of ${timeZone()}</span>
+      <span class="soft zone">Time zone: ${timeZone()}</span>
     </form>`;
 }
 
@@ -87,11 +87,11 @@ function StatementRow({ row }) {
   return html`
     <tbody class=${isOpen ? "open" : ""}>
       <tr><td class="when"><button type="button" class="opener" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)}>
-          <svg viewBox="0 0 16 16" aria-hidden="true"><path d="M6 4l4 4-4 4" /></svg><${Moment} at=${row.timestamp} /></button></td>
+          <svg viewBox="0 0 16 16" aria-hidden="true"><path d="M6 4l4 4-4 4" /></svg><${Timestamp} at=${row.timestamp} /></button></td>
         <${StatementCells} row=${row} /></tr>
       ${isOpen && html`<tr class="details"><td colspan="5">
         <${Facts} rows=${[
-          ["Transaction", html`<${TransactionLink} id=${row.id}>Open, and check its proof<//>`],
+          ["Transaction", html`<${TransactionLink} id=${row.id}>View details and proof<//>`],
           ["Id", html`<${Code} text=${row.id} what="the id" isWhole />`],
           ["Block", html`<${BlockLink} index=${row.index} />`],
         ]} />
@@ -99,7 +99,7 @@ function StatementRow({ row }) {
     </tbody>`;
 }
 
-/** Kind, amount, memo and reference of a transaction, as cells. */
+/** The table cells for a transaction's kind, amount, memo and reference. */
 export function StatementCells({ row }) {
   const money = amountOf(row.payload);
   return html`
@@ -116,18 +116,18 @@ function textOf(payload, name) {
   return typeof value === "object" ? writeJson(value, 0) : String(value);
 }
 
-/** The statement to print, and as a file for a spreadsheet. */
-function TakeAway({ user, filters }) {
+/** The buttons that print the statement or download it as CSV. */
+function ExportButtons({ user, filters }) {
   const [read, setRead] = useState(0);
-  const [save, isBusy, problem] = useWork(async () => {
-    const { rows, isWhole } = await readAll(user, filterQuery(filters), MOST_IN_FILE, setRead);
+  const [save, isBusy, problem] = useAction(async () => {
+    const { rows, isWhole } = await readAll(user, filterQuery(filters), MAX_CSV_ROWS, setRead);
     saveFile(`statement-${user.replace(/[^\p{L}\p{N}._-]+/gu, "-")}.csv`, csvOf(rows), "text/csv;charset=utf-8");
-    if (!isWhole) throw new Error(`The file has the newest ${number(rows.length)} rows. Choose dates for the rest`);
+    if (!isWhole) throw new Error(`The file contains only the newest ${number(rows.length)} transactions. Choose a date range to export older ones`);
   });
   return html`
     <p class="take-away">
       <a class="button" href=${addressOf("statement", user, filters)}>Print</a>
-      <button type="button" disabled=${isBusy} onClick=${save}>${isBusy ? `${number(read)} rows…` : "Save as CSV"}</button>
+      <button type="button" disabled=${isBusy} onClick=${save}>${isBusy ? `${number(read)} rows…` : "Download CSV"}</button>
     </p>
-    ${problem && html`<${Trouble} problem=${problem} />`}`;
+    ${problem && html`<${ErrorNote} problem=${problem} />`}`;
 }

@@ -33,7 +33,7 @@ def test_the_first_transactions_do_not_move_the_blocks(page, cluster):
     told = answer.value.json()
     page.route("**/api/v1/cluster*", lambda route: route.fulfill(json=told))
     places = []
-    for rates, text in (([], "none in the last"), ([0, 0], "none in the last"), ([7], "at most 7")):
+    for rates, text in (([], "none in the last"), ([0, 0], "none in the last"), ([7], "peak 7")):
         told["transactions_per_second"] = rates
         page.reload()
         expect(page.locator(".rates")).to_contain_text(text)
@@ -51,12 +51,14 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
     expect(verdict).to_have_text("All 3 nodes in step")
     with cluster.nemesis.kill("node2"):
         expect(verdict).to_contain_text("node2 silent")
-        expect(page.get_by_role("article").filter(has_text="node2")).to_contain_text("silent for")
+        expect(page.get_by_role("article").filter(has_text="node2")).to_contain_text(
+            "unreachable for"
+        )
         with cluster.nemesis.kill("node3"):
             expect(verdict).to_contain_text("No majority: nothing can be recorded")
             page.goto(cluster.url("node1") + "/#user/kept")
             expect(page.get_by_text("still here")).to_be_visible()
-            note = page.get_by_role("complementary", name="This may be old")
+            note = page.get_by_role("complementary", name="Data may be out of date")
             expect(note).to_contain_text("as of block")
             expect(note.get_by_role("link", name="node2")).to_have_attribute(
                 "href", re.compile(r"/#user/kept$")
@@ -69,6 +71,6 @@ def test_a_silent_node_is_not_called_healthy(page, cluster):
     page.goto(cluster.url("node3"))
     expect(page.locator(".blocks tbody tr").first).to_be_visible()
     with cluster.nemesis.kill("node3"):
-        expect(page.get_by_role("heading", level=1)).to_contain_text("node3 does not answer")
+        expect(page.get_by_role("heading", level=1)).to_contain_text("node3 is unreachable")
         expect(page.locator(".node.good")).to_have_count(0)
-    expect(page.get_by_role("heading", level=1)).not_to_contain_text("does not answer")
+    expect(page.get_by_role("heading", level=1)).not_to_contain_text("node3 is unreachable")

@@ -21,8 +21,8 @@ def test_a_proof_is_held_against_what_the_page_shows(page, cluster):
         receipt = ledger.record_transaction(user_id="audit", kind="deposit", payload=payload)
     address = f"{cluster.url('node1')}/#transaction/{receipt.id}"
     page.goto(address)
-    page.get_by_role("button", name="Take what this node says").click()
-    page.get_by_role("button", name="Check proof").click()
+    page.get_by_role("button", name="Use the id reported by this node").click()
+    page.get_by_role("button", name="Verify proof").click()
     expect(page.get_by_text(HOLDS)).to_be_visible()
 
     def lie(route):
@@ -33,26 +33,26 @@ def test_a_proof_is_held_against_what_the_page_shows(page, cluster):
     page.route(f"**/api/v1/ledger/blocks/{receipt.index}", lie)
     page.reload()
     expect(page.get_by_role("heading", level=1)).to_contain_text("CHF 900.00")
-    expect(page.get_by_text("This browser has kept it since")).to_be_visible()
-    page.get_by_role("button", name="Check proof").click()
-    expect(page.get_by_text("The proof does not hold")).to_be_visible()
+    expect(page.get_by_text("Saved in this browser on")).to_be_visible()
+    page.get_by_role("button", name="Verify proof").click()
+    expect(page.get_by_text("The proof is invalid")).to_be_visible()
     expect(page.get_by_text(HOLDS)).to_have_count(0)
 
 
 def test_a_kept_head_shows_that_the_chain_has_only_grown(page, cluster, tmp_path):
     page.goto(f"{cluster.url('node1')}/#chain")
     with page.expect_download() as download:
-        page.get_by_role("button", name="Save the head of today").click()
+        page.get_by_role("button", name="Download signed head").click()
     kept = tmp_path / "head.txt"
     download.value.save_as(kept)
     with Ledger(cluster.urls) as ledger:
         ledger.record_transaction(user_id="audit", kind="order", payload=1)
-    page.get_by_label("Check a head that you have kept").set_input_files(kept)
-    expect(page.get_by_text("The chain has only grown since then")).to_be_visible()
+    page.get_by_label("Verify a saved head").set_input_files(kept)
+    expect(page.get_by_text("no block in the saved head has changed")).to_be_visible()
     origin, size, _root, *rest = kept.read_text().split("\n")
     kept.write_text("\n".join([origin, size, "A" * 43 + "=", *rest]))
-    page.get_by_label("Check a head that you have kept").set_input_files(kept)
-    expect(page.get_by_text("This head does not lead to the chain of today")).to_be_visible()
+    page.get_by_label("Verify a saved head").set_input_files(kept)
+    expect(page.get_by_text("The saved head does not match the current chain")).to_be_visible()
 
 
 def test_the_page_and_the_command_write_the_same_statement(page, cluster, tmp_path):
@@ -69,7 +69,7 @@ def test_the_page_and_the_command_write_the_same_statement(page, cluster, tmp_pa
     page.goto(f"{cluster.url('node1')}/#user/sheet")
     expect(page.get_by_role("cell", name="CHF \u22121,234.50")).to_be_visible()
     with page.expect_download() as download:
-        page.get_by_role("button", name="Save as CSV").click()
+        page.get_by_role("button", name="Download CSV").click()
     download.value.save_as(tmp_path / "sheet.csv")
     # A process of its own: the browser's driver has the event loop of this thread.
     command = (sys.executable, "-m", "bitnexus.cluster", "statement", "sheet")

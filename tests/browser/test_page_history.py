@@ -77,7 +77,7 @@ def test_a_block_of_2000_is_shown_in_pages(page, cluster):
     page.goto(cluster.url("node1") + f"/#block/{index}")
     expect(page.get_by_text(f"1 to {PAGE_ROWS} of {size:,}")).to_be_visible()
     assert PAGE_ROWS == len(memos(page))
-    page.get_by_role("link", name="More").click()
+    page.get_by_role("link", name="Next page").click()
     expect(page.get_by_text(f"{PAGE_ROWS + 1} to {2 * PAGE_ROWS} of")).to_be_visible()
     assert PAGE_ROWS == len(memos(page))
 

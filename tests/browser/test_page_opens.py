@@ -21,7 +21,7 @@ def test_the_page_finds_a_user_and_shows_markup_as_text(page, cluster):
     expect(page.get_by_role("heading", level=1)).to_contain_text("<i>ada</i>")
     expect(page.get_by_role("cell", name="<u>gift</u>")).to_be_visible()
     page.get_by_role("row", name=MARKUP).get_by_role("button").click()
-    page.get_by_role("link", name="Open, and check its proof").click()
+    page.get_by_role("link", name="View details and proof").click()
     expect(page.get_by_text(MARKUP, exact=True)).to_be_visible()
     assert 0 == page.locator("main :is(img, i, u)").count()
 
@@ -56,7 +56,7 @@ def test_a_form_records_and_gives_a_receipt(page, cluster):
 
     page.route("**/api/v1/ledger/transactions", lose)
     page.get_by_role("button", name="Record", exact=True).click()
-    expect(page.get_by_text("Send it again as it is: that is safe")).to_be_visible()
+    expect(page.get_by_text("It is safe to send it again unchanged")).to_be_visible()
     page.unroute("**/api/v1/ledger/transactions")
     page.get_by_role("button", name="Send again").click()
     expect(page.get_by_role("heading", name="Receipt")).to_be_visible()

@@ -48,19 +48,19 @@ def test_a_revoked_token_leads_back_to_the_sign_in_page(page, guard):
         lambda answer: challenges.append(answer.header_value("www-authenticate")),
     )
     page.goto(f"{url}/#chain")
-    token = page.get_by_label("Your token")
+    token = page.get_by_label("API token")
     token.fill("of-nobody")
     token.press("Enter")
-    expect(page.get_by_role("alert")).to_contain_text("does not know your token")
+    expect(page.get_by_role("alert")).to_contain_text("token is invalid")
     token.fill(TOKEN)
     token.press("Enter")
-    expect(page.get_by_text("you may: read, record")).to_be_visible()
+    expect(page.get_by_text("rights: read, record")).to_be_visible()
     expect(page.get_by_role("heading", name="Signed head")).to_be_visible()
     page.reload()
     expect(page.get_by_text(TOKEN)).to_be_visible()
 
     let_in("somebody-else")
-    expect(page.get_by_role("alert")).to_contain_text("no longer does")
+    expect(page.get_by_role("alert")).to_contain_text("has been revoked")
     expect(token).to_be_visible()
     assert "Bearer" in str(challenges)
     assert "Basic" not in str(challenges), "browsers open their own dialog at it"
@@ -72,9 +72,9 @@ def test_the_address_may_have_the_token_and_signing_out_forgets_it(page, guard):
     page.goto(url.replace("://", f"://any:{TOKEN}@"))
     expect(page.get_by_role("heading", name="Latest blocks")).to_be_visible()
     page.get_by_role("button", name="Sign out").click()
-    expect(page.get_by_label("Your token")).to_be_visible()
+    expect(page.get_by_label("API token")).to_be_visible()
     page.reload()
-    expect(page.get_by_label("Your token")).to_be_visible()
+    expect(page.get_by_label("API token")).to_be_visible()
 
 
 @pytest.mark.parametrize("is_back", [False, True])
@@ -83,7 +83,7 @@ def test_a_late_refusal_changes_nothing(page, guard, is_back):
     url, let_in = guard
     let_in(TOKEN)
     page.goto(f"{url}/#chain")
-    token = page.get_by_label("Your token")
+    token = page.get_by_label("API token")
     token.fill(TOKEN)
     token.press("Enter")
     expect(page.get_by_role("heading", name="Signed head")).to_be_visible()
@@ -92,20 +92,20 @@ def test_a_late_refusal_changes_nothing(page, guard, is_back):
     with page.expect_request("**/late"):
         page.evaluate("""async () => {
             const page = document.querySelector("script[type=module]").src;
-            const { ask } = await import(page.replace("/page.", "/calls."));
+            const { fetchJson: ask } = await import(page.replace("/page.", "/api."));
             window.ask = ask;
             window.late = ask("late").catch((problem) => problem.status);
         }""")
     let_in("somebody-else")
-    expect(page.get_by_role("alert")).to_contain_text("no longer does")
+    expect(page.get_by_role("alert")).to_contain_text("has been revoked")
     if is_back:
         token.fill("somebody-else")
         token.press("Enter")
-        expect(page.get_by_text("you may: read, record")).to_be_visible()
+        expect(page.get_by_text("rights: read, record")).to_be_visible()
     held[0].fulfill(status=401)
     assert 401 == page.evaluate("window.late")
     if not is_back:  # nor does one that begins now, without a token
         assert 401 == page.evaluate("window.ask('api/v1/access').catch((one) => one.status)")
     page.evaluate("new Promise(requestAnimationFrame)")
-    assert is_back != page.get_by_text("no longer does").is_visible()
-    assert is_back == page.get_by_text("you may: read, record").is_visible()
+    assert is_back != page.get_by_text("has been revoked").is_visible()
+    assert is_back == page.get_by_text("rights: read, record").is_visible()

@@ -64,7 +64,7 @@ def check(request, tmp_path):
 
 def said(result):
     """A result in the words of `Case.verdict`."""
-    if not result["holds"]:
+    if not result["ok"]:
         return {"field": result["steps"][-1]["field"]}
     return {
         "user": result["transaction"]["user_id"],
@@ -102,7 +102,7 @@ def test_a_chain_has_only_grown_since_a_head_was_kept(check):
 
     sizes = range(1, len(chain.blocks) + 1)
     grown = [[chain.head(size), latest(size), ledger_id] for size in sizes]
-    assert [True] * len(sizes) == [result["holds"] for result in check("checkHead", grown)]
+    assert [True] * len(sizes) == [result["ok"] for result in check("checkHead", grown)]
 
     longer = Chain(list(chain.blocks)).seal(encode(0))
     refused = {

@@ -26,7 +26,7 @@ def checker(page, tmp_path):
 
 def give(checker, proof, ledger_id=CHAIN.cluster_id):
     """Type the id and choose a file."""
-    checker.get_by_label("Ledger id").fill(ledger_id)
+    checker.get_by_label("Cluster id").fill(ledger_id)
     file = {"name": "proof.json", "mimeType": "application/json", "buffer": proof.encode()}
     checker.get_by_label("Choose a proof").set_input_files(file)
 
@@ -37,33 +37,33 @@ def heading(checker, text):
 
 def test_a_sound_proof_is_shown_with_each_step(checker):
     give(checker, PROOF)
-    expect(heading(checker, "The proof holds")).to_be_visible()
+    expect(heading(checker, "The proof is valid")).to_be_visible()
     for text in ("1250.00", "<b>Rent</b>", "1.0", str(2**63), "ada"):
         expect(checker.get_by_text(text, exact=True)).to_be_visible()
     expect(checker.get_by_role("listitem")).to_have_count(7)
-    expect(checker.get_by_role("img", name="Does not hold")).to_have_count(0)
+    expect(checker.get_by_role("img", name="Failed")).to_have_count(0)
 
 
 def test_a_changed_amount_is_found(checker):
     assert PROOF != CHANGED
     give(checker, CHANGED)
-    expect(heading(checker, "The proof does not hold")).to_be_visible()
+    expect(heading(checker, "The proof is invalid")).to_be_visible()
     last = checker.get_by_role("listitem").last
     expect(last).to_contain_text("The transaction is in that block, unchanged")
-    expect(last).to_contain_text("it was changed")
+    expect(last).to_contain_text("It was modified")
     expect(checker.get_by_text("9250.00")).to_have_count(0)
 
 
 def test_a_proof_of_another_ledger_is_refused(checker):
     give(checker, PROOF, ledger_id="00" * 32)
-    expect(heading(checker, "The proof does not hold")).to_be_visible()
+    expect(heading(checker, "The proof is invalid")).to_be_visible()
     expect(checker.get_by_role("listitem").last).to_contain_text(CHAIN.cluster_id)
-    checker.get_by_label("Ledger id").fill(f" {CHAIN.cluster_id.upper()}\n")
-    expect(heading(checker, "The proof holds")).to_be_visible()
+    checker.get_by_label("Cluster id").fill(f" {CHAIN.cluster_id.upper()}\n")
+    expect(heading(checker, "The proof is valid")).to_be_visible()
 
 
 def test_a_proof_may_be_dropped(checker):
-    checker.get_by_label("Ledger id").fill(CHAIN.cluster_id)
+    checker.get_by_label("Cluster id").fill(CHAIN.cluster_id)
     dropped = checker.evaluate_handle(
         """text => {
           const dropped = new DataTransfer();
@@ -73,15 +73,15 @@ def test_a_proof_may_be_dropped(checker):
         PROOF,
     )
     checker.dispatch_event("#drop", "drop", {"dataTransfer": dropped})
-    expect(heading(checker, "The proof holds")).to_be_visible()
+    expect(heading(checker, "The proof is valid")).to_be_visible()
 
 
 @pytest.mark.parametrize(
     ("proof", "ledger_id", "said"),
     [
-        (PROOF, "", "Now the ledger id"),
-        (PROOF, "x", "This is no ledger id"),
-        ("{", CHAIN.cluster_id, "The proof does not hold"),
+        (PROOF, "", "Enter the cluster id"),
+        (PROOF, "x", "Invalid cluster id"),
+        ("{", CHAIN.cluster_id, "The proof is invalid"),
         (CHAIN.head(), CHAIN.cluster_id, "This is a signed head, not a proof"),
     ],
 )
@@ -136,5 +136,5 @@ def test_checker_downloaded_from_a_node_verifies_its_proofs(page, cluster, tmp_p
     assert make_checker() == (tmp_path / "kept.html").read_bytes()
     page.goto((tmp_path / "kept.html").as_uri())
     give(page, proved.document.decode(), proved.cluster_id.hex())
-    expect(heading(page, "The proof holds")).to_be_visible()
+    expect(heading(page, "The proof is valid")).to_be_visible()
     expect(page.get_by_text("7.00", exact=True)).to_be_visible()

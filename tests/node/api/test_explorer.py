@@ -112,6 +112,6 @@ def test_the_page_works_at_an_address_with_a_token_in_it():
         for script in OWN_SCRIPTS
         for url in re.findall(r"\bfetch\((\w+)", script.read_text(encoding="utf-8"))
     ]
-    assert [("calls.js", "url")] == fetches
-    text = (WEB_FOLDER / "calls.js").read_text(encoding="utf-8")
+    assert [("api.js", "url")] == fetches
+    text = (WEB_FOLDER / "api.js").read_text(encoding="utf-8")
     assert "const url = new URL(path, location.origin + location.pathname);" in text

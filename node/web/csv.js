@@ -1,16 +1,16 @@
-// A history as CSV (RFC 4180), the same file as `bitnexus statement` writes: see node/cli/statement.py.
+// Writes a history as CSV (RFC 4180). The output must match that of node/cli/statement.py.
 
 import { exactAmount } from "./money.js";
-import { writeJson } from "./calls.js";
+import { writeJson } from "./api.js";
 
 const NAMES = ["time_utc", "kind", "amount", "currency", "details", "id", "block"];
-/** Where a cell begins with what is calculated, also in a spreadsheet that separates cells by `;` or by tabs. */
+/** Matches the start of a spreadsheet formula, including after `;` or a tab, which some spreadsheets treat as separators. */
 const FORMULA = /(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])/g;
 
-/** Return the file of some rows, which come with the newest first and are written with the oldest first. */
+/** Return the CSV text for `rows`. The input is newest first and the output is oldest first. */
 export function csvOf(rows) {
   const lines = [NAMES, ...rows.map(cellsOf).reverse()];
-  // The mark at the beginning tells Excel that this is UTF-8.
+  // Excel needs the byte order mark to detect UTF-8.
   return `\ufeff${lines.map((cells) => `${cells.map(quoted).join(",")}\r\n`).join("")}`;
 }
 

@@ -1,13 +1,13 @@
-// Calls to this node, and nobody else. The reader's token lives in this tab alone.
+// HTTP client for the node that served the page. The API token is stored for this tab only.
 //
-// Without a token the browser shows whatever it knows of Basic authentication. Each call says that
-// it comes from a script: a refusal then makes the browser ask nothing.
+// Without a token, the browser sends any Basic credentials it has cached. Every request sets
+// X-Requested-With, so that a 401 response does not open the browser's own login dialog.
 
 const TOKEN_KEY = "bitnexus-token";
 const TIMEOUT_MS = 10_000;
 const LONG_NUMBER = /\d{16}/;
 
-/** What a node refused, or that it did not answer (status 0). */
+/** An error response from the node. `status` is 0 if there was no response. */
 export class Problem extends Error {
   constructor(status, detail, faults = []) {
     super(detail);
@@ -17,22 +17,22 @@ export class Problem extends Error {
 }
 
 let token = sessionStorage.getItem(TOKEN_KEY) ?? tokenInAddress();
-let onRefused = () => {};
+let unauthorizedListener = () => {};
 
-/** Show a token from now on; an empty one signs out. */
-export function useToken(given) {
+/** Send this token with all later requests. An empty token signs the user out. */
+export function setToken(given) {
   token = given;
   sessionStorage.setItem(TOKEN_KEY, given);
 }
 
-/** Call `listener` when the node does not know who asks; it hears whether a token was shown. */
-export function whenRefused(listener) {
-  onRefused = listener;
+/** Call `listener` on a 401 response. Its argument is true if the request carried a token. */
+export function onUnauthorized(listener) {
+  unauthorizedListener = listener;
 }
 
-/** Ask the node and return what it answered as text; raises Problem. */
-export async function askText(path, { query = {}, body, timeoutMs = TIMEOUT_MS } = {}) {
-  // Whole: the page's own address may have a token in it, and no fetch goes to such a one.
+/** Send a request and return the response body as text. Throws Problem. */
+export async function fetchText(path, { query = {}, body, timeoutMs = TIMEOUT_MS } = {}) {
+  // Build an absolute URL, because the page URL may contain credentials, which fetch rejects.
   const url = new URL(path, location.origin + location.pathname);
   for (const [name, value] of Object.entries(query)) {
     if (value !== null && value !== undefined && value !== "") url.searchParams.set(name, value);
@@ -40,8 +40,8 @@ export async function askText(path, { query = {}, body, timeoutMs = TIMEOUT_MS }
   // URLSearchParams encodes a space as "+", which the node reads as a plus sign.
   url.search = url.search.replaceAll("+", "%20");
   const headers = { "X-Requested-With": "XMLHttpRequest" };
-  const shown = token;
-  if (shown) headers.Authorization = `Bearer ${shown}`;
+  const sentToken = token;
+  if (sentToken) headers.Authorization = `Bearer ${sentToken}`;
   if (body !== undefined) headers["Content-Type"] = "application/json";
   const signal = AbortSignal.timeout(timeoutMs);
   let response;
@@ -50,26 +50,26 @@ export async function askText(path, { query = {}, body, timeoutMs = TIMEOUT_MS }
     response = await fetch(url, { method: body === undefined ? "GET" : "POST", headers, body, signal });
     text = await response.text();
   } catch (error) {
-    const detail = error.name === "TimeoutError" ? "This node did not answer in time" : "This node does not answer";
+    const detail = error.name === "TimeoutError" ? "The request to this node timed out" : "This node is unreachable";
     throw new Problem(0, detail);
   }
   if (response.ok) return text;
-  // A refusal that comes late says nothing of the token that is shown by now.
-  if (response.status === 401 && shown === token) onRefused(shown !== "");
+  // Ignore a late 401 if the token has changed since the request was sent.
+  if (response.status === 401 && sentToken === token) unauthorizedListener(sentToken !== "");
   throw readProblem(response.status, text);
 }
 
-/** Ask the node and return its JSON; raises Problem. */
-export async function ask(path, options) {
-  return readJson(await askText(path, options));
+/** Send a request and return the parsed JSON response. Throws Problem. */
+export async function fetchJson(path, options) {
+  return readJson(await fetchText(path, options));
 }
 
-/** Read JSON; whole numbers that JavaScript would round become BigInt. */
+/** Parse JSON. Integers that a JavaScript number would round become BigInt. */
 export function readJson(text) {
   return LONG_NUMBER.test(text) ? JSON.parse(text, exactNumber) : JSON.parse(text);
 }
 
-/** Write JSON, with such numbers in all their digits. */
+/** Serialize JSON, writing BigInt values without loss of precision. */
 export function writeJson(value, indent = 2) {
   const exact = (_key, one) => (typeof one === "bigint" ? (JSON.rawJSON?.(String(one)) ?? String(one)) : one);
   return JSON.stringify(value, exact, indent);
@@ -85,7 +85,7 @@ function readProblem(status, text) {
     const problem = JSON.parse(text);
     return new Problem(status, problem.detail ?? problem.title, problem.errors ?? []);
   } catch {
-    return new Problem(status, `The answer was ${status}`); // of a proxy, perhaps
+    return new Problem(status, `The server responded with HTTP status ${status}`); // possibly a proxy
   }
 }
 

@@ -1,7 +1,6 @@
-// Addresses of views: what stands after # is a view, its subject, and its filters, as in
-// "#user/ada?kind=deposit". Links made of them last, and work at any node.
-//
-// Knows where the reader was on each visited address, so that Back leads to the same place.
+// Hash routing. The URL fragment holds a view, its subject and its filters, as in
+// "#user/ada?kind=deposit". These links are permanent and work on every node.
+// The scroll position of each history entry is saved, so that Back restores it.
 
 const OLD_NAMES = new Map([["receipt", "transaction"]]);
 const positions = new Map();
@@ -9,7 +8,7 @@ let visit = null;
 let isReturn = false;
 let visits = 0;
 
-/** Return the address of a view. Filters without a value are left out. */
+/** Return the URL fragment for a view. Empty filters are omitted. */
 export function addressOf(view, subject = null, filters = {}) {
   const path = subject === null ? view : `${view}/${encodeText(subject)}`;
   const given = Object.entries(filters).filter(([, value]) => value !== null && value !== "" && value !== undefined);
@@ -17,7 +16,7 @@ export function addressOf(view, subject = null, filters = {}) {
   return `#${path}${query && `?${query}`}`;
 }
 
-/** Read an address; one that makes no sense is the overview's. */
+/** Parse a URL fragment into `{view, subject, filters}`. An empty fragment selects the overview. */
 export function readAddress(hash = location.hash) {
   const [path, query = ""] = hash.slice(1).split(/\?(.*)/s);
   const [name, ...rest] = path.split("/");
@@ -30,18 +29,18 @@ export function readAddress(hash = location.hash) {
   }
 }
 
-/** Go to an address; the page shows it as if a link had been followed. */
+/** Navigate to a URL fragment as if the user had followed a link. */
 export function go(address) {
   location.hash = address;
 }
 
-/** Whether the reader came to this address by Back or Forward. */
+/** True if the user reached the current view with Back or Forward. */
 export const isBack = () => isReturn;
 
-/** Whether the reader has just opened the page. */
+/** True if the user has not navigated since the page was loaded. */
 export const isFirstVisit = () => visits <= 1;
 
-/** Call `show` now, and whenever the address changes. */
+/** Call `show` now and whenever the URL fragment changes. */
 export function followAddress(show) {
   history.scrollRestoration = "manual";
   const arrive = () => {
@@ -56,12 +55,12 @@ export function followAddress(show) {
   arrive();
 }
 
-/** Scroll to where the reader was at this address, or to the top. */
-export function restorePlace() {
+/** Restore the scroll position after Back or Forward. Otherwise scroll to the top. */
+export function restoreScroll() {
   scrollTo(0, isReturn ? positions.get(visit) : 0);
 }
 
 function encodeText(text) {
-  // A half of a character, as a broken copy may have it, cannot be encoded.
+  // encodeURIComponent throws on an unpaired surrogate, which truncated pasted text can contain.
   return encodeURIComponent(String(text).replace(/\p{Surrogate}/gu, "\ufffd"));
 }

@@ -1,4 +1,4 @@
-// Numbers, sizes, times and names as people read them. Everything returns plain text.
+// Formats numbers, sizes, times and labels as plain text.
 
 const NUMBER = new Intl.NumberFormat("en");
 const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "long", year: "numeric" });
@@ -15,17 +15,17 @@ export const clock = (text) => CLOCK.format(new Date(text));
 export const utc = (text) => `${text.replace("T", " ").replace("Z", "")} UTC`;
 export const timeZone = () => Intl.DateTimeFormat().resolvedOptions().timeZone;
 
-/** "1 block", "2 blocks". */
+/** Format a count with its noun: "1 block", "2 blocks". */
 export const count = (value, one, many = `${one}s`) => `${number(value)} ${Number(value) === 1 ? one : many}`;
 
-/** "312 GB": three digits at most. */
+/** Format a byte count with at most three digits: "312 GB". */
 export function size(bytes) {
   const power = bytes < 1000 ? 0 : Math.min(UNITS.length - 1, Math.floor(Math.log10(bytes) / 3));
   const value = bytes / 1000 ** power;
   return `${power === 0 || value >= 100 ? Math.round(value) : value.toFixed(1)} ${UNITS[power]}`;
 }
 
-/** "40 s", "12 min", "5 h", "3 days". */
+/** Format a duration: "40 s", "12 min", "5 h", "3 days". */
 export function duration(seconds) {
   if (seconds < 120) return `${Math.max(0, Math.round(seconds))} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
@@ -33,13 +33,13 @@ export function duration(seconds) {
   return `${Math.round(seconds / 86_400)} days`;
 }
 
-/** A name of a field as a label: "due_date" is "Due date". */
+/** Convert a field name to a label: "due_date" becomes "Due date". */
 export function label(name) {
   const text = name.replace(/[_\s]+/g, " ").trim();
   return text ? text[0].toUpperCase() + text.slice(1) : name;
 }
 
-/** Digits in groups of three, exactly as many as there are: "1234567.50" is "1,234,567.50". */
+/** Add thousands separators without rounding: "1234567.50" becomes "1,234,567.50". */
 export function groupDigits(text) {
   const [whole, fraction] = text.split(".");
   const grouped = whole.replace(/\B(?=(\d{3})+$)/g, ",");

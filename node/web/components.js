@@ -1,0 +1,178 @@
+// Components and hooks shared by several views.
+
+import { html, useEffect, useState } from "./vendor/preact.js";
+import { addressOf, isBack, isFirstVisit } from "./router.js";
+import { label, moment, number, utc } from "./format.js";
+
+const CACHE_SIZE = 5;
+const SHORT_HASH = 12;
+const COPIED_MS = 1500;
+const MARKS = { good: "M4.5 8.5l2.5 2.5 4.5-5.5", warn: "M8 4.5v4.2M8 11.4v.1", bad: "M5.5 5.5l5 5M10.5 5.5l-5 5", idle: "M5 8h6" };
+const cache = new Map();
+
+/**
+ * Call `load` whenever the cache key `name` changes, and return `{data, problem, isLoading, retry}`.
+ *
+ * The previous result stays visible while loading. After Back or Forward, a cached result is used.
+ */
+export function useQuery(name, load) {
+  const [state, setState] = useState({ name, data: isBack() ? cache.get(name) : undefined });
+  const [attempt, setAttempt] = useState(0);
+  useEffect(() => {
+    let isCurrent = true;
+    const settle = (next) => isCurrent && setState({ name, ...next });
+    if (isBack() && attempt === 0 && cache.has(name)) {
+      settle({ data: cache.get(name) });
+      return undefined;
+    }
+    load().then(
+      (data) => {
+        addToCache(name, data);
+        settle({ data });
+      },
+      (problem) => settle({ problem }),
+    );
+    return () => {
+      isCurrent = false;
+    };
+  }, [name, attempt]);
+  const retry = () => setAttempt(attempt + 1);
+  return { ...state, isLoading: state.name !== name || (!state.problem && state.data === undefined), retry };
+}
+
+function addToCache(name, data) {
+  cache.delete(name);
+  cache.set(name, data);
+  if (cache.size > CACHE_SIZE) cache.delete(cache.keys().next().value);
+}
+
+/** Clear the cached results on sign-out, because the next user may have fewer rights. */
+export const clearCache = () => cache.clear();
+
+/** A status icon. Its shape conveys the status as well as its colour. */
+export const StatusIcon = ({ tone }) => html`
+  <svg class="mark ${tone}" viewBox="0 0 16 16" aria-hidden="true">
+    <circle cx="8" cy="8" r="8" /><path d=${MARKS[tone]} />
+  </svg>`;
+
+/** The logo: two linked blocks. */
+export const Logo = () => html`
+  <svg class="seal" viewBox="0 0 32 32" aria-hidden="true">
+    <rect x="2" y="10" width="12" height="12" rx="3" /><rect x="18" y="10" width="12" height="12" rx="3" /><path d="M11 16h10" />
+  </svg>`;
+
+/** A timestamp in local time, with UTC in its tooltip. */
+export const Timestamp = ({ at, show = moment }) => html`<time datetime=${at} title=${utc(at)}>${show(at)}</time>`;
+
+export const BlockLink = ({ index }) => html`<a href=${addressOf("block", index)}>${number(index)}</a>`;
+export const UserLink = ({ user }) => html`<a href=${addressOf("user", user)}><bdi>${user}</bdi></a>`;
+export const TransactionLink = ({ id, children }) => html`
+  <a class=${children ? "" : "code"} href=${addressOf("transaction", id)}>${children ?? id}</a>`;
+
+/** A button that copies `text` to the clipboard. */
+export function Copy({ text, what }) {
+  const [isCopied, setCopied] = useState(false);
+  const copy = async () => {
+    await copyText(text);
+    setCopied(true);
+    setTimeout(() => setCopied(false), COPIED_MS);
+  };
+  return html`<button type="button" class="copy" aria-label="Copy ${what}" title="Copy ${what}" onClick=${copy}>
+    <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${isCopied ? "M3 8.5l3.5 3.5L13 4.5" : "M5.5 5.5v-3h8v8h-3M2.5 5.5h8v8h-8z"} /></svg>
+    <span class="unseen" role="status">${isCopied ? "Copied" : ""}</span>
+  </button>`;
+}
+
+async function copyText(text) {
+  if (navigator.clipboard) {
+    await navigator.clipboard.writeText(text);
+    return;
+  }
+  // The Clipboard API is unavailable on pages served over plain HTTP from another host.
+  const field = document.createElement("textarea");
+  field.value = text;
+  document.body.append(field);
+  field.select();
+  document.execCommand("copy");
+  field.remove();
+}
+
+/** A hash or id with a copy button. It is abbreviated unless `isWhole` is set. */
+export const Code = ({ text, what, isWhole = false }) => html`
+  <span class="code-line"><code title=${text}>${isWhole ? text : `${text.slice(0, SHORT_HASH)}…`}</code><${Copy} text=${text} what=${what} /></span>`;
+
+/** A description list of `[name, value]` rows. Rows without a value are omitted. */
+export const Facts = ({ rows }) => html`
+  <dl class="facts">${rows.filter(([, value]) => value !== null && value !== undefined).map(([name, value]) => html`
+    <div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+
+/** Append a full stop unless the text already ends with one. */
+export const asSentence = (text) => (text.endsWith(".") ? text : `${text}.`);
+
+/** An error message with its field errors and an optional retry button. */
+export const ErrorNote = ({ problem, retry }) => html`
+  <div class="note bad" role="alert"><${StatusIcon} tone="bad" />
+    <div><p>${asSentence(problem.message)}</p>
+      ${problem.faults?.map((fault) => html`<p>${fieldName(fault.path)}: ${asSentence(fault.detail)}</p>`)}
+    </div>
+    ${retry && html`<button type="button" onClick=${retry}>Try again</button>`}
+  </div>`;
+
+function fieldName(path) {
+  return label(path.replace(/^(\$|path|query|header)\.?/, "").replace(/^payload\./, "")) || "Request";
+}
+
+export const Loading = () => html`<p class="loading" role="status">Loading…</p>`;
+
+/** Render the result of `useQuery` with `children`, or else its error or a loading indicator. */
+export function QueryResult({ of: { data, problem, isLoading, retry }, children }) {
+  if (problem && !isLoading) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
+  if (data === undefined) return html`<${Loading} />`;
+  return html`<div class="answer" aria-busy=${isLoading}>${children(data)}</div>`;
+}
+
+/** The title of a view. It takes the focus when it is mounted, unless another element has the focus. */
+export function Title({ children, kind }) {
+  useEffect(() => {
+    if (document.activeElement === document.body) focusTitle();
+  }, []);
+  return html`<h1 tabindex="-1" id="view-title">${kind && html`<small>${kind}</small>`}${children}</h1>`;
+}
+
+/** Focus the view's title after navigation. On the initial page load, the focus stays at the top. */
+export function focusTitle() {
+  if (!isFirstVisit()) document.querySelector("#view-title")?.focus({ preventScroll: true });
+}
+
+/** A pagination link that ignores the second click of a double click. */
+export const PageLink = ({ to, children }) => {
+  const once = (event) => {
+    if (event.detail > 1) event.preventDefault();
+  };
+  return to ? html`<a class="button" href=${to} onClick=${once}>${children}</a>` : null;
+};
+
+/** Download `text` as a file. */
+export function saveFile(name, text, type) {
+  const url = URL.createObjectURL(new Blob([text], { type }));
+  const link = document.createElement("a");
+  link.href = url;
+  link.download = name;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(url), COPIED_MS);
+}
+
+/** Track the state of the async function `work`. Returns `[run, isBusy, problem]`. */
+export function useAction(work) {
+  const [state, setState] = useState({});
+  const run = async (...given) => {
+    setState({ isBusy: true });
+    try {
+      await work(...given);
+      setState({});
+    } catch (problem) {
+      setState({ problem });
+    }
+  };
+  return [run, state.isBusy === true, state.problem];
+}
