@@ -1,1 +1,1 @@
-"""Files of people and of nodes: locks, modes, whole writes, and texts as editors save them."""
+"""File helpers: directory locks, atomic writes and text decoding."""

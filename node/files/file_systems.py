@@ -1,8 +1,7 @@
-"""Which file systems a node's folder should not be on: those that other machines can write too.
+"""Detects network file systems, which are unsafe for a data directory.
 
-LMDB maps its file into memory, and orders readers and writers by locks. A network file system may
-show a machine old pages, and may lose locks: then two nodes run on one folder, or a chain is
-damaged. Relies on Linux's list of mounts; elsewhere nothing is found.
+LMDB depends on mmap and file locks. A network file system may serve stale pages or lose locks,
+which can damage the chain or let two nodes use one directory. Detection works only on Linux.
 """
 
 from __future__ import annotations
@@ -12,25 +11,25 @@ from pathlib import Path
 from typing import Final
 
 _MOUNTS: Final = Path("/proc/self/mountinfo")
-_OF_NETWORKS: Final = frozenset(
+_NETWORK_TYPES: Final = frozenset(
     {"9p", "afs", "beegfs", "ceph", "cifs", "lustre", "nfs", "nfs4", "smb3", "smbfs", "vboxsf"}
 )
-_IN_USER_SPACE: Final = "fuse."
-"""Begins the types of sshfs, GlusterFS, S3 and their like. Local disks are `fuseblk`."""
+_FUSE_PREFIX: Final = "fuse."
+"""The type prefix of FUSE mounts such as sshfs, GlusterFS and S3. Local disks use `fuseblk`."""
 
 
-def network_file_system(folder: Path, *, mounts: Path = _MOUNTS) -> str | None:
-    """Return the type of the file system that a folder is on, where that is one of a network."""
+def network_file_system(directory: Path, *, mounts: Path = _MOUNTS) -> str | None:
+    """Return the file system type if the directory is on a network file system, else None."""
     try:
-        device = folder.stat().st_dev
+        device = directory.stat().st_dev
         lines = mounts.read_text(encoding="utf-8", errors="replace").splitlines()
     except OSError:
         return None
     place = f"{os.major(device)}:{os.minor(device)}"
     for line in lines:
-        # 36 35 98:0 /root /mounted/at rw - type source options; optional fields before the dash.
+        # Format: "36 35 98:0 /root /mount/point rw [optional fields] - type source options".
         mount, _, kind = line.partition(" - ")
         if mount.split()[2:3] == [place]:
             name = kind.partition(" ")[0]
-            return name if name in _OF_NETWORKS or name.startswith(_IN_USER_SPACE) else None
+            return name if name in _NETWORK_TYPES or name.startswith(_FUSE_PREFIX) else None
     return None

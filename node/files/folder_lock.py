@@ -1,7 +1,7 @@
-"""One process on one data folder: an flock that the kernel drops when the process ends.
+"""An exclusive lock on a data directory, implemented with flock.
 
-The file stays behind and means nothing by itself, so that no lock is ever stale; it holds the
-owner's process id for the error message alone. Relies on fcntl, so on a POSIX system.
+The kernel releases the lock when the process exits, so a leftover lock file is harmless. The file
+contains the owner's process id only for use in error messages.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _OWNER_ONLY = 0o600
 
 
 class DataFolderInUseError(PicklableError, RuntimeError):
-    """Another process holds the folder; `owner` is its process id where that is known."""
+    """Another process has locked the directory. `owner` is its process id, or "" if unknown."""
 
     def __init__(self, folder: Path, owner: str) -> None:
         by = f"process {owner}" if owner else "another process"
@@ -30,21 +30,20 @@ class DataFolderInUseError(PicklableError, RuntimeError):
 
 
 class FolderLock:
-    """Holds `folder/lock` from `take` until `release`, or as context manager."""
+    """An exclusive lock on a directory's lock file. Also usable as a context manager."""
 
     def __init__(self, file: Path) -> None:
-        """Name the lock's file; nothing is touched before `take`."""
         self._file = file
         self._descriptor: int | None = None
 
     def take(self) -> None:
-        """Take the lock without waiting.
+        """Acquire the lock without blocking.
 
         Raises:
-            DataFolderInUseError: another process, or another lock of this one, has it.
-            OSError: the file cannot be made.
+            DataFolderInUseError: another process, or another lock in this process, holds it.
+            OSError: the lock file cannot be created.
         """
-        assert self._descriptor is None, "a lock is taken once"
+        assert self._descriptor is None, "the lock is not reentrant"
         descriptor = os.open(self._file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _OWNER_ONLY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -53,12 +52,12 @@ class FolderLock:
             os.close(descriptor)
             raise DataFolderInUseError(self._file.parent, owner) from error
         self._descriptor = descriptor
-        with contextlib.suppress(OSError):  # a full disk must not keep a node from starting
+        with contextlib.suppress(OSError):  # a full disk must not prevent a node from starting
             os.ftruncate(descriptor, 0)
             os.write(descriptor, f"{os.getpid()}\n".encode("ascii"))
 
     def release(self) -> None:
-        """Give the lock back; harmless when it is not held."""
+        """Release the lock if it is held."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None

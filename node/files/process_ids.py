@@ -1,8 +1,8 @@
-"""Runs a command again in a child where another reader of the store has its process id.
+"""Works around LMDB process id collisions by rerunning a command in a child process.
 
-LMDB knows the readers of a store by their process ids: each locks the byte of that number in the
-file of locks. In two containers that share a volume each has a process 1, and the later one may not
-read. Its child has another id. Relies on fcntl, and on Linux for the layout of a lock's record.
+Each LMDB reader locks the byte of the lock file whose offset is its process id. If two containers
+share a volume, both may run as process 1, and the second cannot open the store. A child process has
+a different id. The `struct flock` layout used here is that of Linux.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 _LOCK_FILE: Final = "lock.mdb"
 _RECORD: Final = struct.Struct("hhqqi4x")
-"""`struct flock`: type, whence, start, length, and who has it."""
+"""`struct flock`: type, whence, start, length and owner's process id."""
 
 
 def is_process_id_taken(error: BaseException | None) -> bool:
-    """Whether a command failed because another process reads the store under the id of this one.
+    """Return True if `error` occurred because another reader has the same process id.
 
-    For a command that has ended: this process loses its own locks by the look.
+    Call this only after the command has ended, because the check drops this process's locks.
     """
     while error is not None and not isinstance(error, StorageFailedError):
         error = error.__cause__
@@ -37,26 +37,26 @@ def is_process_id_taken(error: BaseException | None) -> bool:
 
 
 def run_in_child() -> int:
-    """Run the command line of this process in a child, and return how it ends."""
+    """Rerun this process's command line in a child process and return its exit code."""
     command = [sys.executable, *sys.orig_argv[1:]]
-    with subprocess.Popen(command) as child:  # noqa: S603 - what this process was started with
+    with subprocess.Popen(command) as child:  # noqa: S603 - this process's own command line
 
-        def pass_on(number: int, _frame: FrameType | None) -> None:
+        def forward(number: int, _frame: FrameType | None) -> None:
             child.send_signal(number)
 
         for number in (signal.SIGHUP, signal.SIGTERM):
-            signal.signal(number, pass_on)
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # a terminal sends it to the child as well
+            signal.signal(number, forward)
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # the terminal also sends it to the child
         code = child.wait()
     return code if code >= 0 else 128 - code
 
 
 def _is_locked(file: Path, byte: int) -> bool:
-    """Whether another process has a lock on this byte of a file."""
-    asked = _RECORD.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
+    """Return True if another process holds a lock on this byte of the file."""
+    request = _RECORD.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
     try:
         with file.open("rb") as stream:
-            found = fcntl.fcntl(stream, fcntl.F_GETLK, asked)
+            found = fcntl.fcntl(stream, fcntl.F_GETLK, request)
     except OSError:
         return False
     return bool(_RECORD.unpack(found)[0] != fcntl.F_UNLCK)

@@ -1,14 +1,13 @@
-"""A folder or file that is there whole or not at all: made under another name, synced, and renamed.
+"""Creates directories and files atomically: build under a temporary name, sync, then rename.
 
-One that is there already, and empty, is filled from within: it may be a mount point, or all that
-its user may write. Its parts are renamed one by one then, and last the one without which the rest
-is nothing.
+An existing empty directory is filled in place, because it may be a mount point or the only place
+the user can write to. Its entries are then renamed one by one, ending with the entry that marks the
+directory as complete.
 
-What an interrupted run has left means nothing; the next run takes it away. Before parts are renamed
-one by one a mark says so: without it, what stands beside the unfinished folder is somebody else's,
-a key perhaps. A lock on the unfinished folder keeps two runs apart, and the kernel drops it when
-its process ends. Relies on flock and on rename, so on a POSIX system, and on files that their
-writers have synced.
+The next run deletes the leftovers of an interrupted run. A marker file shows that renaming had
+begun. Without the marker, files next to the staging directory (such as a private key) belong to the
+user and are never deleted. An flock on the staging directory excludes concurrent runs. Callers must
+sync the files that they write.
 """
 
 from __future__ import annotations
@@ -27,34 +26,34 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
 PARTIAL_SUFFIX: Final = ".partial"
-"""Of the unfinished folder beside the final one; within that it is the whole name."""
+"""The suffix of a sibling staging directory, and the full name of a nested one."""
 _MOVING: Final = ".moving"
-"""Marks an unfinished folder whose parts are being renamed: those it lacks may stand beside it."""
+"""Marks a staging directory from which some entries may already have been moved up."""
 _LOST_AND_FOUND: Final = "lost+found"
 _OWNER_ONLY: Final = 0o700
 
 
 class FolderTakenError(Exception):
-    """There is something at the place already; nothing was changed. The message names it."""
+    """The target path exists and is not empty. Nothing was changed."""
 
 
 @contextmanager
 def staged_folder(
     final: Path, *, contents: Collection[str], last: str | None = None, part: str | None = None
 ) -> Iterator[Path]:
-    """Yield a folder to fill, which becomes `final` when the block ends without an error.
+    """Yield a staging directory, which becomes `final` if the `with` block succeeds.
 
-    With `part` only the folder of that name within it does. `contents` are the names that a run
-    may leave in it: where an unfinished folder holds anything else it is not ours to take away.
-    With `last`, the name that makes the folder whole, a `final` that is there is filled from
-    within; without, one rename puts all in its place.
+    `contents` lists the names that a run may create. A leftover staging directory with any other
+    entry is not deleted. With `part`, only that subdirectory becomes `final`. With `last`, an
+    existing `final` is filled in place and the entry named `last` is moved in last. Otherwise a
+    single rename puts everything in place.
 
     Raises:
-        FolderTakenError: `final` has content, or the unfinished folder has somebody else's.
-        DataFolderInUseError: another process is making the same folder.
-        OSError: it cannot be made.
+        FolderTakenError: `final` is not empty, or the staging directory has unknown entries.
+        DataFolderInUseError: another process is creating the same directory.
+        OSError: the directory cannot be created.
     """
-    final = Path(os.path.abspath(final))  # noqa: PTH100 - links stay: it is about names alone
+    final = Path(os.path.abspath(final))  # noqa: PTH100 - symlinks must not be resolved
     refuse_taken_folder(final, last=last)
     is_within = last is not None and final.is_dir()
     building = final / PARTIAL_SUFFIX if is_within else final.with_name(final.name + PARTIAL_SUFFIX)
@@ -67,7 +66,7 @@ def staged_folder(
         except BlockingIOError as error:
             raise DataFolderInUseError(building, "") from error
         if is_within and (building / _MOVING).exists():
-            # A killed run had renamed some parts: what the unfinished folder still has it had not.
+            # A killed run has moved some entries up. They are those missing from `building`.
             moved = set(contents) - {last} - names_in(building)
             _empty(final, moved, but=(PARTIAL_SUFFIX, _LOST_AND_FOUND))
             (building / _MOVING).unlink()
@@ -77,12 +76,12 @@ def staged_folder(
                 _refuse_others(final)
             yield building
             built = building if part is None else building / part
-            for folder, _, _ in os.walk(built):
-                sync_folder(Path(folder))
+            for directory, _, _ in os.walk(built):
+                sync_folder(Path(directory))
             if last is not None and is_within:
                 _move_up(built, final, last)
             else:
-                refuse_taken_folder(final)  # an empty one gives way
+                refuse_taken_folder(final)  # the rename replaces an empty directory
                 built.rename(final)
                 sync_folder(final.parent)
                 is_done = part is None
@@ -93,51 +92,53 @@ def staged_folder(
         os.close(descriptor)
 
 
-def is_unfinished(folder: Path, *, last: str) -> bool:
-    """Whether the folder is what an interrupted run has left, which was to end with `last`."""
-    return (folder / PARTIAL_SUFFIX).is_dir() and not (folder / last).exists()
+def is_unfinished(directory: Path, *, last: str) -> bool:
+    """Return True if an interrupted run left the directory without its `last` entry."""
+    return (directory / PARTIAL_SUFFIX).is_dir() and not (directory / last).exists()
 
 
-def refuse_taken_folder(folder: Path, *, last: str | None = None) -> None:
-    """Raise FolderTakenError where there is more than an empty folder, OSError as the system.
+def refuse_taken_folder(directory: Path, *, last: str | None = None) -> None:
+    """Raise FolderTakenError unless the path is missing or is an empty directory.
 
-    With `last` one that is unfinished is not taken, nor is the root of a new file system.
+    With `last`, an unfinished directory and one that contains only lost+found count as empty.
     """
-    if last is not None and is_unfinished(folder, last=last):
+    if last is not None and is_unfinished(directory, last=last):
         return
     try:
-        is_taken = any(folder.iterdir()) if last is None else bool(names_in(folder))
+        is_taken = any(directory.iterdir()) if last is None else bool(names_in(directory))
     except FileNotFoundError:
         return
     except NotADirectoryError:
         is_taken = True
     if is_taken:
-        raise FolderTakenError(f"{folder} is there already: nothing was changed")
+        raise FolderTakenError(f"{directory} already exists; nothing was changed")
 
 
-def names_in(folder: Path) -> set[str]:
-    """What a folder holds, but for what the root of a new file system does; raises OSError.
+def names_in(directory: Path) -> set[str]:
+    """Return the names in a directory, except lost+found. Raises OSError.
 
-    Only the superuser may look into that, so it passes by its name.
+    Only root can read lost+found, so its contents are not checked.
     """
-    return {entry.name for entry in folder.iterdir()} - {_LOST_AND_FOUND}
+    return {entry.name for entry in directory.iterdir()} - {_LOST_AND_FOUND}
 
 
-def sync_folder(folder: Path) -> None:
-    """Make the names in a folder durable; raises OSError."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def sync_folder(directory: Path) -> None:
+    """Fsync a directory so that its entries are durable. Raises OSError."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
 
 
-def _empty(folder: Path, contents: Collection[str], *, but: Collection[str] = ()) -> None:
-    """Take away what a run has left that never ended."""
-    left = [entry for entry in folder.iterdir() if entry.name not in but]
+def _empty(directory: Path, contents: Collection[str], *, but: Collection[str] = ()) -> None:
+    """Delete the leftovers of an interrupted run, unless an entry is not in `contents`."""
+    left = [entry for entry in directory.iterdir() if entry.name not in but]
     foreign = [entry.name for entry in left if entry.name not in contents]
     if foreign:
-        raise FolderTakenError(f"{folder} holds {foreign[0]}, which no unfinished run has left")
+        raise FolderTakenError(
+            f"{directory} contains an unexpected entry, {foreign[0]}; move it away"
+        )
     for entry in left:
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry)
@@ -146,23 +147,23 @@ def _empty(folder: Path, contents: Collection[str], *, but: Collection[str] = ()
 
 
 def _refuse_others(final: Path) -> None:
-    """Raise FolderTakenError where the unfinished folder is not alone in the final one."""
+    """Raise FolderTakenError if `final` contains anything except the staging directory."""
     if names_in(final) != {PARTIAL_SUFFIX}:
-        raise FolderTakenError(f"{final} is there already: nothing was changed")
+        raise FolderTakenError(f"{final} already exists; nothing was changed")
 
 
 def _move_up(built: Path, final: Path, last: str) -> None:
-    """Rename what is in `built` into `final`, one after the other, or nothing where one fails."""
+    """Move the entries of `built` into `final` one by one, and roll back if a rename fails."""
     _refuse_others(final)
     names = [entry.name for entry in built.iterdir() if entry.name != last]
     with ExitStack() as undoing:
         mark = built / _MOVING
         mark.touch()
         undoing.callback(mark.unlink)
-        sync_folder(built)  # a power cut must not lose it and keep a part beside it
+        sync_folder(built)  # the marker must be durable before any entry is moved
         for name in (*names, last):
             if name == last:
-                sync_folder(final)  # a power cut must not keep it and lose the others
+                sync_folder(final)  # the other entries must be durable before `last` is moved
             (built / name).rename(final / name)
             undoing.callback((final / name).rename, built / name)
         sync_folder(final)
@@ -170,15 +171,15 @@ def _move_up(built: Path, final: Path, last: str) -> None:
 
 
 def write_whole(file: Path, text: str) -> None:
-    """Replace `file` by `text` in one step that survives a power cut. Raises OSError.
+    """Replace the contents of `file` atomically and durably. Raises OSError.
 
-    It keeps its owner and its mode, so that a node can still read what root writes for it.
+    The owner and mode are preserved, so a node can still read a file that root has rewritten.
     """
     new = file.with_name(f"{file.name}.new")
     with new.open("w", encoding="utf-8") as stream:
         if file.exists():
             before = file.stat()
-            with suppress(PermissionError):  # only root gives files away
+            with suppress(PermissionError):  # only root can change the owner
                 os.fchown(stream.fileno(), before.st_uid, before.st_gid)
             os.fchmod(stream.fileno(), stat.S_IMODE(before.st_mode))
         stream.write(text)

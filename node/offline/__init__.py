@@ -1,1 +1,1 @@
-"""What is done with a chain without its node: audits, backups, exports, recovery."""
+"""Operations on a chain that need no running node: audit, backup, export and recovery."""

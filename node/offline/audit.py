@@ -1,11 +1,8 @@
-"""Does a chain hold? Every block walked from genesis, every rule computed anew.
+"""Verifies a whole chain from genesis, rechecking every rule for every block.
 
-Trusts nothing that is stored beside the blocks: hashes, roots, the history, signatures and the
-uniqueness of ids all come from the bytes themselves, and who may have sealed a block from the
-members that genesis names and from the changes that the blocks before it made to them.
-`ChainAuditor` checks block after block wherever they come from, `audit_store` walks a store and
-compares what the store has derived. Relies on the rules of `consensus`, and on a temporary folder
-for the ids.
+No derived data is trusted. Hashes, roots, signatures and id uniqueness are recomputed from the
+blocks, and the allowed sealers follow from genesis and the membership changes. `ChainAuditor`
+checks blocks from any source. `audit_store` also checks a store's derived data.
 """
 
 from __future__ import annotations
@@ -55,16 +52,16 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.store import IndexStore
 
 SLICE_TRANSACTIONS: Final = 256
-"""Checked at once: one that is not plain sends so many the long way."""
+"""Transactions per fast-path check. If one fails it, the whole slice takes the slow path."""
 _READ_BLOCKS: Final = 64
 _READ_BYTES: Final = 4 << 20
-"""Read and compared at once: small blocks one by one would take seven times as long."""
+"""Blocks are read in batches, because reading small blocks singly is seven times slower."""
 IN_MEMORY: Final = 500_000
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The first thing that is wrong, and the index of the block where it shows."""
+    """The first error that an audit found, and the index of the affected block."""
 
     index: int
     what: str
@@ -74,24 +71,24 @@ class Finding:
 
 
 _Examined = tuple[Block | Finding, str | None]
-"""A block and what is wrong with it alone, or what is found in its place."""
+"""A block with its standalone error (if any), or the failure to read that block."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """A lawful change of the membership, as the block at `index` records it."""
+    """A valid membership change, recorded in the block at `index`."""
 
     index: int
     kind: ChangeKind
     member: str
     members: tuple[str, ...]
-    """Who is a member from there on, by name; learners say so."""
+    """The member names after the change. Learners have the suffix "(learner)"."""
     timestamp_us: int
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One block walked. A finding ends the walk; a step without one is a block that holds."""
+    """The result of auditing one block. A step with a finding is the last step."""
 
     index: int
     transactions: int
@@ -100,16 +97,13 @@ class Step:
 
 
 class ChainAuditor:
-    """Checks the blocks of one chain in their order, from genesis on.
-
-    Remembers every id it has seen, by `SeenIds`.
-    """
+    """Verifies the blocks of one chain in order, starting at genesis."""
 
     def __init__(self, genesis: Genesis | None = None) -> None:
-        """Trust `genesis` if it is given, else the genesis that block 0 holds."""
+        """Require block 0 to match `genesis`, if given."""
         self.tip: Tip | None = None
         self.transactions = 0
-        """Of the blocks that hold."""
+        """The number of transactions in the verified blocks."""
         self.term_starts: list[tuple[int, int]] = []
         self.changes: list[MemberChange] = []
         self._expected = None if genesis is None else genesis_block(genesis)
@@ -119,23 +113,25 @@ class ChainAuditor:
 
     @property
     def next_index(self) -> int:
-        """The index of the block to be checked next."""
+        """The index of the next block to check."""
         return 0 if self.tip is None else self.tip.index + 1
 
     def change_at(self, index: int) -> MemberChange | None:
-        """The change that the block checked last has made, if that is the one at `index`."""
+        """Return the latest membership change if the block at `index` made it, else None."""
         is_there = bool(self.changes) and self.changes[-1].index == index
         return self.changes[-1] if is_there else None
 
     def check(self, block: Block) -> Finding | None:
-        """Check the next block. After a finding the auditor is of no further use.
+        """Verify the next block. The auditor must not be used after it returns a failure.
 
-        Raises StorageError where a long chain's ids find no room in the temporary folder.
+        Raises StorageError if the ids of a long chain do not fit in the temporary directory.
         """
-        return self.check_next(block, _broken_rule(check_content, block) or _fault_alone(block))
+        return self.check_next(
+            block, _broken_rule(check_content, block) or _standalone_error(block)
+        )
 
     def check_next(self, block: Block, fault: str | None) -> Finding | None:
-        """As `check`, of a block whose content was checked and in which `fault` was found alone."""
+        """Verify the next block, given the result `fault` of its standalone checks."""
         index = self.next_index
         try:
             if self.tip is None:
@@ -152,7 +148,7 @@ class ChainAuditor:
         ids = transaction_ids(block.transactions)
         known = self._seen.first_known(ids)
         if known is not None:
-            what = f"id: {ids[known].hex()} is in the chain already"
+            what = f"id: {ids[known].hex()} is already in the chain"
             return Finding(index, f"transaction {known}: {what}")
         if self.tip is None or self.tip.term != tip.term:
             self.term_starts.append((index, tip.term))
@@ -164,7 +160,7 @@ class ChainAuditor:
     def _begin(self, block: Block) -> None:
         roster = Roster(block)
         if self._expected is not None and block.hash != self._expected.hash:
-            detail = f"{block.hash.hex()}, not {self._expected.hash.hex()} of the genesis given"
+            detail = f"{block.hash.hex()}, but the given genesis has {self._expected.hash.hex()}"
             raise InvalidBlockError(Rule.CLUSTER, detail)
         self._cluster_id = block.hash
         self._roster = roster
@@ -174,7 +170,7 @@ class ChainAuditor:
         check_links(tip, block, cluster_id=self._cluster_id, sealers=sealers)
 
     def _members(self) -> Roster:
-        assert self._roster is not None, "block 0 says who the first members are"
+        assert self._roster is not None, "block 0 must be checked first"
         return self._roster
 
     def _note_change(self, block: Block) -> None:
@@ -197,7 +193,7 @@ class ChainAuditor:
 
 
 def _broken_rule(check: Callable[[Block], None], block: Block) -> str | None:
-    """Which rule a block breaks by itself; genesis is compared as a whole instead."""
+    """Run `check` and return its error message. Skip genesis, which is compared as a whole."""
     try:
         if block.index > 0:
             check(block)
@@ -206,15 +202,15 @@ def _broken_rule(check: Callable[[Block], None], block: Block) -> str | None:
     return None
 
 
-def _fault_alone(block: Block) -> str | None:
-    """What is wrong with a block's signature or transactions, whatever came before it."""
+def _standalone_error(block: Block) -> str | None:
+    """Return the first error in a block's signature or transactions, or None."""
     return _broken_rule(check_signature, block) or _transactions_fault(block)
 
 
 def _transactions_fault(block: Block) -> str | None:
-    """What is wrong with the first transaction at fault.
+    """Return the error of the first invalid transaction, or None.
 
-    Most are told to be lawful by the slice: a walk takes a third to an eighth of the time so.
+    Checking slices with `are_plain` first makes an audit three to eight times faster.
     """
     for start in range(0, len(block.transactions), SLICE_TRANSACTIONS):
         part = block.transactions[start : start + SLICE_TRANSACTIONS]
@@ -233,21 +229,21 @@ def _transaction_fault(raw: bytes, index: int) -> str | None:
     except InvalidTransactionError as error:
         return str(error)
     if index > 0 and transaction.kind == GENESIS_KIND:
-        return f"kind: {transaction.kind} stands in block 0 alone"
+        return f"kind: {transaction.kind} is allowed only in block 0"
     return None
 
 
 def audit_store(
     chain: Chain, *, genesis: Genesis | None = None, auditor: ChainAuditor | None = None
 ) -> Iterator[Step]:
-    """Walk a chain store, of a stopped or of a running node, and compare what it has derived.
+    """Verify the chain store of a stopped or running node, including its derived data.
 
-    Ends with the first finding. The walk goes to the block that is last when it begins. Blocks
-    that are not committed may be replaced by a new leader meanwhile: such a tail is left out.
-    To check further blocks afterwards, pass a new `auditor` instead of `genesis`.
+    Stops at the first failure, or at the block that was last when the audit began. If a new leader
+    replaces the uncommitted tail during the audit, that tail is skipped. To check further blocks
+    afterwards, pass a new `auditor` instead of `genesis`.
 
     Raises:
-        StorageError: the store as a whole cannot be read.
+        StorageError: the store cannot be read at all.
     """
     auditor = auditor or ChainAuditor(genesis)
     commit_index = chain.hard_state.commit_index
@@ -269,11 +265,11 @@ def audit_store(
 
 
 def _read(chain: Chain, commit_index: int, last_index: int) -> Iterator[_Examined]:
-    """Read and examine the blocks in their order.
+    """Yield each block in order with the result of its standalone checks.
 
-    What is committed two threads read and examine ahead, while the blocks before it are compared
-    with each other: who waits for the disk, hashes or checks a signature leaves the interpreter to
-    the others. What may be replaced is read in its turn.
+    Two threads read and check committed blocks ahead of the caller. This helps because disk reads,
+    hashing and signature checks release the GIL. Uncommitted blocks may be replaced, so they are
+    not read ahead.
     """
     following, committed = 0, min(commit_index, last_index)
     with ThreadPoolExecutor(2, "audit") as pool:
@@ -283,7 +279,7 @@ def _read(chain: Chain, commit_index: int, last_index: int) -> Iterator[_Examine
             try:
                 blocks = read.result()
             except StorageError:
-                # A fault in a block before it is to be told first.
+                # Report errors in earlier blocks first.
                 yield from () if examined is None else examined.result()
                 raise
             following += len(blocks)
@@ -298,12 +294,12 @@ def _read(chain: Chain, commit_index: int, last_index: int) -> Iterator[_Examine
 
 
 def _examine(blocks: Sequence[Block | Finding]) -> list[_Examined]:
-    """Look at each block alone; the chain has checked its content."""
-    return [(one, _fault_alone(one) if isinstance(one, Block) else None) for one in blocks]
+    """Run the standalone checks. The store has already compared each body with its header."""
+    return [(one, _standalone_error(one) if isinstance(one, Block) else None) for one in blocks]
 
 
 def _read_committed(chain: Chain, first: int, last_index: int) -> Sequence[Block | Finding]:
-    """Read the next blocks; the first alone where one of them cannot be read."""
+    """Read the next batch of blocks, or only its first block if the batch is unreadable."""
     if first > last_index:
         return ()
     count = min(_READ_BLOCKS, last_index + 1 - first)
@@ -323,35 +319,35 @@ def _read_one(chain: Chain, index: int) -> Block | Finding:
 
 
 def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
-    """Compare the look-up of ids and users with the chain that it is derived from.
+    """Compare the id and user index with the chain, stopping at the first mismatch.
 
-    Walk the chain with `audit_store` first: this trusts it. Ends with the first finding.
+    The chain is trusted, so verify it with `audit_store` first.
 
     Raises:
         StorageError: the chain or the index cannot be read.
     """
     last_index = index.applied_index
     if last_index > chain.last_index:
-        what = f"the index is applied beyond the chain, up to {last_index}"
+        what = f"the index covers blocks up to {last_index}, beyond the end of the chain"
         yield Step(chain.last_index, 0, Finding(chain.last_index, what))
         return
     following = 0
     while following <= last_index:
         count = min(_READ_BLOCKS, last_index + 1 - following)
         blocks = chain.blocks(following, max_blocks=count, max_bytes=_READ_BYTES)
-        assert blocks, f"block {following} is indexed, and not in the chain"
+        assert blocks, f"block {following} is indexed but missing from the chain"
         following += len(blocks)
-        is_sound = _mistake(index, blocks) is None
+        is_valid = _index_error(index, blocks) is None
         for block in blocks:
-            mistake = None if is_sound else _mistake(index, (block,))
-            finding = None if mistake is None else Finding(block.index, mistake)
+            error = None if is_valid else _index_error(index, (block,))
+            finding = None if error is None else Finding(block.index, error)
             yield Step(block.index, len(block.transactions), finding)
             if finding is not None:
                 return
 
 
-def _mistake(index: IndexStore, blocks: Sequence[Block]) -> str | None:
-    """What is wrong with the rows of these blocks, if anything is."""
+def _index_error(index: IndexStore, blocks: Sequence[Block]) -> str | None:
+    """Return the first error in the index entries of these blocks, or None."""
     try:
         index.check(blocks)
     except IndexMistakenError as error:
@@ -360,29 +356,29 @@ def _mistake(index: IndexStore, blocks: Sequence[Block]) -> str | None:
 
 
 def rebuild_block(detail: BlockDetail) -> Block:
-    """The block that a node's JSON tells of, encoded anew from its fields.
+    """Re-encode a block from its JSON representation.
 
-    The caller compares its hash with the one in the JSON (`check_told_block`) and checks it as any
-    other block: neither the node nor JSON is trusted.
+    The result is untrusted. The caller must compare its hash with the hash in the JSON and verify
+    it, as `check_told_block` does.
 
     Raises:
-        InvalidBlockError: the fields make no block.
+        InvalidBlockError: the fields do not form a block.
     """
     try:
         transactions = [
             encode_transaction(
-                transaction_id=UUID(told.id).bytes,
-                user_id=told.user_id,
-                kind=told.kind,
-                payload=told.payload,
+                transaction_id=UUID(item.id).bytes,
+                user_id=item.user_id,
+                kind=item.kind,
+                payload=item.payload,
             )
-            for told in detail.transactions
+            for item in detail.transactions
         ]
         fields: dict[str, Any] = {name: getattr(detail, name) for name in Header.__struct_fields__}
         for name, value in fields.items():
             if isinstance(value, str):
                 fields[name] = bytes.fromhex(value)
-        # As a block from anywhere, not as one of our own: nothing about it is known to be true.
+        # Decode the result like any untrusted block, so that its encoding is validated.
         return block_from_parts(
             msgspec.msgpack.encode(Header(**fields)),
             bytes.fromhex(detail.signature),
@@ -395,22 +391,23 @@ def rebuild_block(detail: BlockDetail) -> Block:
 
 
 def check_told_block(auditor: ChainAuditor, detail: BlockDetail) -> Finding | None:
-    """Check the next block as a node's JSON tells it."""
+    """Verify the next block, given as the JSON that a node serves."""
     index = auditor.next_index
     try:
         block = rebuild_block(detail)
     except InvalidBlockError as error:
         return Finding(index, f"{error.rule}: {error.detail}")
     if block.hash.hex() != detail.hash:
-        return Finding(index, f"hash: the node tells {detail.hash}, its fields {block.hash.hex()}")
+        what = f"hash: the node reports {detail.hash}, but the fields hash to {block.hash.hex()}"
+        return Finding(index, what)
     return auditor.check(block)
 
 
 def _was_replaced(chain: Chain, commit_index: int, good: Tip | None, index: int) -> bool:
-    """Whether a new leader's log took the place of the tail since `commit_index` was read.
+    """Return True if a new leader replaced the uncommitted tail after `commit_index` was read.
 
-    Then the block last found `good` is gone, or the chain ends before `index`. What has been
-    committed meanwhile says nothing of the blocks that were walked.
+    In that case the last verified block, `good`, is gone, or the chain ends before `index`. The
+    current commit index is not used, because it may refer to the replacement blocks.
     """
     if commit_index < index and chain.last_index < index:
         return True
@@ -425,15 +422,16 @@ def _was_replaced(chain: Chain, commit_index: int, good: Tip | None, index: int)
 
 
 def _compare_derived(chain: Chain, auditor: ChainAuditor) -> Finding | None:
-    """Compare the history nodes, the terms and the hard state with the blocks just walked.
+    """Compare the stored history tree, terms and hard state with the audited blocks.
 
-    A running node may have gone on since: what is derived from later blocks is left out.
+    Data derived from blocks that a running node has appended since then is ignored.
     """
     tip = auditor.tip
     if tip is None:
-        return Finding(0, "the store has no block at all")
+        return Finding(0, "the store contains no blocks")
     if chain.hard_state.term < tip.term:
-        return Finding(tip.index, f"term: the node is in {chain.hard_state.term}, behind its block")
+        what = f"term: the node's term {chain.hard_state.term} is lower than this block's term"
+        return Finding(tip.index, what)
     try:
         stored = chain.tip(tip.index)
     except DamagedBlockError as error:
@@ -441,37 +439,36 @@ def _compare_derived(chain: Chain, auditor: ChainAuditor) -> Finding | None:
     except BlockNotFoundError:
         return Finding(tip.index, "is missing from the store")
     if stored.history.root() != tip.history.root():
-        return Finding(tip.index, "history: the stored tree is not that of the blocks")
+        return Finding(tip.index, "history: the stored history tree does not match the blocks")
     if [start for start in chain.term_starts() if start[0] <= tip.index] != auditor.term_starts:
-        return Finding(tip.index, "terms: where they start is not what the blocks say")
+        return Finding(tip.index, "terms: the stored term boundaries do not match the blocks")
     return _compare_changes(chain, auditor, tip.index)
 
 
 def _compare_changes(chain: Chain, auditor: ChainAuditor, last_index: int) -> Finding | None:
-    """Compare the store's list of the blocks that change the members: a start reads only those."""
+    """Check the store's list of membership changes, which a node trusts at startup."""
     walked = {change.index for change in auditor.changes}
     stored = {index for index in chain.change_indexes() if index <= last_index}
     if walked == stored:
         return None
     index = min(walked ^ stored)
     if index in walked:
-        return Finding(index, "membership: the store's list of changes lacks this block")
-    return Finding(index, "membership: the store lists this block as a change, and it is none")
+        return Finding(index, "membership: the store's list of changes omits this block")
+    return Finding(index, "membership: the store wrongly lists this block as a membership change")
 
 
 class SeenIds:
-    """Ids that were met. For one thread."""
+    """A set of transaction ids that spills to disk beyond `in_memory` ids. Not thread-safe."""
 
     def __init__(self, *, in_memory: int = IN_MEMORY) -> None:
-        """Nothing is on disk before there are more than `in_memory`."""
         self._in_memory = in_memory
         self._latest: set[bytes] = set()
         self._stored: TemporaryTable | None = None
 
     def first_known(self, ids: Sequence[bytes]) -> int | None:
-        """Add ids; the position of the first that is known already, or is there twice.
+        """Add `ids` and return the position of the first duplicate, or None.
 
-        Raises StorageError where the temporary folder cannot be used.
+        Raises StorageError if the temporary directory cannot be used.
         """
         stored = self._stored.known(ids) if self._stored is not None else set()
         fresh = set(ids)

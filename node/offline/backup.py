@@ -1,14 +1,12 @@
-"""A backup: the committed blocks of one chain in a folder of their own, and what they should be.
+"""Creates and checks backups. A backup is a directory with the committed blocks of one chain.
 
-    chain/data.mdb   the blocks, as every chain is stored; nothing of votes, and no key
-    genesis.json     as the first block has it, so that `verify` and `export` work on a backup too
-    manifest.json    which cluster, how far, and size and SHA-256 of the other two; written last
+    chain/data.mdb   the blocks, as an ordinary chain store, without votes or private keys
+    genesis.json     taken from block 0, so that `verify` and `export` work on a backup
+    manifest.json    the cluster, the last block, and the size and SHA-256 of both other files
 
-Made block by block rather than by LMDB's own copy: committed blocks never change, so that a node
-that runs is neither stopped nor held to old pages by a long read, each block is verified before it
-counts as backed up, and neither the uncommitted tail nor the votes come along. Relies on
-`node.offline.chain_builder`, and on the index of a data folder for what else is known to be
-committed.
+The manifest is written last. Blocks are copied and verified one by one instead of with LMDB's copy
+function. This leaves out votes and the uncommitted tail, and avoids a long read transaction that
+would keep a running node from reusing pages.
 """
 
 from __future__ import annotations
@@ -40,19 +38,19 @@ _DATA_FILE: Final = f"{CHAIN_FOLDER}/data.mdb"
 _LOCK_FILE: Final = "lock.mdb"
 _FILES: Final = (_DATA_FILE, GENESIS_FILE)
 _CONTENTS: Final = frozenset({CHAIN_FOLDER, f"{CHAIN_FOLDER}.new", GENESIS_FILE, MANIFEST_FILE})
-OTHER_END: Final = "the manifest has another end of the chain"
+OTHER_END: Final = "the last block of the backup does not match its manifest"
 LAST_PART: Final = CHAIN_FOLDER
-"""Put in its place last: without it neither `verify` nor a restore takes the rest for a backup."""
+"""Moved into place last. Without it, `verify` and restore do not accept the directory."""
 _READ_BLOCKS: Final = 1_000
 _READ_BYTES: Final = 4 << 20
 
 
 class BackupError(Exception):
-    """A folder is no backup that could be used; the message says which and why."""
+    """A directory is not a usable backup."""
 
 
 class BackupFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A file of a backup, by its path within; the hash in hex."""
+    """A file in a backup, with its relative path, size and hex SHA-256."""
 
     name: str
     bytes: int
@@ -60,7 +58,7 @@ class BackupFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a backup holds: blocks 0 to `through` of one cluster. Hashes are in hex."""
+    """The contents of manifest.json: a backup of blocks 0 to `through`. Hashes are in hex."""
 
     format: int
     cluster: str
@@ -70,47 +68,47 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     hash: str
     transactions: int
     created: str
-    """When it was made, in RFC 3339, by the clock of the machine that made it."""
+    """The creation time in RFC 3339 format, from the local clock."""
     files: list[BackupFile]
 
     @property
     def head(self) -> Head:
-        """The chain that is in it."""
+        """The last block in the backup."""
         return Head(bytes.fromhex(self.cluster_id), self.through, bytes.fromhex(self.hash))
 
 
-def is_backup(folder: Path) -> bool:
-    """Whether it is a backup, good or not, and no node runs in it."""
-    return (folder / MANIFEST_FILE).exists() and not (folder / NODE_FILE).exists()
+def is_backup(directory: Path) -> bool:
+    """Return True if the directory has a manifest and no node configuration."""
+    return (directory / MANIFEST_FILE).exists() and not (directory / NODE_FILE).exists()
 
 
-def open_to_read(folder: Path) -> ChainStore:
-    """The chain of a node, running or not, or of a backup; raises what `ChainStore.open` raises.
+def open_to_read(directory: Path) -> ChainStore:
+    """Open the chain of a data directory or a backup read-only. Raises StorageError.
 
-    Nobody writes to a backup: it needs no locks, which would be files in it, and may be protected.
+    A backup is opened without a lock file, because it has no writers and may be write-protected.
     """
-    return ChainStore.open(folder / CHAIN_FOLDER, readonly=True, locked=not is_backup(folder))
+    return ChainStore.open(directory / CHAIN_FOLDER, readonly=True, locked=not is_backup(directory))
 
 
 def head_at(chain: ChainStore, index: int) -> Head:
-    """The chain through that block; raises what `ChainStore.header` raises."""
+    """Return the `ChainEnd` for the block at `index`. Raises StorageError."""
     return Head(chain.cluster_id, index, chain.header(index).hash)
 
 
 def committed_index(chain: ChainStore, data_dir: Path) -> int:
-    """How far the blocks of a data folder are known to be committed.
+    """Return the highest block index that a data directory shows to be committed.
 
-    The hard state says it as of the last save. The index holds committed blocks alone and is
-    written after that: what it has come to is committed too, as for a node that starts.
+    The hard state has the commit index as of the last save. The lookup index may be further ahead,
+    and it contains only committed blocks. A starting node uses the same rule.
 
     Raises:
-        StorageError: either cannot be read.
+        StorageError: the chain or the index cannot be read.
     """
     known = chain.hard_state.commit_index
     try:
         index = open_index(data_dir, cluster_id=chain.cluster_id)
     except (StoreMissingError, IndexUnusableError):
-        return known  # it is derived: its node makes it anew
+        return known  # the index is derived data, and the node will rebuild it
     with closing(index):
         applied, applied_hash = index.applied_index, index.applied_hash
     is_of_chain = 0 <= applied <= chain.last_index and chain.header(applied).hash == applied_hash
@@ -118,10 +116,10 @@ def committed_index(chain: ChainStore, data_dir: Path) -> int:
 
 
 def blocks_through(chain: ChainStore, first: int, last: int) -> Iterator[Block]:
-    """The blocks `first` to `last` of a chain on disk, in order, each signed by its sealer.
+    """Yield the stored blocks `first` to `last`, verifying each signature.
 
     Raises:
-        DamagedBlockError, StorageError: one cannot be read.
+        DamagedBlockError, StorageError: a block cannot be read.
     """
     for block in _read_through(chain, first, last):
         check_signed(block)
@@ -129,11 +127,11 @@ def blocks_through(chain: ChainStore, first: int, last: int) -> Iterator[Block]:
 
 
 def _read_through(chain: ChainStore, first: int, last: int) -> Iterator[Block]:
-    """As `blocks_through`, for who checks the signatures; a readonly store leaves them to us."""
+    """Yield the blocks `first` to `last`. A read-only store does not verify their signatures."""
     while first <= last:
         count = min(_READ_BLOCKS, last - first + 1)
         blocks = chain.blocks(first, max_blocks=count, max_bytes=_READ_BYTES)
-        assert blocks, "committed blocks are there"
+        assert blocks, "committed blocks must exist"
         yield from blocks
         first += len(blocks)
 
@@ -141,13 +139,13 @@ def _read_through(chain: ChainStore, first: int, last: int) -> Iterator[Block]:
 def make_backup(
     chain: ChainStore, head: Head, output: Path, *, created: str, on_block: Callable[[int], None]
 ) -> Manifest:
-    """Back up the blocks of `chain` through `head`; `on_block` hears each index.
+    """Back up `chain` through `head`, calling `on_block` with each block index.
 
     Raises:
-        FolderTakenError: there is something at `output`.
-        DataFolderInUseError: another process makes the same backup.
-        ChainRefusedError, StorageError: a block does not hold, or cannot be read or saved.
-        OSError: the folder cannot be written.
+        FolderTakenError: `output` exists and is not empty.
+        DataFolderInUseError: another process is writing to `output`.
+        ChainRefusedError, StorageError: a block is invalid, or cannot be read or saved.
+        OSError: the directory cannot be written.
     """
     with staged_folder(output, contents=_CONTENTS, last=LAST_PART) as building:
         with closing(ChainBuilder(building / CHAIN_FOLDER, head)) as builder:
@@ -176,40 +174,40 @@ def make_backup(
     return manifest
 
 
-def check_backup(folder: Path) -> Manifest:
-    """Read the manifest, and compare every file with it before anything else reads it.
+def check_backup(directory: Path) -> Manifest:
+    """Read a backup's manifest and verify the size and checksum of each file.
 
-    Whether the blocks hold is for `ChainBuilder` to say.
+    The blocks themselves are verified later, by `ChainBuilder`.
 
     Raises:
-        BackupError: it is no backup, of another version, or not as it was made.
-        OSError: it cannot be read.
+        BackupError: the directory is not a backup, has an unsupported format or was modified.
+        OSError: a file cannot be read.
     """
     try:
-        manifest = msgspec.json.decode((folder / MANIFEST_FILE).read_bytes(), type=Manifest)
+        manifest = msgspec.json.decode((directory / MANIFEST_FILE).read_bytes(), type=Manifest)
         head = manifest.head
     except FileNotFoundError as error:
-        raise BackupError(f"{folder} is no backup: it has no {MANIFEST_FILE}") from error
+        raise BackupError(f"{directory} is not a backup: it has no {MANIFEST_FILE}") from error
     except ValueError as error:
-        raise BackupError(f"{folder / MANIFEST_FILE}: {error}") from error
+        raise BackupError(f"{directory / MANIFEST_FILE}: {error}") from error
     if manifest.format != FORMAT:
-        detail = f"is of format {manifest.format}; this program reads {FORMAT}"
-        raise BackupError(f"{folder / MANIFEST_FILE}: {detail}")
+        detail = f"backup format {manifest.format} is not supported (expected {FORMAT})"
+        raise BackupError(f"{directory / MANIFEST_FILE}: {detail}")
     if head.index < 0 or sorted(_FILES) != sorted(file.name for file in manifest.files):
-        raise BackupError(f"{folder / MANIFEST_FILE}: describes no backup")
+        raise BackupError(f"{directory / MANIFEST_FILE}: invalid last block index or file list")
     for expected in manifest.files:
         try:
-            found = _measure(folder, expected.name)
+            found = _measure(directory, expected.name)
         except FileNotFoundError as error:
-            raise BackupError(f"{folder / expected.name} is missing") from error
+            raise BackupError(f"{directory / expected.name} is missing") from error
         if found != expected:
             detail = f"has {found.bytes} bytes and SHA-256 {found.sha256}"
-            manifest_says = f"the manifest has {expected.bytes} and {expected.sha256}"
-            raise BackupError(f"{folder / expected.name} {detail}; {manifest_says}")
+            listed = f"the manifest lists {expected.bytes} bytes and {expected.sha256}"
+            raise BackupError(f"{directory / expected.name} {detail}, but {listed}")
     return manifest
 
 
-def _measure(folder: Path, name: str) -> BackupFile:
-    with (folder / name).open("rb") as file:
+def _measure(directory: Path, name: str) -> BackupFile:
+    with (directory / name).open("rb") as file:
         digest = hashlib.file_digest(file, "sha256")
         return BackupFile(name, file.tell(), digest.hexdigest())

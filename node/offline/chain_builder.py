@@ -1,10 +1,8 @@
-"""A new chain store made out of committed blocks, each verified before it is saved.
+"""Builds a new chain store from committed blocks, verifying each block before it is saved.
 
-Backups, restored nodes and restored checkpoints are all made by this one way, so whatever the
-blocks come from, a chain that does not hold from genesis to its end never comes to be. Its hard
-state says that the blocks are committed, and nothing of votes: it is no member's memory. So its
-store is marked as restored, and `node.bootstrap` lets it be taken up only under a key that never
-voted or acknowledged a block. Relies on `node.offline.audit` for every rule and on the chain store.
+Backups and all restores use this module, so none of them can produce an invalid chain. The new
+store has a commit index but no vote history. It is therefore marked as restored, and
+`node.bootstrap` accepts it only with a key that has never voted or acknowledged a block.
 """
 
 from __future__ import annotations
@@ -25,11 +23,11 @@ if TYPE_CHECKING:
 
 _SAVE_BLOCKS: Final = 1_000
 _SAVE_BYTES: Final = 8 << 20
-"""A save, which is an fsync, comes with whichever is reached first."""
+"""A batch is saved, with an fsync, when it reaches either limit."""
 
 
 class ChainRefusedError(Exception):
-    """The blocks make no chain that holds; the message names the first bad one."""
+    """The blocks do not form a valid chain. `index` is the first invalid block."""
 
     def __init__(self, index: int, what: str) -> None:
         super().__init__(f"block {index}: {what}")
@@ -39,7 +37,7 @@ class ChainRefusedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """Which chain, and how far: all blocks through `index` are committed."""
+    """The cluster id of a chain, and the index and hash of its last committed block."""
 
     cluster_id: bytes
     index: int
@@ -47,10 +45,10 @@ class Head:
 
 
 class ChainBuilder:
-    """Takes blocks 0, 1, 2 and so on, and saves them at `path`, where there is nothing yet."""
+    """Verifies blocks in order from genesis and saves them in a new store at `path`."""
 
     def __init__(self, path: Path, head: Head) -> None:
-        """The chain shall end with `head`; nothing is made before the first block."""
+        """The chain must end at `head`. The store is created when block 0 is added."""
         self._path = path
         self._head = head
         self.auditor = ChainAuditor()
@@ -59,11 +57,11 @@ class ChainBuilder:
         self._waiting_bytes = 0
 
     def add(self, block: Block) -> None:
-        """Verify the next block, and keep it.
+        """Verify the next block and queue it for saving.
 
         Raises:
-            ChainRefusedError: it breaks a rule, or is of another cluster.
-            StorageError: it cannot be saved.
+            ChainRefusedError: the block is invalid or belongs to another cluster.
+            StorageError: a batch cannot be saved.
         """
         index = self.auditor.next_index
         finding = self.auditor.check(block)
@@ -78,35 +76,35 @@ class ChainBuilder:
             self._save()
 
     def finish(self) -> None:
-        """Save the rest, durably.
+        """Check that the chain ends at `head`, and save the remaining blocks durably.
 
         Raises:
-            ChainRefusedError: the chain does not end where and how it should.
-            StorageError: it cannot be saved.
+            ChainRefusedError: a block is missing, or the last block has the wrong hash.
+            StorageError: the blocks cannot be saved.
         """
         tip, head = self.auditor.tip, self._head
         if tip is None or tip.index < head.index:
             raise ChainRefusedError(self.auditor.next_index, "is missing")
         if tip.hash != head.hash:
-            detail = f"its hash is {tip.hash.hex()}, not {head.hash.hex()} as the last one's"
+            detail = f"the last block has hash {tip.hash.hex()}, expected {head.hash.hex()}"
             raise ChainRefusedError(tip.index, detail)
-        assert tip.index == head.index, "no more blocks than were announced"
+        assert tip.index == head.index, "no block may follow the expected last block"
         if self._waiting:
             self._save()
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close the store."""
         if self._store is not None:
             self._store.close()
 
     def _begin(self, genesis: Block) -> None:
         if genesis.hash != self._head.cluster_id:
-            detail = f"begins cluster {genesis.hash.hex()}, not {self._head.cluster_id.hex()}"
+            detail = f"belongs to cluster {genesis.hash.hex()}, not {self._head.cluster_id.hex()}"
             raise ChainRefusedError(0, detail)
         self._store = ChainStore.open(self._path, genesis=genesis, cache_bytes=0, restored=True)
 
     def _save(self) -> None:
-        assert self._store is not None, "genesis came first"
+        assert self._store is not None, "block 0 must be added first"
         last = self._waiting[-1]
         state = HardState(term=last.term, vote=None, commit_index=last.index)
         self._store.save(hard_state=state, truncate_from=None, blocks=self._waiting)
@@ -115,5 +113,5 @@ class ChainBuilder:
 
 
 def roster_of(chain: Chain) -> Roster:
-    """Every membership of a chain, from the blocks that its store lists as changes."""
+    """Return a chain's membership history, built from the store's list of membership changes."""
     return Roster(chain.block(0), map(chain.block, chain.change_indexes()))

@@ -1,11 +1,10 @@
-"""A chain as JSON lines, in a file that an interrupted run leaves good to go on with.
+"""Exports a chain as JSON Lines, and resumes interrupted exports.
 
-One object a line, in the chain's order and in the words of the HTTP API, so the same chain always
-makes the same bytes. Beside the file goes its proof (`node.offline.export_proof`), by which anybody
-can check it and a later run knows what it goes on with. What no mark of the proof vouches for is
-compared with the chain line by line before anything is written. What a power cut has lost reads as
-NUL bytes, which no line has: nothing counts from there on. Relies on `node.api.answers` for the
-shapes, and on `node.offline.linked_chain` for whether the blocks are one chain.
+Each line is one object in the format of the HTTP API, so a given chain always produces the same
+bytes. A proof file (`node.offline.export_proof`) is written alongside the export. On resume, the
+lines that no mark in the proof covers are compared with the chain before anything is written. Data
+lost in a power failure reads as NUL bytes, which no valid line contains, so everything from the
+first NUL byte on is discarded.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.node.offline.export_proof import (
     ExportProofError,
     Mark,
-    Opening,
     ProofFile,
+    ProofHeader,
     digest_of,
     proof_path,
 )
@@ -44,22 +43,22 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
 
 MARKED_BYTES: Final = 32 << 20
-"""An interrupted export is compared with the chain from its last mark on."""
+"""The number of exported bytes between marks. A resumed export is checked from the last mark."""
 _STEP_BYTES: Final = 1 << 20
 _ENCODER: Final = msgspec.json.Encoder()
 _LOST_START: Final = (
-    "it has NUL bytes in its first line. If a power cut has left them there is nothing to go on "
-    "with: remove the file, and export anew"
+    "its first line contains NUL bytes. If a power failure caused this, the export cannot be "
+    "resumed. Delete the file and export again"
 )
-_WITHOUT_PROOF: Final = "remove that file, and --resume compares every line with the chain"
+_WITHOUT_PROOF: Final = "delete the proof file so that --resume compares every line with the chain"
 
 
 class ExportError(Exception):
-    """The file is not the start of this export; nothing was changed."""
+    """The existing file cannot be resumed. Nothing was changed."""
 
 
 class BrokenChainError(Exception):
-    """The blocks of the source are not one chain that a member has signed."""
+    """The source's blocks do not form a valid chain signed by a member."""
 
     def __init__(self, index: int, what: str) -> None:
         super().__init__(f"block {index}: {what}")
@@ -68,42 +67,41 @@ class BrokenChainError(Exception):
 
 @unique
 class What(StrEnum):
-    """What a line is."""
+    """The kind of object on each line of an export."""
 
     BLOCKS = "blocks"
     TRANSACTIONS = "transactions"
 
 
 class Source(Protocol):
-    """Committed blocks of one chain, wherever they come from."""
+    """A source of the committed blocks of one chain."""
 
     @property
     def through(self) -> int:
-        """The last index that is known to be committed."""
+        """The highest block index known to be committed."""
 
     def block(self, index: int) -> Block:
-        """The block at `index`."""
+        """Return the block at `index`."""
 
     def blocks_from(self, first: int) -> Iterator[Block]:
-        """The blocks from `first` through the last one, in order."""
+        """Yield the blocks from `first` to `through`, in order."""
 
 
 class StoredSource:
-    """The blocks of a data folder."""
+    """The committed blocks of a local chain store, up to index `through`."""
 
     def __init__(self, chain: ChainStore, through: int) -> None:
-        """Those through `through` are committed."""
         self.through = through
         self.block = chain.block
         self._chain = chain
 
     def blocks_from(self, first: int) -> Iterator[Block]:
-        """See `Source`; raises StorageError."""
+        """Yield the blocks from `first` to `through`. Raises StorageError."""
         return blocks_through(self._chain, first, self.through)
 
 
 def lines_of(block: Block, what: What) -> Iterator[bytes]:
-    """The lines of one block, each with its end."""
+    """Yield the newline-terminated export lines for one block."""
     if what is What.BLOCKS:
         yield _ENCODER.encode(block_detail(block)) + b"\n"
         return
@@ -122,22 +120,21 @@ def export(
     secret: bytes | None = None,
     signed_head: Callable[[int], str | None] | None = None,
 ) -> tuple[int, int]:
-    """Write all committed blocks, or their transactions.
+    """Write all committed blocks, or their transactions, to `file`.
 
-    Returns how many lines were written now, and how many transactions in all of the file are the
-    cluster's own: genesis, and each change.
+    Returns the number of lines written by this call, and the number of genesis and membership
+    transactions in the whole file.
 
-    Where it may resume it goes on after the last whole line, as though it had never stopped, once
-    all that is there was found to be right. `on_block` hears each index. `secret` is for whoever
-    exports the same chain again: it makes the check of what is there as quick as reading it.
-    `signed_head` gives a head of so many blocks, for the proof.
+    With `may_resume`, an existing file is verified and continued after its last complete line.
+    `on_block` is called with each block index. `secret` authenticates the marks, so that a later
+    run with the same secret only has to hash the existing file. `signed_head` returns the signed
+    head for a given number of blocks, which is stored in the proof.
 
     Raises:
-        FileExistsError: the file or its proof is there, and was not to be resumed.
-        ExportError: what is in it is not the start of this export, or another process writes it.
-        BrokenChainError: the blocks are no chain; nothing that a member has not signed is kept.
-        StorageError, OSError: the chain cannot be read, or the file not be written; and what the
-            source raises.
+        FileExistsError: the file or its proof exists and `may_resume` is False.
+        ExportError: the file is not a prefix of this export, or another process is writing it.
+        BrokenChainError: the blocks do not form a chain. Unverified lines are removed.
+        StorageError, OSError: the chain cannot be read or the file cannot be written.
     """
     path = proof_path(file)
     if not may_resume and not file.exists() and path.exists():
@@ -147,10 +144,10 @@ def export(
             fcntl.flock(stream, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise ExportError(f"{file} is being written by another process") from error
-        opening = Opening("bitnexus-export/1", what.value, source.block(0).hash.hex())
+        opening = ProofHeader("bitnexus-export/1", what.value, source.block(0).hash.hex())
         proof = ProofFile(path, opening, secret=secret)
         try:
-            run = _Run(source, stream, file, what, proof)
+            run = _ExportRun(source, stream, file, what, proof)
             run.begin()
             for block in source.blocks_from(run.next_index):
                 run.take(block)
@@ -161,8 +158,8 @@ def export(
     return run.written, run.cluster_records
 
 
-class _Run:
-    """One run of an export: compares what is there with the chain, then writes what follows."""
+class _ExportRun:
+    """One export run. It compares the existing lines with the chain and then appends new lines."""
 
     def __init__(
         self, source: Source, stream: BinaryIO, file: Path, what: What, proof: ProofFile
@@ -177,18 +174,18 @@ class _Run:
         self._lines = 0
         self._bytes = 0
         self._digest = hashlib.sha256()
-        self._there_bytes: int | None = 0
-        """How much of the file was there and is to be compared; None once that is done."""
-        self._doubted: Mark | None = None
-        """A mark of the proof that does not fit: a line or the proof was changed."""
+        self._existing_bytes: int | None = 0
+        """The length of the existing data to compare, or None once writing has started."""
+        self._unverified_mark: Mark | None = None
+        """A mark that failed verification, which means that a line or the proof was modified."""
         self._marked = (-1, 0)
-        """The block of the last mark, and the bytes up to there."""
-        self._began_bytes = 0
-        """Where writing began."""
+        """The block index and file offset of the last mark."""
+        self._start_bytes = 0
+        """The file offset at which this run started writing."""
 
     @property
     def cluster_records(self) -> int:
-        """How many of the transactions up to here nobody has recorded as a user."""
+        """The number of genesis and membership transactions so far."""
         return 0 if self._chain is None else 1 + len(self._chain.change_hashes)
 
     @property
@@ -196,27 +193,27 @@ class _Run:
         return 0 if self._chain is None else self._chain.next_index
 
     def begin(self) -> None:
-        """Find the last mark that holds, and what is behind it; raises ExportError."""
+        """Seek to the last mark if it is valid, else to the start. Raises ExportError."""
         size_bytes = self._stream.seek(0, os.SEEK_END)
-        sound = _find(self._stream, b"\0")
-        if sound is None:
-            sound = size_bytes
-        elif _find(self._stream, b"\n", 0, sound) is None:
-            # Later ones are cut off; these may as well be the start of somebody's disk image.
-            raise ExportError(f"{self._file}: is not the start of this export: {_LOST_START}")
-        self._there_bytes = sound
+        valid_bytes = _find(self._stream, b"\0")
+        if valid_bytes is None:
+            valid_bytes = size_bytes
+        elif _find(self._stream, b"\n", 0, valid_bytes) is None:
+            # NUL bytes in later lines are truncated, but this may be an unrelated binary file.
+            raise ExportError(f"{self._file} is not the start of this export: {_LOST_START}")
+        self._existing_bytes = valid_bytes
         try:
-            marks = [one for one in self._proof.find_marks() if one[0].bytes <= sound]
+            marks = [one for one in self._proof.find_marks() if one[0].bytes <= valid_bytes]
         except FileNotFoundError:
-            marks = []  # made by a release without proofs, or interrupted before the first mark
+            marks = []  # written by a release without proofs, or interrupted before the first mark
         except ExportProofError as error:
             raise ExportError(f"{error}; {_WITHOUT_PROOF}") from error
         if marks:
-            self._go_on_after(*marks[-1])
+            self._resume_after(*marks[-1])
         self._stream.seek(self._bytes)
 
     def take(self, block: Block) -> None:
-        """Compare or write the lines of the next block; raises ExportError, BrokenChainError."""
+        """Compare or write the lines of the next block. Raises ExportError or BrokenChainError."""
         try:
             if self._chain is None:
                 self._chain = LinkedChain(block)
@@ -233,19 +230,19 @@ class _Run:
             self._mark(None)
 
     def finish(self, signed_head: Callable[[int], str | None] | None) -> None:
-        """Make file and proof whole and durable; raises ExportError, BrokenChainError."""
-        if self._there_bytes is not None:
-            if _find(self._stream, b"\n", self._bytes, self._there_bytes) is not None:
-                raise self._beyond(f"after line {self._lines:,}")
-            self._begin_to_write()
+        """Write the final mark and sync both files. Raises ExportError or BrokenChainError."""
+        if self._existing_bytes is not None:
+            if _find(self._stream, b"\n", self._bytes, self._existing_bytes) is not None:
+                raise self._beyond(f"past line {self._lines:,}")
+            self._start_writing()
         if self._marked != (self.next_index - 1, self._bytes):
             self._mark(None if signed_head is None else signed_head(self.next_index))
 
-    def _go_on_after(self, mark: Mark, proof_bytes: int, is_authentic: bool) -> None:  # noqa: FBT001 - as `find_marks` gives them
-        """Go on after a mark, if the file is what it says and the chain has come by there."""
+    def _resume_after(self, mark: Mark, proof_bytes: int, is_authentic: bool) -> None:  # noqa: FBT001 - as `find_marks` gives them
+        """Resume after `mark` if both the file and the chain match it."""
         if mark.through > self._source.through:
             raise self._beyond(f"to block {mark.through}")
-        self._doubted = mark
+        self._unverified_mark = mark
         digest = digest_of(self._stream, mark.bytes)
         if digest.hexdigest() != mark.sha256:
             return
@@ -265,42 +262,42 @@ class _Run:
             return
         if not chain.last.hash == self._source.block(mark.through).hash == bytes.fromhex(mark.hash):
             return
-        self._doubted = None
+        self._unverified_mark = None
         self._chain, self._digest = chain, digest
         self._lines, self._bytes = mark.lines, mark.bytes
         self._marked = (mark.through, mark.bytes)
-        self._proof.go_on_after(proof_bytes, chain.last)
+        self._proof.resume_after(proof_bytes, chain.last)
 
     def _put(self, line: bytes, index: int) -> None:
-        """Compare a line with the one that is there, or write it."""
+        """Compare `line` with the existing line, or append it if there is none."""
         self._lines += 1
-        if self._there_bytes is not None:
-            there = self._stream.read(min(len(line), self._there_bytes - self._bytes))
-            if not line.startswith(there):
-                detail = f"is not what this chain has in block {index}; nothing was written"
+        if self._existing_bytes is not None:
+            existing = self._stream.read(min(len(line), self._existing_bytes - self._bytes))
+            if not line.startswith(existing):
+                detail = f"does not match block {index} of this chain; nothing was written"
                 raise ExportError(f"{self._file}: line {self._lines:,} {detail}")
-            if len(there) < len(line):
-                self._begin_to_write()
-        if self._there_bytes is None:
+            if len(existing) < len(line):
+                self._start_writing()
+        if self._existing_bytes is None:
             self._stream.write(line)
             self.written += 1
         self._digest.update(line)
         self._bytes += len(line)
 
-    def _begin_to_write(self) -> None:
-        """All that was there is right; cut the end off that is no whole line, or is lost."""
-        if self._doubted is not None:
-            detail = f"does not prove {self._file}, whose lines are all this chain's"
+    def _start_writing(self) -> None:
+        """Switch from comparing to writing, and truncate any incomplete or zeroed tail."""
+        if self._unverified_mark is not None:
+            detail = f"does not match {self._file}, although the exported lines match the chain"
             raise ExportError(f"{self._proof.path} {detail}; {_WITHOUT_PROOF}")
-        self._there_bytes = None
-        self._began_bytes = self._bytes
+        self._existing_bytes = None
+        self._start_bytes = self._bytes
         self._stream.seek(self._bytes)
         self._stream.truncate()
         self._proof.save()
 
     def _mark(self, head: str | None) -> None:
-        """Note that all up to here holds, since a member has signed its last block."""
-        assert self._chain is not None, "there is a block 0"
+        """Verify the signature of the last block and add a mark for it to the proof."""
+        assert self._chain is not None, "block 0 must be exported first"
         try:
             self._chain.check_last()
         except InvalidBlockError as error:
@@ -312,30 +309,30 @@ class _Run:
         )
         self._proof.add_mark(msgspec.structs.replace(mark, head=head))
         self._marked = (mark.through, mark.bytes)
-        if self._there_bytes is None:
+        if self._existing_bytes is None:
             self._stream.flush()
             os.fsync(self._stream.fileno())
             self._proof.save()
 
     def _broken(self, index: int, error: InvalidBlockError) -> BrokenChainError:
-        """Take back what was written since the last mark: it may be what does not hold."""
-        if self._there_bytes is None:
-            self._stream.truncate(max(self._marked[1], self._began_bytes))
+        """Truncate the unverified lines written since the last mark, and return the error."""
+        if self._existing_bytes is None:
+            self._stream.truncate(max(self._marked[1], self._start_bytes))
         return BrokenChainError(index, str(error))
 
     def _beyond(self, how_far: str) -> ExportError:
-        detail = f"goes on {how_far}, and this chain is known to be committed to block"
+        detail = f"extends {how_far}, but this chain is committed only up to block"
         return ExportError(f"{self._file} {detail} {self._source.through}; nothing was written")
 
 
 def _known_head(chain: LinkedChain, note: str) -> str | None:
-    """A signed head, unless no member has signed it: a node restored to be read alone is none.
+    """Return `note` if a member signed it, else None. A read-only restored node is not a member.
 
-    Raises BrokenChainError where it is of other blocks than those that were exported.
+    Raises BrokenChainError if the head does not match the exported blocks.
     """
     try:
         if parse_head(note).head != chain.head:
-            what = "the node signs a head of other blocks than it tells"
+            what = "the node's signed head does not match the blocks that it served"
             raise BrokenChainError(chain.last.index, what)
         chain.check_head(note)
     except HeadError:
@@ -344,7 +341,7 @@ def _known_head(chain: LinkedChain, note: str) -> str | None:
 
 
 def _find(stream: BinaryIO, byte: bytes, start: int = 0, end: int | None = None) -> int | None:
-    """Return where a byte stands first between two places of a file; None where it does not."""
+    """Return the first offset of `byte` in the range [start, end) of a file, or None."""
     place = stream.seek(start)
     while step := stream.read(_STEP_BYTES):
         found = step.find(byte)

@@ -1,9 +1,8 @@
-"""Does an export hold? Every line made into blocks again, up to a signed one, without any node.
+"""Verifies an export offline by rebuilding its blocks, trusting only the cluster id.
 
-Trusts the cluster id alone. Lines of blocks are blocks; those of transactions become blocks with
-what the proof beside the export says of each header (`node.offline.export_proof`). Each block must
-follow the one before it, and the last one must be signed by a member. One block is in memory at a
-time. Relies on `node.offline.linked_chain`.
+A block export contains whole blocks. A transaction export is combined with the header fields in its
+proof file (`node.offline.export_proof`). Each block must link to the previous block, and a member
+must have signed the last block. Only one block is in memory at a time.
 """
 
 from __future__ import annotations
@@ -30,15 +29,15 @@ from bitnexus.node.api.shapes import BlockDetail, HistoryItem
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.offline.audit import SeenIds, rebuild_block
 from bitnexus.node.offline.export_proof import (
+    CHECKSUM_DIGITS,
     MAX_LINE_BYTES,
-    SUM_DIGITS,
     ExportProofError,
-    HeaderRest,
+    HeaderFields,
     Mark,
+    checksum_of,
     proof_path,
     read_lines,
     read_opening,
-    sum_of,
 )
 from bitnexus.node.offline.linked_chain import LinkedChain
 from bitnexus.node.proofs.signed_head import HeadError
@@ -52,17 +51,17 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
 
 _JSON: Final = msgspec.json.Encoder()
-_OTHERWISE_SIGNED: Final = (
-    "the lines up to here, or their proof, were changed: they make another block than was signed"
+_MODIFIED: Final = (
+    "the export or its proof was modified at or before this line, so the signed block differs"
 )
 _BLOCK_DECODER: Final = msgspec.json.Decoder(BlockDetail)
 _ITEM_DECODER: Final = msgspec.json.Decoder(HistoryItem)
 
 
 class ExportFaultError(Exception):
-    """The first line of an export that does not hold, or that the proof beside it does not prove.
+    """A line of an export is invalid or is not covered by the proof.
 
-    `line` counts from 1; `index` is the block that should be there.
+    `line` counts from 1, and `index` is the block expected at that line.
     """
 
     def __init__(self, line: int, index: int, what: str) -> None:
@@ -74,18 +73,17 @@ class ExportFaultError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ProvedExport:
-    """An export that holds, as far as its proof reaches."""
+    """A summary of the verified part of an export."""
 
     what: str
     chain: LinkedChain
     lines: int
     transactions: int
     sealer: Member | None
-    """Who has signed the last block; None of block 0, whose hash is the cluster id."""
+    """The member that signed the last block, or None if that is block 0, which is unsigned."""
     signer: Member | None
-    """Who has signed a head of these blocks, if the proof has one."""
+    """The member that signed `head`, if the proof contains a signed head."""
     head: str | None
-    """That head."""
 
 
 def audit_export(
@@ -95,51 +93,59 @@ def audit_export(
     proof_bytes: int | None = None,
     on_bytes: Callable[[int], None] = lambda _: None,
 ) -> ProvedExport:
-    """Check an export against the proof beside it, line by line.
+    """Verify an export against its proof file, line by line.
 
-    Without a `cluster_id` it is held against the one that the proof names. With `proof_bytes`, the
-    end of a mark, only what is proved up to there is looked at. `on_bytes` hears how far it is.
+    Without `cluster_id`, the id stated in the proof is used. With `proof_bytes`, the offset at
+    which a mark ends, verification stops at that mark. `on_bytes` is called with the number of
+    bytes verified so far.
 
     Raises:
-        ExportFaultError: a line, or the proof of it, does not hold.
-        ExportProofError: the proof cannot be read, or is another ledger's.
+        ExportFaultError: a line or its entry in the proof is invalid.
+        ExportProofError: the proof is malformed or belongs to another cluster.
         OSError: either file cannot be read.
     """
     path = proof_path(export)
     with export.open("rb") as lines, path.open("rb") as proof:
         opening = read_opening(proof, path)
         if cluster_id is not None and opening.cluster_id != cluster_id.hex():
-            raise ExportProofError(f"{path} is of another ledger, {opening.cluster_id}")
-        walk = _Walk(lines, opening.cluster_id)
+            raise ExportProofError(f"{path} belongs to another cluster, {opening.cluster_id}")
+        verifier = _ExportVerifier(lines, opening.cluster_id)
         is_marked = False
         read_bytes = proof.tell()
         try:
             for raw, part in read_lines(proof, path):
                 is_marked = isinstance(part, Mark)
-                if isinstance(part, HeaderRest):
-                    walk.take_transactions(part)
+                if isinstance(part, HeaderFields):
+                    verifier.take_transactions(part)
                 else:
-                    while opening.what == "blocks" and walk.size_bytes < part.bytes:
-                        walk.take_block()
-                    walk.check_mark(part)
-                on_bytes(walk.size_bytes)
+                    while opening.what == "blocks" and verifier.size_bytes < part.bytes:
+                        verifier.take_block()
+                    verifier.check_mark(part)
+                on_bytes(verifier.size_bytes)
                 read_bytes += len(raw)
                 if read_bytes == proof_bytes:
                     break
         except ExportProofError as error:
-            raise walk.fault(str(error), after=1) from error
-        if not is_marked or walk.chain is None:
-            detail = f"{path} ends before it: `bitnexus export --resume` completes an export"
-            raise walk.fault(detail, after=1)
+            raise verifier.fault(str(error), after=1) from error
+        if not is_marked or verifier.chain is None:
+            detail = f"{path} is incomplete; run `bitnexus export --resume` to finish the export"
+            raise verifier.fault(detail, after=1)
         if proof_bytes is None and lines.read(1):
-            raise walk.fault("is not proved: it was added, or its export was interrupted", after=1)
+            detail = "not covered by the proof: the line was added, or the export was interrupted"
+            raise verifier.fault(detail, after=1)
     return ProvedExport(
-        opening.what, walk.chain, walk.lines, walk.transactions, walk.sealer, walk.signer, walk.head
+        opening.what,
+        verifier.chain,
+        verifier.lines,
+        verifier.transactions,
+        verifier.sealer,
+        verifier.signer,
+        verifier.head,
     )
 
 
-class _Walk:
-    """How far an export was found to hold."""
+class _ExportVerifier:
+    """Reads an export and tracks how much of it has been verified."""
 
     def __init__(self, stream: BinaryIO, cluster_id: str) -> None:
         self.chain: LinkedChain | None = None
@@ -160,7 +166,7 @@ class _Walk:
         return 0 if self.chain is None else self.chain.next_index
 
     def fault(self, what: str, *, after: int = 0, index: int | None = None) -> ExportFaultError:
-        """The error for the line read last, or one after it."""
+        """Return an error for the last line read, or for the line `after` lines later."""
         return ExportFaultError(
             self.lines + after, self.next_index if index is None else index, what
         )
@@ -172,28 +178,28 @@ class _Walk:
             block = rebuild_block(_BLOCK_DECODER.decode(line))
             check_content(block)
             if _JSON.encode(block_detail(block)) + b"\n" != line:
-                raise self.fault("its fields do not make the block that it tells", index=index)
+                raise self.fault("the line does not match the block rebuilt from it", index=index)
             chain = self._follow(block)
             self.sealer = chain.check_last()
-        except (ValueError, RecursionError) as error:  # of msgspec and of the rules of blocks
+        except (ValueError, RecursionError) as error:  # includes DecodeError and InvalidBlockError
             raise self.fault(str(error), index=index) from error
 
-    def take_transactions(self, rest: HeaderRest) -> None:
-        """Read the lines of a block's transactions, and make the block."""
+    def take_transactions(self, rest: HeaderFields) -> None:
+        """Read the transaction lines of one block and rebuild the block."""
         index = self.next_index
         transactions = [
             self._read_transaction(rest, index, position)
-            for position in range(len(rest.sums) // SUM_DIGITS)
+            for position in range(len(rest.sums) // CHECKSUM_DIGITS)
         ]
         try:
             self._follow(self._block_of(rest, index, transactions))
         except ValueError as error:
-            raise self.fault(f"{_OTHERWISE_SIGNED}: {error}", index=index) from error
+            raise self.fault(f"{_MODIFIED}: {error}", index=index) from error
 
     def check_mark(self, mark: Mark) -> None:
-        """Compare a mark with what was read, and check the signature of the last block."""
+        """Compare a mark with the lines read so far, and verify the last block's signature."""
         if self.chain is None:
-            raise self.fault("the proof has no block")
+            raise self.fault("the proof has a mark before its first block")
         last = self.chain.last
         try:
             self.chain.last = replace(last, signature=bytes.fromhex(mark.signature))
@@ -202,7 +208,7 @@ class _Walk:
             if mark.head is not None:
                 self.signer = self.chain.check_head(mark.head)
         except (ValueError, HeadError) as error:
-            raise self.fault(f"{_OTHERWISE_SIGNED}: {error}", index=last.index) from error
+            raise self.fault(f"{_MODIFIED}: {error}", index=last.index) from error
         found = Mark.of(
             self.chain,
             lines=self.lines,
@@ -215,26 +221,26 @@ class _Walk:
                 for name in Mark.__struct_fields__
                 if getattr(found, name) != getattr(mark, name)
             )
-            raise self.fault(f"the proof has another value of {wrong!r} here", index=last.index)
+            raise self.fault(f"{wrong!r} in the proof does not match the export", index=last.index)
 
     def _read_line(self) -> bytes:
         line = self._stream.readline(MAX_LINE_BYTES)
         self.lines += 1
         if not line.endswith(b"\n"):
-            raise self.fault("it is cut off" if line else "it is missing")
+            raise self.fault("the line is truncated" if line else "the line is missing")
         self.size_bytes += len(line)
         self._digest.update(line)
         return line
 
-    def _read_transaction(self, rest: HeaderRest, index: int, position: int) -> bytes:
+    def _read_transaction(self, rest: HeaderFields, index: int, position: int) -> bytes:
         """Read a line and return the transaction's canonical bytes.
 
-        Whether they are lawful need not be asked: they must lead to the root that was signed.
+        The transaction is not validated, because it must hash to the signed root anyway.
         """
         line = self._read_line()
-        expected = rest.sums[position * SUM_DIGITS : (position + 1) * SUM_DIGITS]
-        if sum_of(line) != expected:
-            raise self.fault(f"it is not what was exported as transaction {position}", index=index)
+        expected = rest.sums[position * CHECKSUM_DIGITS : (position + 1) * CHECKSUM_DIGITS]
+        if checksum_of(line) != expected:
+            raise self.fault(f"transaction {position} does not match its checksum", index=index)
         try:
             item = _ITEM_DECODER.decode(line)
             raw_id = bytes.fromhex(item.id.replace("-", ""))
@@ -248,11 +254,12 @@ class _Walk:
         except (ValueError, OverflowError, RecursionError) as error:
             raise self.fault(str(error), index=index) from error
         if not is_exact:
-            raise self.fault(f"it is not spelt as transaction {position} is", index=index)
+            detail = f"transaction {position} has wrong metadata or is not in canonical form"
+            raise self.fault(detail, index=index)
         return raw
 
-    def _block_of(self, rest: HeaderRest, index: int, transactions: list[bytes]) -> Block:
-        """Make the block that these transactions and the rest of its header are; ValueError."""
+    def _block_of(self, rest: HeaderFields, index: int, transactions: list[bytes]) -> Block:
+        """Build a block from its transactions and other header fields. Raises ValueError."""
         if rest.term is not None and rest.sealer is not None:
             self._term, self._sealer = rest.term, bytes.fromhex(rest.sealer)
         chain = self.chain
@@ -273,7 +280,7 @@ class _Walk:
         return block_from_parts(ENCODER.encode(header), signature, ENCODER.encode(transactions))
 
     def _follow(self, block: Block) -> LinkedChain:
-        """Take the next block; raises InvalidBlockError."""
+        """Link the next block and check for duplicate ids. Raises InvalidBlockError."""
         if self.chain is None:
             self.chain = LinkedChain(block, cluster_id=self._cluster_id)
         else:
@@ -281,6 +288,6 @@ class _Walk:
         ids = transaction_ids(block.transactions)
         known = self._seen.first_known(ids)
         if known is not None:
-            raise self.fault(f"the id {uuid_text(ids[known])} is there already", index=block.index)
+            raise self.fault(f"duplicate transaction id {uuid_text(ids[known])}", index=block.index)
         self.transactions += len(block.transactions)
         return self.chain

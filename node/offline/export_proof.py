@@ -1,23 +1,21 @@
-"""The file that proves an export: `FILE.proof` beside FILE, format `bitnexus-export/1`.
+"""Reads and writes `FILE.proof`, the proof file of an export (format `bitnexus-export/1`).
 
-JSON lines, which only grow, so that an interrupted export leaves a pair to go on with:
+The file is append-only JSON Lines, so an interrupted export can be resumed:
 
     {"format":"bitnexus-export/1","what":"transactions","cluster_id":"..."}
     [nonce,timestamp_us,"sums"]
     [nonce,timestamp_us,"sums",term,"sealer","signature"]
     {"through":60,"lines":163,"bytes":51234,"sha256":"...","hash":"...","signature":"...",...}
 
-An array stands for each block of an export of transactions and holds what their lines do not say
-of its header: with them it gives the block's hash, and so the chain up to a signed block. `sums`
-has four hex digits for each line, the low half of its CRC-32: they prove nothing, and tell which
-line was changed. Term and sealer are left out where they are those of the block before. Blocks as
-lines hold all of that themselves.
+A transaction export has one array per block, with the header fields that the exported lines lack.
+Together they determine the block's hash. `sums` has four hex digits per line, the low half of its
+CRC-32. These checksums prove nothing, but they locate a modified line. The term and sealer are
+omitted if they equal those of the previous block. A block export needs no arrays.
 
-An object, a *mark*, says how far the export reaches: the lines and bytes up to there, their digest,
-and the last of their blocks with its sealer's signature. There is one after some megabytes each and
-one at the end. `mac` is for the node whose folder was exported: it authenticates the mark and all
-before it under the node's identity, so that a later run need not look at each line again. Relies on
-`node.offline.linked_chain`.
+Each object is a *mark*: the line count, byte count and digest of the export so far, and the hash
+and signature of its last block. A mark is written every `export.MARKED_BYTES` and at the end. `mac`
+authenticates the mark and everything before it with a key derived from the exporting node's
+identity, so that this node can resume without verifying every line again.
 """
 
 from __future__ import annotations
@@ -46,27 +44,27 @@ if TYPE_CHECKING:
 
 FORMAT: Final = "bitnexus-export/1"
 MAX_LINE_BYTES: Final = 32 << 20
-"""More than any line of an export or of its proof has."""
-SUM_DIGITS: Final = 4
+"""An upper bound for the length of a line in an export or its proof."""
+CHECKSUM_DIGITS: Final = 4
 _SPOOLED_BYTES: Final = 4 << 20
 _COPIED_BYTES: Final = 1 << 20
 _ENCODER: Final = msgspec.json.Encoder()
 
 
 class ExportProofError(Exception):
-    """A file is not the proof of this export; the message says which and why."""
+    """A file is not a valid proof for this export."""
 
 
-class Opening(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The first line: what is exported of which chain."""
+class ProofHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The first line of a proof file: the format, the kind of export and the cluster id."""
 
     format: Literal["bitnexus-export/1"]
     what: Literal["blocks", "transactions"]
     cluster_id: str
 
 
-class HeaderRest(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What the lines of a block's transactions do not say of its header."""
+class HeaderFields(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The block header fields that cannot be derived from the exported transaction lines."""
 
     nonce: int
     timestamp_us: int
@@ -77,27 +75,27 @@ class HeaderRest(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """How far the export reaches there: blocks 0 to `through`. Hashes are in hex."""
+    """A signed resume point that covers blocks 0 to `through`. Hashes are in hex."""
 
     through: int
     lines: int
     bytes: int
     sha256: str
     hash: str
-    """Of the block `through`."""
+    """The hash of block `through`."""
     signature: str
-    """Its sealer's, over that hash; zeros of block 0."""
+    """The sealer's signature over `hash`. All zeros for block 0."""
     history: list[str]
-    """The peaks of the history tree over all of these blocks, the largest first."""
+    """The peaks of the history tree over these blocks, largest first."""
     changes: list[tuple[int, str]]
-    """Index and hash of each block that changes the members."""
+    """The index and hash of each membership change."""
     head: str | None = None
-    """A signed head of these blocks, where a running node gave one."""
+    """A signed head for these blocks, if a running node provided one."""
     mac: str | None = None
 
     @classmethod
     def of(cls, chain: LinkedChain, *, lines: int, size_bytes: int, sha256: str) -> Mark:
-        """The mark of an export that has come to the last block of `chain`."""
+        """Return the mark for an export that ends at the last block of `chain`."""
         return cls(
             through=chain.last.index,
             lines=lines,
@@ -111,7 +109,7 @@ class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
     @property
     def history_range(self) -> CompactRange:
-        """The tree over the hashes of these blocks; raises ValueError."""
+        """The history tree over these blocks. Raises ValueError if `history` is malformed."""
         peaks = tuple(map(bytes.fromhex, self.history))
         size = self.through + 1
         if (
@@ -119,22 +117,22 @@ class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
             or len(peaks) != size.bit_count()
             or {len(one) for one in peaks} != {HASH_BYTES}
         ):
-            raise ValueError("history: is not that of so many blocks")
+            raise ValueError("history: the peaks do not match the number of blocks")
         return CompactRange(size, peaks)
 
 
-_OPENING_DECODER: Final = msgspec.json.Decoder(Opening)
-_REST_DECODER: Final = msgspec.json.Decoder(HeaderRest)
+_OPENING_DECODER: Final = msgspec.json.Decoder(ProofHeader)
+_REST_DECODER: Final = msgspec.json.Decoder(HeaderFields)
 _MARK_DECODER: Final = msgspec.json.Decoder(Mark)
 
 
 def proof_path(export: Path) -> Path:
-    """Where the proof of an export is."""
+    """Return the path of an export's proof file."""
     return export.with_name(f"{export.name}.proof")
 
 
 def digest_of(stream: BinaryIO, size_bytes: int) -> hashlib._Hash:
-    """Return the digest of the beginning of a file."""
+    """Return the SHA-256 state after hashing the first `size_bytes` of a file."""
     digest = hashlib.sha256()
     stream.seek(0)
     while size_bytes > 0 and (step := stream.read(min(size_bytes, _COPIED_BYTES))):
@@ -143,27 +141,27 @@ def digest_of(stream: BinaryIO, size_bytes: int) -> hashlib._Hash:
     return digest
 
 
-def sum_of(line: bytes) -> str:
-    """The digits by which a changed line is told from others."""
+def checksum_of(line: bytes) -> str:
+    """Return the low 16 bits of a line's CRC-32, in hex."""
     return f"{crc32(line) & 0xFFFF:04x}"
 
 
-def read_opening(stream: BinaryIO, path: Path) -> Opening:
-    """Read the first line; raises ExportProofError."""
+def read_opening(stream: BinaryIO, path: Path) -> ProofHeader:
+    """Read the first line of a proof file. Raises ExportProofError."""
     try:
         return _OPENING_DECODER.decode(stream.readline(MAX_LINE_BYTES))
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ExportProofError(f"{path} is no proof of an export: {error}") from error
+        raise ExportProofError(f"{path} is not an export proof: {error}") from error
 
 
-def read_lines(stream: BinaryIO, path: Path) -> Iterator[tuple[bytes, HeaderRest | Mark]]:
-    """The lines after the first one, each as it stands there too; raises ExportProofError."""
+def read_lines(stream: BinaryIO, path: Path) -> Iterator[tuple[bytes, HeaderFields | Mark]]:
+    """Yield each remaining line of a proof file, raw and decoded. Raises ExportProofError."""
     number = 1
     while line := stream.readline(MAX_LINE_BYTES):
         number += 1
         try:
             if not line.endswith(b"\n"):
-                raise ValueError("it is cut off")  # noqa: TRY301 - one way to say what is wrong
+                raise ValueError("the line is truncated")  # noqa: TRY301 - reported like other errors
             is_rest = line.startswith(b"[")
             yield line, (_REST_DECODER if is_rest else _MARK_DECODER).decode(line)
         except ValueError as error:
@@ -171,14 +169,14 @@ def read_lines(stream: BinaryIO, path: Path) -> Iterator[tuple[bytes, HeaderRest
 
 
 class ProofFile:
-    """The proof of an export that is being written.
+    """Writes the proof file of an export.
 
-    What is added stays aside until `save`, so that the file on disk always ends with a mark, but
-    for the end that a crash has torn off, and a refused export has changed nothing.
+    Additions are buffered until `save`. The file therefore always ends with a mark, unless a crash
+    tore the last write, and a rejected export leaves it unchanged.
     """
 
-    def __init__(self, path: Path, opening: Opening, *, secret: bytes | None) -> None:
-        """Nothing is read or written yet; with a `secret` marks are authenticated."""
+    def __init__(self, path: Path, opening: ProofHeader, *, secret: bytes | None) -> None:
+        """Marks are authenticated if `secret` is given. The file is not opened yet."""
         self.path = path
         self._opening = opening
         self._secret = secret
@@ -188,22 +186,22 @@ class ProofFile:
         self._parent: Header | None = None
 
     def find_marks(self) -> Iterator[tuple[Mark, int, bool]]:
-        """Each mark of the file, where its line ends, and whether this node has authenticated it.
+        """Yield each mark, the offset at which it ends, and whether its MAC is valid.
 
         Raises:
-            ExportProofError: the file is no proof, or another ledger's or kind's.
+            ExportProofError: the file is not a proof, or is for another cluster or kind of export.
         """
         with self.path.open("rb") as stream:
             digest = hashlib.sha256()
-            if not _is_whole(stream.readline(MAX_LINE_BYTES)):
+            if not _is_complete(stream.readline(MAX_LINE_BYTES)):
                 return
             stream.seek(0)
             opening = read_opening(stream, self.path)
             if opening != self._opening:
-                detail = f"of {opening.what} of the ledger {opening.cluster_id}"
-                raise ExportProofError(f"{self.path} is the proof of another export, {detail}")
+                detail = f"{opening.what} of cluster {opening.cluster_id}"
+                raise ExportProofError(f"{self.path} is the proof of another export ({detail})")
             stream.seek(0)
-            while _is_whole(line := stream.readline(MAX_LINE_BYTES)):
+            while _is_complete(line := stream.readline(MAX_LINE_BYTES)):
                 if line.startswith(b'{"through"'):
                     try:
                         mark = _MARK_DECODER.decode(line)
@@ -216,17 +214,17 @@ class ProofFile:
                     yield mark, stream.tell(), is_ours
                 digest.update(line)
 
-    def go_on_after(self, size_bytes: int, parent: Block) -> None:
-        """Keep so much of the file, through the mark of the block `parent`."""
+    def resume_after(self, size_bytes: int, parent: Block) -> None:
+        """Resume after the first `size_bytes` of the file, which end with the mark for `parent`."""
         self._kept_bytes = size_bytes
         self._parent = parent.header
         with self.path.open("rb") as stream:
             self._digest = digest_of(stream, size_bytes)
 
     def add_block(self, block: Block, lines: Sequence[bytes]) -> None:
-        """Note what the lines of its transactions do not say of a block."""
+        """Add the header fields that the block's transaction lines lack."""
         header, parent = block.header, self._parent
-        rest: list[object] = [header.nonce, header.timestamp_us, "".join(map(sum_of, lines))]
+        rest: list[object] = [header.nonce, header.timestamp_us, "".join(map(checksum_of, lines))]
         term, sealer = (0, ZERO_HASH) if parent is None else (parent.term, parent.sealer)
         if (header.term, header.sealer) != (term, sealer) or holds_change(block):
             rest += [header.term, header.sealer.hex(), block.signature.hex()]
@@ -234,13 +232,13 @@ class ProofFile:
         self._add(_ENCODER.encode(rest))
 
     def add_mark(self, mark: Mark) -> None:
-        """Note how far the export reaches."""
+        """Add a mark, with a MAC if there is a secret."""
         if self._secret is not None:
             mark = msgspec.structs.replace(mark, mac=self._mac(self._digest, mark))
         self._add(_ENCODER.encode(mark))
 
     def save(self) -> None:
-        """Append what was added, durably; the export must be on disk up to the last mark."""
+        """Append and sync the buffered lines. The caller must sync the export first."""
         self._open()
         self._waiting.seek(0)
         is_new = not self.path.exists()
@@ -258,11 +256,11 @@ class ProofFile:
         self._waiting.truncate()
 
     def close(self) -> None:
-        """Forget what was not saved."""
+        """Discard any unsaved lines."""
         self._waiting.close()
 
     def _open(self) -> None:
-        """Begin a new file with its first line."""
+        """Buffer the first line if the file is new."""
         if self._kept_bytes == 0 and self._waiting.tell() == 0:
             opening = _ENCODER.encode(self._opening) + b"\n"
             self._waiting.write(opening)
@@ -274,7 +272,7 @@ class ProofFile:
         self._digest.update(line + b"\n")
 
     def _mac(self, before: hashlib._Hash, mark: Mark) -> str | None:
-        """Authenticate a mark and all that stands before it, if there is a secret for that."""
+        """Return the MAC of a mark and everything before it, or None if there is no secret."""
         if self._secret is None:
             return None
         key = hmac.digest(self._secret, FORMAT.encode(), "sha256")
@@ -282,6 +280,6 @@ class ProofFile:
         return hmac.digest(key, before.digest() + content, "sha256").hex()
 
 
-def _is_whole(line: bytes) -> bool:
-    """Whether a line is one that was written: a power cut may leave the last ones torn or NUL."""
+def _is_complete(line: bytes) -> bool:
+    """Return False for a line that a power failure has truncated or filled with NUL bytes."""
     return line.endswith(b"\n") and b"\0" not in line

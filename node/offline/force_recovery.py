@@ -1,10 +1,10 @@
-"""One member goes on alone: how a cluster that lost its majority for good comes back, unsafely.
+"""Unsafe recovery of a cluster that has permanently lost its majority.
 
-A block with the change RECOVER is appended to that member's chain, and from there on it is the only
-member. It begins a new incarnation, with which the other members of the old one can never talk:
-each may hold what the other has given up. What this chain holds becomes committed; what only the
-others had recorded is lost. Nothing but a person can know that they are gone for good. Relies on
-the chain store and on the core's changes; the caller holds the folder's lock and has audited it.
+Appends a RECOVER block that makes one node the only member. The block starts a new incarnation of
+the cluster. Members of the old incarnation cannot connect to it, because their chains may have
+diverged. Every block on this node becomes committed, and blocks that only other members had are
+lost. Only the operator can confirm that those members are gone for good. The caller must hold the
+data directory's lock and must have audited the chain.
 """
 
 from __future__ import annotations
@@ -36,53 +36,58 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 NANOS_PER_MICRO: Final = 1_000
-ASK_TIMEOUT_S: Final = 2.0
-MAX_ASKERS: Final = 32
+PROBE_TIMEOUT_S: Final = 2.0
+MAX_PROBES: Final = 32
 
 
 class RecoveryRefusedError(Exception):
-    """This member must not, or need not, go on alone; nothing was changed."""
+    """Forced recovery is unsafe or unnecessary on this node. Nothing was changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """What going on alone means for this chain, before it is done."""
+    """The state of a chain before a forced recovery, and the term that the recovery will use."""
 
     member: Member
     before: Membership
     last_index: int
     last_term: int
-    """The term of the last block. Of several chains of one incarnation the one where it is highest
-    has all that is committed, and among those the longest: as with votes."""
+    """The term of the last block.
+
+    Within one incarnation, the chain with the highest last term and then the highest last index is
+    the most up to date, as in a Raft election.
+    """
     last_hash: bytes
     last_timestamp_us: int
     commit_index: int
-    """What is known here to be committed; the others may have known more."""
+    """The commit index on this node. Other members may have a higher one."""
     incarnations: tuple[tuple[int, bytes], ...]
-    """The blocks that began each incarnation, by index and hash; the present one is the last. A
-    chain that lacks the last of another's was given up there, whatever its terms are."""
+    """The index and hash of the first block of each incarnation, oldest first.
+
+    A chain that lacks another chain's newest incarnation is obsolete, regardless of its terms.
+    """
     new_term: int
-    """The term that the block which begins the new incarnation is sealed in."""
+    """The term of the RECOVER block."""
 
     @property
     def given_up(self) -> tuple[Member, ...]:
-        """The members that can never come back under their keys."""
+        """The members that the recovery removes. Their keys can never rejoin."""
         return tuple(member for member in self.before.members if member != self.member)
 
 
 def plan_recovery(
     chain: Chain, identity: Identity, *, is_own: bool = True, newer: Sequence[Block] = ()
 ) -> Recovery:
-    """Say what `recover` would do; changes nothing.
+    """Check that a forced recovery is allowed and return its plan, without changing anything.
 
-    A chain that is not the member's own, but restored or another one's, is no memory of it: it may
-    lack what that member recorded, so even the only voter can go on by a new incarnation alone.
+    `is_own` is False if the chain was restored or copied from another member. Such a chain may lack
+    blocks that this member acknowledged, so even a sole voter needs a new incarnation.
 
-    `newer` describes committed blocks that the caller will append before `recover`. It holds the
-    blocks among them that change the membership, and the last block.
+    `newer` describes committed blocks that the caller will append before `recover`. It contains the
+    membership changes among them and the last block.
 
     Raises:
-        RecoveryRefusedError: this node is no voter, or has its majority by itself.
+        RecoveryRefusedError: this node is not a voter, or is already the only voter.
         StorageError: the chain cannot be read.
     """
     roster = Roster(chain.block(0), map(chain.block, chain.change_indexes()))
@@ -93,9 +98,9 @@ def plan_recovery(
     if member is None:
         raise RecoveryRefusedError("this node is not a member of the cluster at the last block")
     if member.public_key in membership.learners:
-        raise RecoveryRefusedError(f"{member.name} is a learner: it may lack what was committed")
+        raise RecoveryRefusedError(f"{member.name} is a learner and may lack committed blocks")
     if membership.voters == {member.public_key} and is_own and not newer:
-        raise RecoveryRefusedError(f"{member.name} is the only voter already: start it")
+        raise RecoveryRefusedError(f"{member.name} is already the only voter; start it normally")
     last = newer[-1] if newer else chain.block(chain.last_index)
     hard_state = chain.hard_state
     changes = [(index, chain.header(index).hash) for index in (0, *chain.change_indexes())]
@@ -114,12 +119,12 @@ def plan_recovery(
 
 
 def recover(chain: Chain, identity: Identity, recovery: Recovery) -> Block:
-    """Begin the new incarnation, durably in one save; returns the block that begins it.
+    """Append and commit the RECOVER block in one durable save, and return the block.
 
     Raises:
-        StorageError: it could not be saved.
+        StorageError: the block cannot be saved.
     """
-    assert chain.last_index == recovery.last_index, "the chain is the one that was planned for"
+    assert chain.last_index == recovery.last_index, "the chain must not change after planning"
     raw = change_transaction(
         Change(ChangeKind.RECOVER, recovery.member),
         recovery.before,
@@ -132,7 +137,7 @@ def recover(chain: Chain, identity: Identity, recovery: Recovery) -> Block:
         transactions=[raw],
         wall_us=time.time_ns() // NANOS_PER_MICRO,
     )
-    # Its own vote makes it the leader of that term, and it is a majority of itself: committed.
+    # The sole voter elects itself in the new term and forms a majority, so the block is committed.
     hard_state = HardState(recovery.new_term, identity.public_key, block.index)
     chain.save(hard_state=hard_state, truncate_from=None, blocks=[block])
     return block
@@ -141,23 +146,23 @@ def recover(chain: Chain, identity: Identity, recovery: Recovery) -> Block:
 def who_answers(
     members: Sequence[Member], places: Mapping[MemberId, Collection[str]], cluster_id: bytes
 ) -> tuple[Member, ...]:
-    """Return those at one of whose `places` a node of that cluster answers HTTP, in their order."""
+    """Return the members for which a node of this cluster responds at any address in `places`."""
     addresses = sorted({place for member in members for place in places[member.public_key]})
-    with ThreadPoolExecutor(MAX_ASKERS) as askers:
-        answers = askers.map(lambda address: _answers(address, cluster_id), addresses)
+    with ThreadPoolExecutor(MAX_PROBES) as pool:
+        answers = pool.map(lambda address: _answers(address, cluster_id), addresses)
         alive = {place for place, is_there in zip(addresses, answers, strict=True) if is_there}
     return tuple(one for one in members if not alive.isdisjoint(places[one.public_key]))
 
 
 def _answers(address: str, cluster_id: bytes) -> bool:
-    """Whether a node of the cluster is there, by TLS or without, though it may not let us in."""
-    return any(_answers_by(scheme, address, cluster_id.hex()) for scheme in ("http", "https"))
+    """Return True if a node of this cluster responds over HTTP or HTTPS, even with a 401."""
+    return any(_responds_over(scheme, address, cluster_id.hex()) for scheme in ("http", "https"))
 
 
-def _answers_by(scheme: str, address: str, cluster_id: str) -> bool:
+def _responds_over(scheme: str, address: str, cluster_id: str) -> bool:
     try:
         # An impostor can only block a recovery.
-        response = probe(scheme, address, "/api/v1/cluster", timeout_s=ASK_TIMEOUT_S)
+        response = probe(scheme, address, "/api/v1/cluster", timeout_s=PROBE_TIMEOUT_S)
         if response.status == HTTPStatus.UNAUTHORIZED:
             return cluster_id in response.challenge
         return msgspec.json.decode(response.body, type=Cluster).cluster_id == cluster_id

@@ -1,10 +1,8 @@
-"""Follows a chain from block to block by its links, and knows who may have signed the last one.
+"""Verifies a chain cheaply, by its hash links and the signature of its last block.
 
-Each block names the hash of the one before it, so the signature of one block vouches for all of
-them up to there. Only that signature and those of the blocks that change the members are checked,
-which costs next to nothing beside reading the blocks; `node.offline.audit` checks every rule of
-every one. Trust begins with the cluster id, the hash of block 0, which names the first members.
-Relies on `consensus` and `node.proofs.verify`.
+Each block contains the hash of the previous block, so one signature authenticates all earlier
+blocks. Only that signature and those of membership changes are verified, starting from the cluster
+id. `node.offline.audit` checks every rule for every block instead.
 """
 
 from __future__ import annotations
@@ -26,14 +24,10 @@ if TYPE_CHECKING:
 
 
 class LinkedChain:
-    """The blocks of one cluster that were followed so far, from block 0 on."""
+    """The state of a chain whose hash links have been verified from block 0 to `last`."""
 
     def __init__(self, genesis: Block, *, cluster_id: bytes | None = None) -> None:
-        """Begin with block 0, whose hash must be the `cluster_id` where that is known.
-
-        Raises:
-            InvalidBlockError: it is no genesis block, or another cluster's.
-        """
+        """Start at block 0. Raises InvalidBlockError if it is not the genesis of `cluster_id`."""
         if cluster_id is not None and genesis.hash != cluster_id:
             detail = f"{genesis.hash.hex()}, not {cluster_id.hex()}"
             raise InvalidBlockError(Rule.CLUSTER, detail)
@@ -41,9 +35,9 @@ class LinkedChain:
         self.cluster_id = genesis.hash
         self.last = genesis
         self.history = CompactRange.EMPTY.append(leaf_hash(genesis.hash))
-        """The tree over the hashes of all blocks through the last one."""
+        """The Merkle tree over the hashes of all blocks up to `last`."""
         self.change_hashes: list[tuple[int, bytes]] = []
-        """Index and hash of each block that changes the members."""
+        """The index and hash of each membership change."""
 
     @classmethod
     def continued(
@@ -54,16 +48,15 @@ class LinkedChain:
         history: CompactRange,
         change_hashes: Sequence[tuple[int, bytes]],
     ) -> LinkedChain:
-        """Be where an earlier walk came to, which has left these; reads only the blocks it needs.
+        """Restore the state of an earlier run, reading only the blocks that are needed.
 
-        Raises:
-            InvalidBlockError: one of them is another block now; and what `block` raises.
+        Raises InvalidBlockError if genesis or a membership change differs from that run.
         """
         chain = cls(block(0), cluster_id=cluster_id)
         for index, known_hash in change_hashes:
             change = block(index)
             if change.hash != known_hash:
-                raise InvalidBlockError(Rule.MEMBERSHIP, f"block {index} is another one")
+                raise InvalidBlockError(Rule.MEMBERSHIP, f"block {index} has a different hash now")
             chain.roster.verify(change)
             chain.roster.append(change)
         chain.change_hashes = list(change_hashes)
@@ -73,27 +66,27 @@ class LinkedChain:
 
     @property
     def next_index(self) -> int:
-        """The index of the block that follows."""
+        """The index of the next block."""
         return self.history.size
 
     @property
     def head(self) -> Head:
-        """The head of all blocks through the last one, to be compared with signed ones."""
+        """The unsigned head of all blocks up to `last`."""
         return Head(origin_of(self.cluster_id), self.history.size, self.history.root())
 
     def follow(self, block: Block) -> None:
-        """Take the next block; body and header must have been compared already.
+        """Append the next block. The caller must have checked its body against its header.
 
         Raises:
-            InvalidBlockError: it does not follow, or makes an unlawful change of the members.
+            InvalidBlockError: it does not link to `last`, or has an invalid membership change.
         """
         header = block.header
         if header.index != self.next_index:
             raise InvalidBlockError(Rule.INDEX, f"{header.index}, not {self.next_index}")
         if header.cluster_id != self.cluster_id:
-            raise InvalidBlockError(Rule.CLUSTER, "it is another cluster's")
+            raise InvalidBlockError(Rule.CLUSTER, "the block belongs to another cluster")
         if header.previous_hash != self.last.hash:
-            detail = f"{header.previous_hash.hex()}, and block {self.last.index} has"
+            detail = f"{header.previous_hash.hex()}, but block {self.last.index} has hash"
             raise InvalidBlockError(Rule.PREVIOUS_HASH, f"{detail} {self.last.hash.hex()}")
         self.roster.verify(block)
         if holds_change(block):
@@ -104,20 +97,17 @@ class LinkedChain:
         self.history = self.history.append(leaf_hash(block.hash))
 
     def check_last(self) -> Member | None:
-        """Check that a member who might has signed the last block, and return who it was.
+        """Verify the last block's signature and return the member that sealed it.
 
-        Nobody signs block 0: its hash is the cluster id. Raises InvalidBlockError.
+        Returns None for block 0, which is unsigned. Raises InvalidBlockError.
         """
         return self._check_seal(self.last) if self.last.index > 0 else None
 
     def check_head(self, note: str) -> Member:
-        """Check that a signed head is of all blocks through the last one; returns who signed it.
-
-        Raises HeadError.
-        """
+        """Verify a signed head against these blocks and return its signer. Raises HeadError."""
         signed = parse_head(note)
         if signed.head != self.head:
-            raise HeadError("it is not the head of these blocks")
+            raise HeadError("the signed head does not match these blocks")
         known = signers_of(self.roster)
         return known[signed.verify(known)]
 

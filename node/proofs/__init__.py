@@ -1,1 +1,1 @@
-"""Proofs for those who trust no node: signed heads, transactions, consistency."""
+"""Signed heads, inclusion proofs and consistency proofs, for clients that trust no node."""

@@ -1,10 +1,9 @@
-"""The signed head of a chain: C2SP `tlog-checkpoint` text, signed as a C2SP `signed-note`.
+"""Signs, parses and verifies chain heads (C2SP `tlog-checkpoint` in a C2SP `signed-note`).
 
-A head of size N is the root of the tree (RFC 6962) over the hashes of blocks 0 to N - 1, the same
-root that block N names as its `history_root`. Its origin names the cluster, and every member signs
-under that one name with its own Ed25519 key, so that the key id tells who it was. Nothing is signed
-but what is applied, which never changes, so no two heads of one member contradict each other.
-Relies on PyNaCl and the standard library.
+A head of size N is the RFC 6962 Merkle root over the hashes of blocks 0 to N - 1. It equals the
+`history_root` of block N. The origin line identifies the cluster. All members sign under that name
+with their own Ed25519 keys, and the key id identifies the signer. Nodes sign only applied blocks,
+which never change, so two heads from an honest member are always consistent.
 
     bitnexus-ledger/<cluster id in hex>
     20852163
@@ -34,11 +33,11 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 MAX_NOTE_BYTES: Final = 64 << 10
-"""A verifier bounds what it reads; 16 of the largest signatures there are would fit."""
+"""The size limit for a note. It has space for 16 signatures of the largest type."""
 
 _ORIGIN: Final = "bitnexus-ledger/"
 _ED25519: Final = b"\x01"
-"""The type of a plain Ed25519 signature in signed-note."""
+"""The signed-note signature type for plain Ed25519."""
 _KEY_ID_BYTES: Final = 4
 _DASH: Final = "\N{EM DASH} "
 _SIZE: Final = re.compile(r"0|[1-9][0-9]{0,18}")
@@ -47,12 +46,12 @@ _FIRST_PRINTABLE: Final = " "
 
 
 class HeadError(ValueError):
-    """A text that is no head, or that nobody known has signed; the message says why."""
+    """A signed head is malformed, or has no valid signature from a known key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The root over the first `size` blocks of the chain that `origin` names."""
+    """The Merkle root over the first `size` blocks of the chain identified by `origin`."""
 
     origin: str
     size: int
@@ -60,31 +59,31 @@ class Head:
 
     @property
     def text(self) -> str:
-        """What is signed: three lines."""
+        """The three lines that a signature covers: origin, size and root."""
         return f"{self.origin}\n{self.size}\n{b64encode(self.root).decode()}\n"
 
     def signed(self, key: SigningKey) -> str:
-        """Return the note: the text, and the signature of this key under the origin's name."""
+        """Return the signed note: `text` followed by a signature line for `key`."""
         raw = key_id(self.origin, bytes(key.verify_key)) + key.sign(self.text.encode()).signature
         return f"{self.text}\n{_DASH}{self.origin} {b64encode(raw).decode()}\n"
 
 
 @dataclass(frozen=True, slots=True)
 class SignedHead:
-    """A head as it was read, with its signatures, of which none is verified yet."""
+    """A parsed head with its signatures. Call `verify` before you trust it."""
 
     head: Head
     note: str
     text: str
-    """What is signed; it may have lines that `Head` knows nothing of."""
+    """The signed text, including any extension lines after the root."""
     signatures: tuple[tuple[str, bytes], ...]
-    """Names, and key ids with signatures."""
+    """For each signature line, the key name and the key id followed by the signature."""
 
     def verify(self, keys: Iterable[HashLike]) -> bytes:
-        """Return which of these public keys has signed it; raises HeadError where none has.
+        """Return the public key among `keys` that signed the head, or raise HeadError.
 
-        Signatures of others are ignored. One that is a known key's and does not hold is a reason to
-        refuse all of it, as signed-note asks.
+        Signatures from unknown keys are ignored. As signed-note requires, an invalid signature from
+        a known key rejects the whole note.
         """
         known = {key_id(self.head.origin, key): key for key in map(to_hash, keys)}
         signer: bytes | None = None
@@ -93,34 +92,36 @@ class SignedHead:
             if key is None:
                 continue
             signature = raw[_KEY_ID_BYTES:]
-            if len(signature) != SIGNATURE_BYTES or not _holds(key, self.text, signature):
-                raise HeadError(f"the signature of {key.hex()} does not hold")
+            if len(signature) != SIGNATURE_BYTES or not _is_valid_signature(
+                key, self.text, signature
+            ):
+                raise HeadError(f"the signature from key {key.hex()} is invalid")
             signer = signer or key
         if signer is None:
-            raise HeadError("no known key has signed it")
+            raise HeadError("the head is not signed by any known key")
         return signer
 
 
 def origin_of(cluster_id: bytes) -> str:
-    """Return the first line of a cluster's heads, which is the name of its keys, too."""
+    """Return the origin line of a cluster's heads, which is also the name of its signing keys."""
     return _ORIGIN + cluster_id.hex()
 
 
 def key_id(name: str, public_key: bytes) -> bytes:
-    """Return the four bytes by which signed-note tells keys of one name apart."""
+    """Return the 4-byte signed-note key id, which distinguishes keys that share a name."""
     return sha256(name.encode() + b"\n" + _ED25519 + public_key).digest()[:_KEY_ID_BYTES]
 
 
 def parse_head(note: str) -> SignedHead:
-    """Read a note that holds a head; raises HeadError. No signature is verified by this."""
+    """Parse a signed head without verifying its signatures. Raises HeadError."""
     if len(note.encode("utf-8", "surrogatepass")) > MAX_NOTE_BYTES:
-        raise HeadError(f"it has more than {MAX_NOTE_BYTES} bytes")
+        raise HeadError(f"the head is larger than {MAX_NOTE_BYTES} bytes")
     if any(one < _FIRST_PRINTABLE and one != "\n" for one in note):
-        raise HeadError("it has a control character")
-    # The text keeps its last newline; the empty line that ends it belongs to nobody.
+        raise HeadError("the head contains a control character")
+    # The signed text includes its final newline, but not the empty line after it.
     above, empty_line, below = note.rpartition("\n\n")
     if not empty_line or not below.endswith("\n"):
-        raise HeadError("it has no signatures after an empty line")
+        raise HeadError("expected an empty line followed by signatures")
     signatures = tuple(_read_signature(line) for line in below[:-1].split("\n"))
     return SignedHead(_read_text(above), note, above + "\n", signatures)
 
@@ -128,13 +129,13 @@ def parse_head(note: str) -> SignedHead:
 def _read_text(text: str) -> Head:
     lines = text.split("\n")
     if len(lines) < _HEAD_LINES or not all(lines):
-        raise HeadError("it has not the lines of origin, size and root")
+        raise HeadError("expected lines for the origin, size and root")
     origin, size, root = lines[:_HEAD_LINES]
     if _SIZE.fullmatch(size) is None:
-        raise HeadError("its size is not a whole number")
+        raise HeadError("the size is not a whole number")
     decoded = _from_base64(root)
     if decoded is None or len(decoded) != HASH_BYTES:
-        raise HeadError(f"its root is not {HASH_BYTES} bytes of base64")
+        raise HeadError(f"the root is not {HASH_BYTES} bytes of base64")
     return Head(origin, int(size), decoded)
 
 
@@ -143,12 +144,12 @@ def _read_signature(line: str) -> tuple[str, bytes]:
     raw = _from_base64(encoded)
     is_named = bool(name) and "+" not in name and name.split() == [name]
     if not line.startswith(_DASH) or not is_named or raw is None or len(raw) <= _KEY_ID_BYTES:
-        raise HeadError("it has a line that is no signature")
+        raise HeadError("a signature line is malformed")
     return name, raw
 
 
 def _from_base64(text: str) -> bytes | None:
-    """Decode the one spelling of base64 that the standard gives these bytes, else None."""
+    """Decode canonical base64. Return None for any other text."""
     try:
         raw = b64decode(text, validate=True)
     except (binascii.Error, ValueError):
@@ -156,7 +157,7 @@ def _from_base64(text: str) -> bytes | None:
     return raw if b64encode(raw).decode() == text else None
 
 
-def _holds(key: bytes, text: str, signature: bytes) -> bool:
+def _is_valid_signature(key: bytes, text: str, signature: bytes) -> bool:
     try:
         VerifyKey(key).verify(text.encode(), signature)
     except BadSignatureError:

@@ -1,1 +1,1 @@
-"""Repairs a chain on disk before its node runs."""
+"""Repairs a damaged chain store before the node joins the cluster."""

@@ -1,16 +1,15 @@
-"""Repairs damaged blocks that prevent a start, or replaces them with committed ones.
+"""Repairs damaged blocks that prevent startup, or replaces them with committed blocks.
 
-As a rule somebody has a block of the same hash. A leader's last block may be nowhere else, though:
-the leader lost power before it was sent, and another block was committed in its place. A running
-node gives way to that one (`Raft.take_fetched`), and so does a chain here.
+Usually a peer has a block with the same hash. But if a leader lost power before replicating its
+last block, no other copy exists, and the cluster may have committed a different block at that
+index. This module then adopts the committed block, as `Raft.take_fetched` does in a running node.
 
-Invariant: a block is cut off only where a member has committed another one at its index, or at one
-before it. "If a server has applied a log entry at a given index to its state machine, no other
+Invariant: a block is truncated only if a member has committed a different block at the same or a
+lower index. "If a server has applied a log entry at a given index to its state machine, no other
 server will ever apply a different log entry for the same index" (Raft paper, figure 3), so no
-commit rests on what is cut off, now or later. Every other block stays, damaged or not: its copy
-here may be one of those that made a commit. That a block is committed is believed of an
-authenticated member alone, and only where the block lawfully follows our last committed one.
-Relies on the chain store; whom to ask is its caller's business.
+commit can ever depend on the truncated block. All other blocks are kept, even if damaged, because
+this copy may have counted towards a commit. A block is accepted as committed only from an
+authenticated member, and only if it validly extends the local committed chain.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _log = structlog.get_logger("healing")
 
 
 class DamagedBlocks:
-    """Those of some blocks of an open chain that cannot be read."""
+    """Tracks and repairs the unreadable blocks among `indexes` in an open chain store."""
 
     def __init__(self, chain: ChainStore, indexes: Iterable[int]) -> None:
         self._chain = chain
@@ -46,42 +45,42 @@ class DamagedBlocks:
 
     @property
     def indexes(self) -> list[int]:
-        """Which they are now, ascending."""
+        """The indexes of the blocks that are still damaged, in ascending order."""
         return sorted(self._damaged)
 
     def wanted(self) -> dict[int, bytes]:
-        """The hashes, by index, of those to ask for next; none once all can be read."""
+        """Return the hashes of the blocks to fetch next, by index. Empty when repair is done."""
         known: dict[int, bytes] = {}
         for index in self.indexes:
-            teller, expected = _first_known(self._chain, index)
-            self._damaged.add(teller)
-            known[teller] = expected
+            first, expected = _first_known(self._chain, index)
+            self._damaged.add(first)
+            known[first] = expected
         return known
 
     def put(self, block: Block) -> None:
-        """Put a verified block back."""
+        """Write a verified block back to the store."""
         self._chain.repair(block)
-        # Of others it may have been the only one to tell that they are of the chain.
+        # Other blocks may have been unreadable only because this block was needed to verify them.
         self._damaged = {index for index in self._damaged if not is_readable(self._chain, index)}
         _log.warning("block_repaired", index=block.index)
 
     def serve(self, index: int, expected: bytes) -> Block | None:
-        """The block of that hash, where it can be read here."""
+        """Return the local block at `index` if it is readable and has the `expected` hash."""
         block = self._chain.block(index) if is_readable(self._chain, index) else None
         return block if block is not None and block.hash == expected else None
 
     def question(self, missed: Sequence[int]) -> BlocksRequest | None:
-        """What to ask of what others have committed, where `missed` may have lost its election."""
+        """Return a request for committed blocks if any `missed` block may be uncommitted."""
         first = self._chain.hard_state.commit_index + 1
         is_open = any(index >= first for index in missed)
         return BlocksRequest(first, self._chain.last_index) if is_open else None
 
     def compare(self, reply: BlocksReply) -> None:
-        """Take what an authenticated member says that it has committed."""
+        """Adopt the blocks that an authenticated member reports as committed."""
         try:
             cut = follow_committed(self._chain, reply)
         except DamagedBlockError:
-            return  # others have that one by its hash, and with it this can be told
+            return  # that block is committed and will be fetched by its hash first
         except (ContradictionError, InvalidBlockError) as error:
             _log.error("committed_blocks_refused", error=str(error))
             return
@@ -91,7 +90,7 @@ class DamagedBlocks:
 
 
 def is_readable(chain: ChainStore, index: int) -> bool:
-    """Whether the block is there, and whole."""
+    """Return True if the block exists and is undamaged."""
     try:
         chain.block(index)
     except (DamagedBlockError, BlockNotFoundError):
@@ -100,14 +99,14 @@ def is_readable(chain: ChainStore, index: int) -> bool:
 
 
 def follow_committed(chain: ChainStore, reply: BlocksReply) -> int | None:
-    """Have the chain hold what `reply` proves to be committed; the first index that was cut off.
+    """Adopt the committed blocks in `reply` and return the first truncated index, or None.
 
-    None where nothing was: where both are the same, no more than the commit index moves.
+    If the local blocks already match, only the commit index advances.
 
     Raises:
-        DamagedBlockError: a block that must tell is damaged; nothing was written.
-        InvalidBlockError: the blocks do not follow our last committed one, or break another rule.
-        ContradictionError: the chains differ where no run of Raft lets them.
+        DamagedBlockError: a block needed for verification is damaged. Nothing was written.
+        InvalidBlockError: the blocks are invalid or do not extend the local committed chain.
+        ContradictionError: the chains differ in a way that Raft cannot produce.
     """
     held = chain.hard_state
     committed = _committed(chain, held.commit_index + 1, reply)
@@ -115,25 +114,29 @@ def follow_committed(chain: ChainStore, reply: BlocksReply) -> int | None:
     same = [block.index for block in committed if ours[block.index] == block.hash]
     shared = max(same, default=held.commit_index)
     rest = [block for block in committed if block.index > shared]
-    # Where damage hides which block ours is, one that follows it may still tell.
+    # If damage hides the hash of a local block, a later block may still reveal a conflict.
     others = [block for block in rest if ours[block.index] is not None]
     if not same and not others:
         return None
     _check_may_differ(chain, others)
-    chain.tip(shared)  # the core will begin there, or the others' blocks do
+    chain.tip(shared)  # must be readable, because the core or the new blocks start from it
     blocks = rest if others else []
     chain.save(
-        hard_state=state_behind(held, reply, committed[-1], blocks[-1].index if blocks else shared),
+        hard_state=hard_state_after(
+            held, reply, committed[-1], blocks[-1].index if blocks else shared
+        ),
         truncate_from=shared + 1 if blocks else None,
         blocks=blocks,
     )
     return shared + 1 if blocks else None
 
 
-def state_behind(held: HardState, reply: BlocksReply, last: Block, commit_index: int) -> HardState:
-    """What binds a member once it has taken the committed blocks of `reply` through `last`.
+def hard_state_after(
+    held: HardState, reply: BlocksReply, last: Block, commit_index: int
+) -> HardState:
+    """Return the hard state after adopting the committed blocks of `reply` up to `last`.
 
-    As in `Raft.take_fetched`: a leader of an older term may have another log.
+    The term advances as in `Raft.take_fetched`, because an older leader may have a different log.
     """
     term = later_term(max(held.term, last.term), reply.term)
     return HardState(term, held.vote if term == held.term else None, commit_index)
@@ -142,10 +145,10 @@ def state_behind(held: HardState, reply: BlocksReply, last: Block, commit_index:
 def verify_committed(
     parent: Tip, roster: Roster, blocks: Iterable[Block], *, cluster_id: bytes
 ) -> None:
-    """Verify each block like a leader's; the roster takes their changes of the members.
+    """Verify blocks as a follower does, and add their membership changes to `roster`.
 
     Raises:
-        InvalidBlockError: one of them breaks a rule.
+        InvalidBlockError: a block is invalid.
     """
     tip = parent
     for block in blocks:
@@ -156,7 +159,7 @@ def verify_committed(
 
 
 def _committed(chain: ChainStore, first: int, reply: BlocksReply) -> list[Block]:
-    """The blocks of a reply that its sender has committed, each verified like a leader's."""
+    """Verify and return the blocks in `reply` that its sender has committed."""
     if reply.first != first:
         return []
     changes = [chain.block(index) for index in chain.change_indexes() if index < first]
@@ -167,7 +170,7 @@ def _committed(chain: ChainStore, first: int, reply: BlocksReply) -> list[Block]
 
 
 def _check_may_differ(chain: ChainStore, others: Sequence[Block]) -> None:
-    """Raise ContradictionError where ours is of the same term: one leader seals one block there."""
+    """Raise ContradictionError if a conflicting block has the same term as the local block."""
     starts = chain.term_starts()
     for block in others:
         if block.term == max(term for first, term in starts if first <= block.index):
@@ -175,15 +178,16 @@ def _check_may_differ(chain: ChainStore, others: Sequence[Block]) -> None:
 
 
 def _first_known(chain: ChainStore, index: int) -> tuple[int, bytes]:
-    """The first block from `index` on whose hash is known: who it is, those before it then tell.
+    """Return the index and hash of the first block at or after `index` whose hash is known.
 
-    The header of the next one names it, and that may be damaged as well; the last one is known.
+    A block's hash comes from the next header, which may also be damaged. The tip's hash is always
+    known, and repairing a block reveals the hash of its predecessor.
     """
     try:
         chain.block(index)
     except DamagedBlockError as error:
-        index = max(index, error.index)  # that one comes first
+        index = max(index, error.index)  # the later damaged block must be repaired first
     while (expected := chain.expected_hash(index)) is None:
-        assert index < chain.last_index, "the tip is known"
+        assert index < chain.last_index, "the hash of the tip is always known"
         index += 1
     return index, expected

@@ -1,6 +1,6 @@
-"""Fetches from PostgreSQL a block that no member has any more.
+"""Fetches blocks from PostgreSQL when no member has an intact copy.
 
-Imported where it is asked alone: psycopg takes a sixth of the time in which a node starts.
+Import this module lazily, because importing psycopg takes a sixth of a node's startup time.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ _log = structlog.get_logger("repairs")
 
 
 async def read_archive(dsn: str, indexes: Sequence[int], offer: Callable[[Block], object]) -> None:
-    """Read blocks from PostgreSQL; `offer` judges each. What is not there is logged."""
+    """Read blocks from PostgreSQL and pass each to `offer`, which verifies it. Log failures."""
     try:
         async with await open_checkpoints(dsn) as store:
             for index in indexes:
                 try:
                     offer(await stored_block(store, index))
-                except StoredBlockError as error:  # the rows of the next one may be sound
+                except StoredBlockError as error:  # the next block may still be intact
                     _log.warning("archive_has_not_got_it", block=index, error=str(error))
     except (CheckpointError, psycopg.Error) as error:
         _log.warning("archive_unusable", error=str(error))

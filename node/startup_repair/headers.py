@@ -1,13 +1,13 @@
-"""Fetches the lost headers of a damaged store by their hashes, or drops its stale tail.
+"""Fetches the lost headers of a damaged store by hash, or replaces its uncommitted tail.
 
-The invariant is that of `blocks`: a block that may be part of a commit is never thrown
-away. But a header names the one before it, so of a chain whose last header is gone only that one's
-hash is known, not where it left the chain of the others. That is enough: where a member has
-committed another block at its index, neither it nor what follows it ever is committed, and all that
-is committed up to there is on the chain below the other block. So that chain is put together
-instead, from the same file and from the others, and takes the place of ours once it has proven to
-be lawful and to hold what is committed here. Until others have committed so far, nobody can tell.
-Relies on `storage.chain.salvage`; whom to ask is its caller's business.
+As in `blocks`, a block that may have counted towards a commit is never discarded. If the last
+header is lost, only its hash is known, so the point at which the chain diverged is unknown. But if
+a member has committed a different block at that index, the lost block and its successors can never
+be committed, and every earlier committed block is an ancestor of that member's block.
+
+That other chain is then assembled from the local file and from peers. It replaces the local chain
+once it is verified and shown to contain all locally committed blocks. Until the cluster has
+committed up to that index, the node must wait.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from bitnexus.consensus.append_entries import ContradictionError
 from bitnexus.consensus.block import InvalidBlockError, decode_block
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.messages import BlocksRequest
-from bitnexus.node.startup_repair.blocks import state_behind, verify_committed
+from bitnexus.node.startup_repair.blocks import hard_state_after, verify_committed
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -36,19 +36,18 @@ _log = structlog.get_logger("healing")
 
 
 class DamagedHeaders:
-    """What a salvaged chain lacks before its store can be put together."""
+    """Tracks and fetches the headers that a salvaged chain needs before it can be rebuilt."""
 
     def __init__(self, salvage: Salvage, genesis: Block) -> None:
-        """Nothing is asked for yet."""
         self.salvage = salvage
-        """The chain to put together; another one once ours has given way."""
+        """The chain to rebuild. It is replaced if peers have committed a conflicting chain."""
         self._genesis = genesis
         self._other: Salvage | None = None
         self._other_hash = b""
-        """The last block of the chain that others told of last, also where that was refused."""
+        """The hash of the latest conflicting block from a peer, even if its chain was rejected."""
 
     def wanted(self) -> dict[int, bytes]:
-        """The hashes, by index, of those to ask for next; none once all are there."""
+        """Return the hashes of the blocks to fetch next, by index. Empty when repair is done."""
         missing = self.salvage.missing()
         if missing is None:
             return {}
@@ -69,15 +68,15 @@ class DamagedHeaders:
         return {}
 
     def put(self, block: Block) -> None:
-        """Take a verified block that was missing."""
+        """Add a verified block that was missing."""
         self.salvage.take(block)
 
     def serve(self, index: int, expected: bytes) -> Block | None:
-        """The block of that hash, where it is left whole."""
+        """Return the salvaged block at `index` if it is intact and has the `expected` hash."""
         return self.salvage.block(index, expected)
 
     def question(self, missed: Sequence[int]) -> BlocksRequest | None:
-        """What to ask of what others have committed, where `missed` may have lost its election."""
+        """Return a request for the committed block at the missing index, if that may differ."""
         missing = self.salvage.missing()
         if missing is None or missing[0] not in missed:
             return None
@@ -85,7 +84,7 @@ class DamagedHeaders:
         return BlocksRequest(missing[0], missing[0]) if is_open else None
 
     def compare(self, reply: BlocksReply) -> None:
-        """Take what an authenticated member says that it has committed."""
+        """Start assembling a peer's chain if the peer has committed a conflicting block."""
         missing = self.salvage.missing()
         if missing is None or reply.first != missing[0] or reply.commit_index < reply.first:
             return
@@ -96,24 +95,24 @@ class DamagedHeaders:
             except InvalidBlockError as error:
                 _log.error("committed_blocks_refused", error=str(error))
                 return
-            is_news = block.hash not in {missing[1], self._other_hash}
-            if held.commit_index < block.index == reply.first and is_news:
-                state = state_behind(held, reply, block, block.index)
-                self._other = copy(self.salvage)  # which shares the rows, and what is fetched
+            is_new = block.hash not in {missing[1], self._other_hash}
+            if held.commit_index < block.index == reply.first and is_new:
+                state = hard_state_after(held, reply, block, block.index)
+                self._other = copy(self.salvage)  # shares the salvaged rows and fetched blocks
                 self._other_hash = block.hash
                 self._other.follow(block, state)
 
 
 def verify_other(ours: Salvage, other: Salvage, genesis: Block) -> None:
-    """Verify a chain of which nothing is missing, and that it holds all that is committed in ours.
+    """Verify the complete chain `other` and check that it contains every commit in `ours`.
 
-    Where the header of our last committed block is gone too, nothing here names that block. But in
-    one incarnation of a cluster all that is committed is on one chain. So above the last committed
-    header that is left of it here, no incarnation may have begun, neither there nor here.
+    If the header of the last locally committed block is also lost, the two cannot be compared
+    directly. But within one incarnation, all committed blocks lie on one chain. So it is enough
+    that neither chain starts a new incarnation above the last surviving committed header.
 
     Raises:
-        InvalidBlockError: one of its blocks breaks a rule.
-        ContradictionError: it may lack what is committed here.
+        InvalidBlockError: a block of `other` is invalid.
+        ContradictionError: `other` may lack a locally committed block.
     """
     commit_index, changes = ours.marker.hard_state.commit_index, list(other.marker.changes)
     left = next(index for index in range(commit_index, -1, -1) if other.has_header(index))
@@ -122,9 +121,10 @@ def verify_other(ours: Salvage, other: Salvage, genesis: Block) -> None:
     above = other.blocks(range(left + 1, other.marker.last_index + 1))
     verify_committed(other.tip(left), roster, above, cluster_id=genesis.hash)
     theirs = [index for index in roster.change_indexes if index <= commit_index]
-    # Of a change whose header is gone the body tells that it is the one that stood here.
+    # If a membership change has lost its header, its surviving body shows that it is the same.
     is_ours = theirs == changes and all(other.has_body(index) for index in changes if index > left)
     is_ours = is_ours and not any(map(other.has_another, range(left + 1, commit_index + 1)))
     if not is_ours or roster.incarnation != incarnation:
-        raise ContradictionError(f"they may lack what is committed here from block {left + 1} on")
+        detail = f"the peer's chain may lack locally committed blocks from index {left + 1} on"
+        raise ContradictionError(detail)
     other.marker = msgspec.structs.replace(other.marker, changes=tuple(roster.change_indexes))

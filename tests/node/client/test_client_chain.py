@@ -270,7 +270,7 @@ async def test_a_head_is_verified_by_the_members(stage):
         signed = await ledger.head()
         assert (4, origin_of(stage.node.cluster_id)) == (signed.head.size, signed.head.origin)
         assert 2 == (await ledger.head(2, keys=[stage.node.member.public_key])).head.size
-        with pytest.raises(ProtocolError, match="no known key"):
+        with pytest.raises(ProtocolError, match="not signed by any known key"):
             await ledger.head(keys=[bytes(32)])
 
 

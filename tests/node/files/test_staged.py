@@ -112,11 +112,11 @@ def test_complete_or_foreign_files_are_kept(tmp_path):
     """Also where a killed run had not yet taken away its empty folder."""
     fill(tmp_path, "old")
     (tmp_path / ".partial").mkdir()
-    with pytest.raises(FolderTakenError, match="is there already"):
+    with pytest.raises(FolderTakenError, match="already exists"):
         fill(tmp_path, "new")
     assert whole("old") == texts(tmp_path)
     (tmp_path / LAST).rename(tmp_path / "letters")
-    with pytest.raises(FolderTakenError, match="is there already"):
+    with pytest.raises(FolderTakenError, match="already exists"):
         fill(tmp_path, "new")
     assert {"chain/data", "key", "letters"} == texts(tmp_path).keys()
 
@@ -125,7 +125,7 @@ def test_a_key_put_beside_what_a_killed_run_left_stays(tmp_path):
     """It has the name of a part, but that run was still filling its folder."""
     (tmp_path / ".partial" / "chain").mkdir(parents=True)
     (tmp_path / "key").write_text("mine")
-    with pytest.raises(FolderTakenError, match="is there already"):
+    with pytest.raises(FolderTakenError, match="already exists"):
         fill(tmp_path, "new")
     assert {"key": "mine"} == texts(tmp_path)
 
@@ -156,7 +156,7 @@ def test_file_created_meanwhile_is_not_overwritten(tmp_path):
         building = filling.enter_context(staged_folder(tmp_path, contents=CONTENTS, last=LAST))
         (building / "key").write_text("new")
         (tmp_path / "key").write_text("mine")
-        with pytest.raises(FolderTakenError, match="is there already"):
+        with pytest.raises(FolderTakenError, match="already exists"):
             filling.close()
     assert {"key": "mine"} == texts(tmp_path)
 

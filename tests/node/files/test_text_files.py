@@ -42,10 +42,10 @@ def test_a_code_page_is_asked_for_and_not_guessed():
         (b"PK\x03\x04", None, "workbook"),
         (b"%PDF-1.7", None, "PDF"),
         (b"name = \0\0\0", None, "NUL"),
-        (b"a", "klingon", "'klingon' is no encoding"),
-        (b"a", "hex", "'hex' is no encoding"),
-        (b"\xff\xfea\0\0", None, "no utf-16-le text"),
-        (b"caf\xe9", "ascii", "line 1: byte 0xe9 is no ascii text"),
+        (b"a", "klingon", "unknown encoding 'klingon'"),
+        (b"a", "hex", "unknown encoding 'hex'"),
+        (b"\xff\xfea\0\0", None, "not valid utf-16-le"),
+        (b"caf\xe9", "ascii", "line 1: byte 0xe9 is not valid ascii"),
     ],
 )
 def test_undecodable_file_is_refused_with_the_cause(data, encoding, words):

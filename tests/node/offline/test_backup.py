@@ -108,7 +108,7 @@ def test_an_interrupted_backup_leaves_nothing_that_passes_for_one(
     assert not (tmp_path / "b").exists()
     partial = tmp_path / "b.partial"
     result = run("node", "init", "--data-dir", tmp_path / "n7", *NEW_NODE, "--from-backup", partial)
-    assert (ExitCode.VERIFY_FAILED, f"{partial} is no backup: it has no manifest.json") == (
+    assert (ExitCode.VERIFY_FAILED, f"{partial} is not a backup: it has no manifest.json") == (
         result.code,
         result.error,
     )
@@ -244,10 +244,10 @@ def spoil_unused_byte(backup):
         (lambda backup: edit_manifest(backup, lambda one: one.pop("hash")), "manifest.json: "),
         (
             lambda backup: edit_manifest(backup, lambda one: one.update(through=FEW_BLOCKS - 1)),
-            "the manifest has another end",
+            "does not match its manifest",
         ),
     ],
-    ids=["unused byte", "no manifest", "a field less", "another end"],
+    ids=["unused byte", "no manifest", "a field less", "does not match its manifest"],
 )
 def test_verify_refuses_what_a_restore_refuses(tmp_path, backup, spoil, words):
     """It is how a backup is checked before it is needed."""

@@ -169,7 +169,7 @@ def test_a_first_page_that_a_power_cut_lost_is_told_of(tmp_path, folder, what):
     (tmp_path / "cut").write_bytes(cut)
     result = export(folder, tmp_path / "cut", what, "--resume")
     assert (ExitCode.REFUSED, cut) == (result.code, (tmp_path / "cut").read_bytes())
-    assert "remove the file, and export anew" in result.error
+    assert "Delete the file and export again" in result.error
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ def test_a_chain_that_has_grown_is_added(tmp_path, folder, society, what):
     assert 0 == export(grown, tmp_path / "part", what, "--resume").code
     assert (tmp_path / "whole").read_bytes() == (tmp_path / "part").read_bytes()
     result = export(folder, tmp_path / "part", what, "--resume")
-    assert (ExitCode.REFUSED, True) == (result.code, "known to be committed to" in result.error)
+    assert (ExitCode.REFUSED, True) == (result.code, "committed only up to" in result.error)
 
 
 @pytest.mark.parametrize(

@@ -179,7 +179,10 @@ def test_a_changed_header_in_the_proof_is_found(tmp_path, folder, made):
     proof_of(file).write_bytes(b"".join(lines))
     assert ExitCode.REFUSED == export(folder, file, "transactions", "--resume").code
     audited = verify(file)
-    assert (ExitCode.VERIFY_FAILED, True) == (audited.code, "than was signed" in audited.stderr)
+    assert (ExitCode.VERIFY_FAILED, True) == (
+        audited.code,
+        "the signed block differs" in audited.stderr,
+    )
 
 
 @WHAT

@@ -212,7 +212,7 @@ def test_a_second_time_is_refused(survivor):
     """It has its majority by itself now."""
     survivor.recover("--unsafe", "--yes")
     result = survivor.recover("--unsafe", "--yes")
-    assert (ExitCode.REFUSED, "n2 is the only voter already: start it") == (
+    assert (ExitCode.REFUSED, "n2 is already the only voter; start it normally") == (
         result.code,
         result.error,
     )

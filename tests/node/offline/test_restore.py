@@ -168,12 +168,12 @@ def test_a_block_that_does_not_hold_is_named(tmp_path, backup, database, change)
 @pytest.mark.parametrize(
     ("key", "value", "words"),
     [
-        ("format", 2, "is of format 2; this program reads 1"),
-        ("through", BLOCKS - 1, "the manifest has another end"),
-        ("hash", "00" * 32, "the manifest has another end"),
-        ("cluster_id", "00" * 32, "the manifest has another end"),
+        ("format", 2, "backup format 2 is not supported (expected 1)"),
+        ("through", BLOCKS - 1, "does not match its manifest"),
+        ("hash", "00" * 32, "does not match its manifest"),
+        ("cluster_id", "00" * 32, "does not match its manifest"),
         ("hash", "xyz", "non-hexadecimal"),
-        ("files", [], "describes no backup"),
+        ("files", [], "invalid last block index or file list"),
         ("more", 1, "unknown field"),
     ],
 )
