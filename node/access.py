@@ -36,7 +36,7 @@ from msgspec import UNSET, UnsetType
 
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.config import ConfigError, dump_toml, error_in, read_toml
-from bitnexus.node.files.staged import sync_folder, write_whole
+from bitnexus.node.files.staged import sync_directory, write_whole
 from bitnexus.node.files.text import utf8_chunks
 from bitnexus.node.rights import ALL_RIGHTS, Right
 
@@ -359,7 +359,7 @@ def _replace(file: Path, text: str) -> None:
             detail = "is mounted by itself and cannot be replaced: change it where it comes from"
             raise ConfigError(file=file, key="", detail=detail) from error
         raise
-    sync_folder(file.parent)  # or a power cut could let in again who was taken off
+    sync_directory(file.parent)  # or a power cut could let in again who was taken off
 
 
 def _without(text: str, name: str) -> str | None:

@@ -42,7 +42,7 @@ from bitnexus.node.config import (
     read_toml,
     split_address,
 )
-from bitnexus.node.files.staged import staged_folder, write_whole
+from bitnexus.node.files.staged import staged_directory, write_whole
 from bitnexus.node.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.rights import Right
 
@@ -290,7 +290,7 @@ def _make_node(directory: Path, machine: Machine, files: NodeFiles) -> Member:
 def _staged(directory: Path, contents: Sequence[str], *, last: str | None = None) -> Iterator[Path]:
     """Yield a staging directory that is moved into place on success. Errors become CommandError."""
     try:
-        with staged_folder(directory, contents=contents, last=last) as building:
+        with staged_directory(directory, contents=contents, last=last) as building:
             yield building
     except ConfigError as error:
         raise CommandError(f"{error.key}: {error.detail}", ExitCode.USAGE) from error

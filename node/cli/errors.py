@@ -109,7 +109,7 @@ _KINDS: Final = {
     ExitCode.NOT_FOUND: "NoClientError NotFoundError",
     ExitCode.UNKNOWN_FATE: "UnknownChangeFateError UnknownOutcomeError",
     ExitCode.VERIFY_FAILED: "BackupError NotProvedError",
-    ExitCode.ALREADY_THERE: "FolderTakenError",
+    ExitCode.ALREADY_THERE: "TargetExistsError",
     ExitCode.INPUT: "ScenarioError",
     ExitCode.LOST_CHAIN: "LostChainError",
     ExitCode.CHANGE_REFUSED: "ChangeRefusedError",

@@ -21,7 +21,7 @@ from bitnexus.node.cli.output import counted, progress_bar, tell
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
-from bitnexus.node.files.staged import refuse_taken_folder
+from bitnexus.node.files.staged import require_empty_directory
 from bitnexus.node.identity import IdentityError, load_identity
 from bitnexus.node.offline.audit import rebuild_block
 from bitnexus.node.offline.backup import (
@@ -186,7 +186,7 @@ def _encoded(detail: BlockDetail) -> Block:
 @cleaning_up()
 def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     """Make the backup and say what is in it; an error leaves nothing that passes for one."""
-    refuse_taken_folder(output, last=LAST_PART)
+    require_empty_directory(output, last=LAST_PART)
     created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     try:
         with _chain_in(data_dir) as chain:

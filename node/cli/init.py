@@ -58,7 +58,7 @@ from bitnexus.node.config import (
     load_config,
     split_address,
 )
-from bitnexus.node.files.staged import is_unfinished, names_in, staged_folder, write_whole
+from bitnexus.node.files.staged import is_unfinished, names_in, staged_directory, write_whole
 from bitnexus.node.files.text import read_text
 from bitnexus.node.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.peers.http_place import share_http
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.shapes import BlockDetail, Cluster
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.offline.chain_builder import Head
+    from bitnexus.node.offline.chain_builder import ChainEnd
 
 _OWNER_ONLY: Final = 0o700
 COPIES: Final = {"access_file": "access.toml", "tls_certificate": "tls.pem", "tls_key": "tls.key"}
@@ -135,7 +135,7 @@ def init_restored(
         if not is_unfinished(new.data_dir, last=NODE_FILE):
             _refuse_content(new.data_dir, may_have_genesis=False)
         # No node runs without its settings.
-        with staged_folder(new.data_dir, contents=_CONTENTS, last=NODE_FILE) as building:
+        with staged_directory(new.data_dir, contents=_CONTENTS, last=NODE_FILE) as building:
             cluster = fill(building / CHAIN_FOLDER)
             refuse_taken(new, cluster.invitation)
             made = replace(new, data_dir=building)
@@ -321,7 +321,7 @@ def tell_made(
     cluster: Introduction | None,
     *,
     join_url: str | None,
-    head: Head | None,
+    head: ChainEnd | None,
     as_json: bool,
 ) -> None:
     """Say what was made, and which commands come next."""
@@ -435,7 +435,7 @@ def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> 
     return Introduction(genesis, invitation)
 
 
-def refuse_other_chain(url: str, head: Head) -> None:
+def refuse_other_chain(url: str, head: ChainEnd) -> None:
     """Ask the node at `url` whether the cluster's chain is the one that `head` ends.
 
     It is not where the cluster has gone on without some of those blocks: a node that holds them

@@ -24,7 +24,7 @@ from bitnexus.node.cli.restore import (
 )
 from bitnexus.node.config import LOCK_FILE, load_config
 from bitnexus.node.files.folder_lock import FolderLock
-from bitnexus.node.files.staged import refuse_taken_folder, staged_folder
+from bitnexus.node.files.staged import require_empty_directory, staged_directory
 from bitnexus.node.identity import mark_used
 from bitnexus.node.offline.audit import ChainAuditor, audit_store
 from bitnexus.node.offline.chain_builder import ChainRefusedError, roster_of
@@ -32,7 +32,7 @@ from bitnexus.node.offline.force_recovery import (
     RecoveryRefusedError,
     plan_recovery,
     recover,
-    who_answers,
+    responding_members,
 )
 from bitnexus.node.offline.postgres_tail import (
     PostgresTail,
@@ -52,14 +52,14 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Genesis, Member
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.offline.force_recovery import Recovery
+    from bitnexus.node.offline.force_recovery import RecoveryPlan
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
     """What was planned and, where it was meant, done; `alive` are those that answer still."""
 
-    recovery: Recovery
+    recovery: RecoveryPlan
     alive: tuple[Member, ...]
     block: Block | None
     tail: PostgresTail | None
@@ -138,14 +138,14 @@ def _restored_chain(
     source = open_backup(backup)
     refuse_other_cluster(source, genesis_block(genesis).hash.hex())
     with restore_errors(source):
-        refuse_taken_folder(config.chain_dir)
+        require_empty_directory(config.chain_dir)
         if not is_meant:
             with source.open() as chain:
                 yield chain
             return
         part = config.chain_dir.name
         contents = {part, f"{part}.new"}
-        with staged_folder(config.chain_dir, contents=contents, part=part) as building:
+        with staged_directory(config.chain_dir, contents=contents, part=part) as building:
             restore_chain(source, building / part)
             with closing(ChainStore.open(building / part)) as chain:
                 yield chain
@@ -184,7 +184,7 @@ def _postgres_refusals() -> Iterator[None]:
 
 def _plan(
     chain: ChainStore, bootstrap: Bootstrap, tail: PostgresTail | None
-) -> tuple[tuple[Member, ...], Recovery]:
+) -> tuple[tuple[Member, ...], RecoveryPlan]:
     """Return the members that still respond, and the plan of the recovery.
 
     If the chain is not the node's own, the node's own address is probed too, because the member
@@ -203,7 +203,7 @@ def _plan(
     places = roster.http_places()
     for key, seed in bootstrap.seeds.items():  # newer than this chain, maybe: who joined, who moved
         places.setdefault(key, []).append(seed.http)
-    return who_answers(tuple(asked.values()), places, chain.cluster_id), recovery
+    return responding_members(tuple(asked.values()), places, chain.cluster_id), recovery
 
 
 def _refuse_if_answering(alive: Sequence[Member]) -> None:
@@ -214,7 +214,7 @@ def _refuse_if_answering(alive: Sequence[Member]) -> None:
         )
 
 
-def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: Recovery) -> Block:
+def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: RecoveryPlan) -> Block:
     """Append the recovery block. Only then may the node own a restored or foreign chain."""
     own = bootstrap.identity.public_key
     block = recover(chain, bootstrap.identity, recovery)

@@ -33,13 +33,13 @@ from bitnexus.node.cli.init import (
 )
 from bitnexus.node.cli.output import counted, progress_bar
 from bitnexus.node.offline.backup import (
-    OTHER_END,
+    MANIFEST_MISMATCH,
     blocks_through,
     check_backup,
     head_at,
     open_to_read,
 )
-from bitnexus.node.offline.chain_builder import ChainBuilder, ChainRefusedError, Head, roster_of
+from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd, ChainRefusedError, roster_of
 from bitnexus.node.printable import printable
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.cli.init import NewNode
-    from bitnexus.node.offline.backup import Manifest
+    from bitnexus.node.offline.backup import BackupManifest
     from bitnexus.storage.postgres.compare import Difference
 
 _SHOWN_CHANGES: Final = 10
@@ -61,7 +61,7 @@ class BackupSource:
     """A backup whose files are as its manifest has them."""
 
     folder: Path
-    manifest: Manifest
+    manifest: BackupManifest
 
     @property
     def where(self) -> str:
@@ -69,7 +69,7 @@ class BackupSource:
         return str(self.folder)
 
     @property
-    def head(self) -> Head:
+    def head(self) -> ChainEnd:
         """What the manifest says."""
         return self.manifest.head
 
@@ -79,7 +79,7 @@ class BackupSource:
         with closing(open_to_read(self.folder)) as chain:
             last = chain.last_index
             if head_at(chain, last) != self.head:
-                raise ChainRefusedError(last, OTHER_END)
+                raise ChainRefusedError(last, MANIFEST_MISMATCH)
             yield chain
 
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
@@ -95,7 +95,7 @@ class PostgresSource:
     """The checkpoints in a PostgreSQL, as far as they went when it was first looked at."""
 
     dsn: str = field(repr=False)
-    head: Head
+    head: ChainEnd
 
     @property
     def where(self) -> str:
@@ -170,12 +170,12 @@ def open_postgres(dsn: str) -> PostgresSource:
     from bitnexus.storage.postgres.read import open_checkpoints
     from bitnexus.storage.postgres.schema import CheckpointSchemaError
 
-    async def look() -> Head:
+    async def look() -> ChainEnd:
         async with await open_checkpoints(dsn) as store:
             progress = await store.progress()
             if progress is None:
                 raise CheckpointSchemaError("the database holds no checkpoints yet")
-            return Head(store.cluster_id, progress.index, progress.hash)
+            return ChainEnd(store.cluster_id, progress.index, progress.hash)
 
     with postgres_errors():
         return PostgresSource(dsn, asyncio.run(look()))
@@ -249,7 +249,7 @@ def restore_errors(source: Source) -> Iterator[None]:
         ) from error
 
 
-def _introduction(path: Path, head: Head) -> Introduction:
+def _introduction(path: Path, head: ChainEnd) -> Introduction:
     with closing(ChainStore.open(path, readonly=True)) as chain:
         roster = roster_of(chain)
         genesis = genesis_of(chain.block(0))

@@ -25,14 +25,14 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import CHAIN_FOLDER, GENESIS_FILE, INDEX_FOLDER, NODE_FILE, load_config
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.offline.audit import (
+    AuditFailure,
     ChainAuditor,
-    Finding,
     MemberChange,
     audit_index,
     audit_store,
-    check_told_block,
+    check_served_block,
 )
-from bitnexus.node.offline.backup import OTHER_END, head_at, is_backup, open_to_read
+from bitnexus.node.offline.backup import MANIFEST_MISMATCH, head_at, is_backup, open_to_read
 from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.node.offline.export_proof import ExportProofError, proof_path
 from bitnexus.storage.chain.store import ChainStore
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Genesis
     from bitnexus.node.api.shapes import BlockDetail
     from bitnexus.node.offline.audit import Step
-    from bitnexus.node.offline.chain_builder import Head
+    from bitnexus.node.offline.chain_builder import ChainEnd
     from bitnexus.node.offline.export_audit import ProvedExport
 
 _AHEAD: Final = 16
@@ -69,7 +69,7 @@ class Verdict:
     through: int = -1
     transactions: int = 0
     note: str = ""
-    finding: Finding | None = None
+    finding: AuditFailure | None = None
     changes: tuple[MemberChange, ...] = ()
     """What the blocks that hold did to the membership."""
     cluster_records: int = 0
@@ -162,9 +162,11 @@ def verify_folder(
             detail += f"{data_dir}/node1"
         raise CommandError(detail, ExitCode.CONFIG) from error
     except DamagedBlockError as error:
-        return [Verdict(subject="chain", where=where, finding=Finding(error.index, error.what))]
+        return [
+            Verdict(subject="chain", where=where, finding=AuditFailure(error.index, error.what))
+        ]
     except DamagedStoreError as error:
-        return [Verdict(subject="chain", where=where, finding=Finding(0, error.what))]
+        return [Verdict(subject="chain", where=where, finding=AuditFailure(0, error.what))]
     except StorageError as error:
         raise CommandError(str(error), ExitCode.DISK_FAILED) from error
     with closing(chain):
@@ -176,13 +178,15 @@ def verify_folder(
     return verdicts
 
 
-def _verify_chain(chain: ChainStore, where: str, genesis: Genesis, head: Head | None) -> Verdict:
+def _verify_chain(
+    chain: ChainStore, where: str, genesis: Genesis, head: ChainEnd | None
+) -> Verdict:
     """Verify every block; where there is a `head`, the last one must be that."""
     steps = audit_store(chain, genesis=genesis)
     verdict = _walk("chain", where, steps, total=chain.last_index + 1)
     is_sound = verdict.finding is None
     if is_sound and head is not None and head != head_at(chain, verdict.through):
-        return replace(verdict, finding=Finding(verdict.through, OTHER_END))
+        return replace(verdict, finding=AuditFailure(verdict.through, MANIFEST_MISMATCH))
     return verdict
 
 
@@ -244,7 +248,7 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> Verdict:
         what = str(found.difference).removeprefix(prefix).lstrip(",: ")
         if found.difference.index > chain.hard_state.commit_index:
             what += " (this node does not know this block to be committed: try another node)"
-        finding = Finding(found.difference.index, what)
+        finding = AuditFailure(found.difference.index, what)
     behind = chain.hard_state.commit_index - found.checkpointed_index
     return Verdict(
         subject="postgres",
@@ -279,10 +283,10 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportVerdict:
         with progress_bar(f"verify {file.name}", total=file.stat().st_size) as move:
             proved = audit_export(file, cluster_id=cluster_id, on_bytes=move)
     except ExportFaultError as error:
-        finding = Finding(error.index, f"line {error.line}: {error.what}")
+        finding = AuditFailure(error.index, f"line {error.line}: {error.what}")
         return _refused(file, finding)
     except ExportProofError as error:
-        return _refused(file, Finding(0, str(error)))
+        return _refused(file, AuditFailure(0, str(error)))
     except FileNotFoundError as error:
         if error.filename != str(proof_path(file)):
             raise CommandError(f"{file}: {error.strerror}", ExitCode.INPUT) from error
@@ -293,7 +297,7 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportVerdict:
     return _verdict(file, proved, is_known=cluster_id is not None)
 
 
-def _refused(file: Path, finding: Finding) -> ExportVerdict:
+def _refused(file: Path, finding: AuditFailure) -> ExportVerdict:
     through = finding.index - 1
     return ExportVerdict(subject="export", where=str(file), through=through, finding=finding)
 
@@ -360,25 +364,25 @@ async def _walk_node(
     hashes: list[str],
     others: Sequence[str],
     move: Callable[[int], None],
-) -> Finding | None:
+) -> AuditFailure | None:
     """Walk to `last_index` or the first finding; `others` are the hashes that a node has told."""
     try:
         async for told in _told_blocks(ledger, last_index):
-            finding = check_told_block(auditor, told)
+            finding = check_served_block(auditor, told)
             if finding is not None:
                 return finding
             hashes.append(told.hash)
             known = others[told.index] if told.index < len(others) else told.hash
             if known != told.hash:
                 detail = f"fork: another node tells {known}, {told.hash} here"
-                return Finding(told.index, detail)
+                return AuditFailure(told.index, detail)
             move(told.index + 1)
     except AccessError:
         raise  # it is about who asks, and says nothing of the chain
     except NotFoundError:
-        return Finding(auditor.next_index, "the node does not tell this block")
+        return AuditFailure(auditor.next_index, "the node does not tell this block")
     except RejectedError as error:
-        return Finding(auditor.next_index, f"the node refuses to tell it: {error}")
+        return AuditFailure(auditor.next_index, f"the node refuses to tell it: {error}")
     return None
 
 

@@ -33,12 +33,12 @@ _LOST_AND_FOUND: Final = "lost+found"
 _OWNER_ONLY: Final = 0o700
 
 
-class FolderTakenError(Exception):
+class TargetExistsError(Exception):
     """The target path exists and is not empty. Nothing was changed."""
 
 
 @contextmanager
-def staged_folder(
+def staged_directory(
     final: Path, *, contents: Collection[str], last: str | None = None, part: str | None = None
 ) -> Iterator[Path]:
     """Yield a staging directory, which becomes `final` if the `with` block succeeds.
@@ -49,12 +49,12 @@ def staged_folder(
     single rename puts everything in place.
 
     Raises:
-        FolderTakenError: `final` is not empty, or the staging directory has unknown entries.
+        TargetExistsError: `final` is not empty, or the staging directory has unknown entries.
         DataFolderInUseError: another process is creating the same directory.
         OSError: the directory cannot be created.
     """
     final = Path(os.path.abspath(final))  # noqa: PTH100 - symlinks must not be resolved
-    refuse_taken_folder(final, last=last)
+    require_empty_directory(final, last=last)
     is_within = last is not None and final.is_dir()
     building = final / PARTIAL_SUFFIX if is_within else final.with_name(final.name + PARTIAL_SUFFIX)
     building.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
@@ -77,13 +77,13 @@ def staged_folder(
             yield building
             built = building if part is None else building / part
             for directory, _, _ in os.walk(built):
-                sync_folder(Path(directory))
+                sync_directory(Path(directory))
             if last is not None and is_within:
                 _move_up(built, final, last)
             else:
-                refuse_taken_folder(final)  # the rename replaces an empty directory
+                require_empty_directory(final)  # the rename replaces an empty directory
                 built.rename(final)
-                sync_folder(final.parent)
+                sync_directory(final.parent)
                 is_done = part is None
         finally:
             if not is_done:
@@ -97,8 +97,8 @@ def is_unfinished(directory: Path, *, last: str) -> bool:
     return (directory / PARTIAL_SUFFIX).is_dir() and not (directory / last).exists()
 
 
-def refuse_taken_folder(directory: Path, *, last: str | None = None) -> None:
-    """Raise FolderTakenError unless the path is missing or is an empty directory.
+def require_empty_directory(directory: Path, *, last: str | None = None) -> None:
+    """Raise TargetExistsError unless the path is missing or is an empty directory.
 
     With `last`, an unfinished directory and one that contains only lost+found count as empty.
     """
@@ -111,7 +111,7 @@ def refuse_taken_folder(directory: Path, *, last: str | None = None) -> None:
     except NotADirectoryError:
         is_taken = True
     if is_taken:
-        raise FolderTakenError(f"{directory} already exists; nothing was changed")
+        raise TargetExistsError(f"{directory} already exists; nothing was changed")
 
 
 def names_in(directory: Path) -> set[str]:
@@ -122,7 +122,7 @@ def names_in(directory: Path) -> set[str]:
     return {entry.name for entry in directory.iterdir()} - {_LOST_AND_FOUND}
 
 
-def sync_folder(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
     """Fsync a directory so that its entries are durable. Raises OSError."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -136,7 +136,7 @@ def _empty(directory: Path, contents: Collection[str], *, but: Collection[str] =
     left = [entry for entry in directory.iterdir() if entry.name not in but]
     foreign = [entry.name for entry in left if entry.name not in contents]
     if foreign:
-        raise FolderTakenError(
+        raise TargetExistsError(
             f"{directory} contains an unexpected entry, {foreign[0]}; move it away"
         )
     for entry in left:
@@ -147,9 +147,9 @@ def _empty(directory: Path, contents: Collection[str], *, but: Collection[str] =
 
 
 def _refuse_others(final: Path) -> None:
-    """Raise FolderTakenError if `final` contains anything except the staging directory."""
+    """Raise TargetExistsError if `final` contains anything except the staging directory."""
     if names_in(final) != {PARTIAL_SUFFIX}:
-        raise FolderTakenError(f"{final} already exists; nothing was changed")
+        raise TargetExistsError(f"{final} already exists; nothing was changed")
 
 
 def _move_up(built: Path, final: Path, last: str) -> None:
@@ -160,13 +160,13 @@ def _move_up(built: Path, final: Path, last: str) -> None:
         mark = built / _MOVING
         mark.touch()
         undoing.callback(mark.unlink)
-        sync_folder(built)  # the marker must be durable before any entry is moved
+        sync_directory(built)  # the marker must be durable before any entry is moved
         for name in (*names, last):
             if name == last:
-                sync_folder(final)  # the other entries must be durable before `last` is moved
+                sync_directory(final)  # the other entries must be durable before `last` is moved
             (built / name).rename(final / name)
             undoing.callback((final / name).rename, built / name)
-        sync_folder(final)
+        sync_directory(final)
         undoing.pop_all()
 
 

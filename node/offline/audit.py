@@ -60,7 +60,7 @@ IN_MEMORY: Final = 500_000
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class AuditFailure:
     """The first error that an audit found, and the index of the affected block."""
 
     index: int
@@ -70,7 +70,7 @@ class Finding:
         return f"block {self.index}: {self.what}"
 
 
-_Examined = tuple[Block | Finding, str | None]
+_Examined = tuple[Block | AuditFailure, str | None]
 """A block with its standalone error (if any), or the failure to read that block."""
 
 
@@ -92,7 +92,7 @@ class Step:
 
     index: int
     transactions: int
-    finding: Finding | None = None
+    finding: AuditFailure | None = None
     change: MemberChange | None = None
 
 
@@ -121,7 +121,7 @@ class ChainAuditor:
         is_there = bool(self.changes) and self.changes[-1].index == index
         return self.changes[-1] if is_there else None
 
-    def check(self, block: Block) -> Finding | None:
+    def check(self, block: Block) -> AuditFailure | None:
         """Verify the next block. The auditor must not be used after it returns a failure.
 
         Raises StorageError if the ids of a long chain do not fit in the temporary directory.
@@ -130,7 +130,7 @@ class ChainAuditor:
             block, _broken_rule(check_content, block) or _standalone_error(block)
         )
 
-    def check_next(self, block: Block, fault: str | None) -> Finding | None:
+    def check_next(self, block: Block, fault: str | None) -> AuditFailure | None:
         """Verify the next block, given the result `fault` of its standalone checks."""
         index = self.next_index
         try:
@@ -139,17 +139,17 @@ class ChainAuditor:
             else:
                 self._check_links(self.tip, block)
             if fault is not None:
-                return Finding(index, fault)
+                return AuditFailure(index, fault)
             if self.tip is not None:
                 self._members().verify(block)
         except InvalidBlockError as error:
-            return Finding(index, str(error))
+            return AuditFailure(index, str(error))
         tip = tip_after(self.tip, block)
         ids = transaction_ids(block.transactions)
         known = self._seen.first_known(ids)
         if known is not None:
             what = f"id: {ids[known].hex()} is already in the chain"
-            return Finding(index, f"transaction {known}: {what}")
+            return AuditFailure(index, f"transaction {known}: {what}")
         if self.tip is None or self.tip.term != tip.term:
             self.term_starts.append((index, tip.term))
         self.tip = tip
@@ -293,12 +293,12 @@ def _read(chain: Chain, commit_index: int, last_index: int) -> Iterator[_Examine
         yield from _examine([_read_one(chain, index)])
 
 
-def _examine(blocks: Sequence[Block | Finding]) -> list[_Examined]:
+def _examine(blocks: Sequence[Block | AuditFailure]) -> list[_Examined]:
     """Run the standalone checks. The store has already compared each body with its header."""
     return [(one, _standalone_error(one) if isinstance(one, Block) else None) for one in blocks]
 
 
-def _read_committed(chain: Chain, first: int, last_index: int) -> Sequence[Block | Finding]:
+def _read_committed(chain: Chain, first: int, last_index: int) -> Sequence[Block | AuditFailure]:
     """Read the next batch of blocks, or only its first block if the batch is unreadable."""
     if first > last_index:
         return ()
@@ -309,13 +309,13 @@ def _read_committed(chain: Chain, first: int, last_index: int) -> Sequence[Block
     return (_read_one(chain, first),)
 
 
-def _read_one(chain: Chain, index: int) -> Block | Finding:
+def _read_one(chain: Chain, index: int) -> Block | AuditFailure:
     try:
         return chain.block(index)
     except DamagedBlockError as error:
-        return Finding(index, error.what)
+        return AuditFailure(index, error.what)
     except BlockNotFoundError:
-        return Finding(index, "is missing from the store")
+        return AuditFailure(index, "is missing from the store")
 
 
 def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
@@ -329,7 +329,7 @@ def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
     last_index = index.applied_index
     if last_index > chain.last_index:
         what = f"the index covers blocks up to {last_index}, beyond the end of the chain"
-        yield Step(chain.last_index, 0, Finding(chain.last_index, what))
+        yield Step(chain.last_index, 0, AuditFailure(chain.last_index, what))
         return
     following = 0
     while following <= last_index:
@@ -340,7 +340,7 @@ def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
         is_valid = _index_error(index, blocks) is None
         for block in blocks:
             error = None if is_valid else _index_error(index, (block,))
-            finding = None if error is None else Finding(block.index, error)
+            finding = None if error is None else AuditFailure(block.index, error)
             yield Step(block.index, len(block.transactions), finding)
             if finding is not None:
                 return
@@ -359,7 +359,7 @@ def rebuild_block(detail: BlockDetail) -> Block:
     """Re-encode a block from its JSON representation.
 
     The result is untrusted. The caller must compare its hash with the hash in the JSON and verify
-    it, as `check_told_block` does.
+    it, as `check_served_block` does.
 
     Raises:
         InvalidBlockError: the fields do not form a block.
@@ -390,16 +390,16 @@ def rebuild_block(detail: BlockDetail) -> Block:
         raise InvalidBlockError(Rule.ENCODING, str(error)) from error
 
 
-def check_told_block(auditor: ChainAuditor, detail: BlockDetail) -> Finding | None:
+def check_served_block(auditor: ChainAuditor, detail: BlockDetail) -> AuditFailure | None:
     """Verify the next block, given as the JSON that a node serves."""
     index = auditor.next_index
     try:
         block = rebuild_block(detail)
     except InvalidBlockError as error:
-        return Finding(index, f"{error.rule}: {error.detail}")
+        return AuditFailure(index, f"{error.rule}: {error.detail}")
     if block.hash.hex() != detail.hash:
         what = f"hash: the node reports {detail.hash}, but the fields hash to {block.hash.hex()}"
-        return Finding(index, what)
+        return AuditFailure(index, what)
     return auditor.check(block)
 
 
@@ -421,31 +421,31 @@ def _was_replaced(chain: Chain, commit_index: int, good: Tip | None, index: int)
         return False
 
 
-def _compare_derived(chain: Chain, auditor: ChainAuditor) -> Finding | None:
+def _compare_derived(chain: Chain, auditor: ChainAuditor) -> AuditFailure | None:
     """Compare the stored history tree, terms and hard state with the audited blocks.
 
     Data derived from blocks that a running node has appended since then is ignored.
     """
     tip = auditor.tip
     if tip is None:
-        return Finding(0, "the store contains no blocks")
+        return AuditFailure(0, "the store contains no blocks")
     if chain.hard_state.term < tip.term:
         what = f"term: the node's term {chain.hard_state.term} is lower than this block's term"
-        return Finding(tip.index, what)
+        return AuditFailure(tip.index, what)
     try:
         stored = chain.tip(tip.index)
     except DamagedBlockError as error:
-        return Finding(error.index, error.what)
+        return AuditFailure(error.index, error.what)
     except BlockNotFoundError:
-        return Finding(tip.index, "is missing from the store")
+        return AuditFailure(tip.index, "is missing from the store")
     if stored.history.root() != tip.history.root():
-        return Finding(tip.index, "history: the stored history tree does not match the blocks")
+        return AuditFailure(tip.index, "history: the stored history tree does not match the blocks")
     if [start for start in chain.term_starts() if start[0] <= tip.index] != auditor.term_starts:
-        return Finding(tip.index, "terms: the stored term boundaries do not match the blocks")
+        return AuditFailure(tip.index, "terms: the stored term boundaries do not match the blocks")
     return _compare_changes(chain, auditor, tip.index)
 
 
-def _compare_changes(chain: Chain, auditor: ChainAuditor, last_index: int) -> Finding | None:
+def _compare_changes(chain: Chain, auditor: ChainAuditor, last_index: int) -> AuditFailure | None:
     """Check the store's list of membership changes, which a node trusts at startup."""
     walked = {change.index for change in auditor.changes}
     stored = {index for index in chain.change_indexes() if index <= last_index}
@@ -453,8 +453,10 @@ def _compare_changes(chain: Chain, auditor: ChainAuditor, last_index: int) -> Fi
         return None
     index = min(walked ^ stored)
     if index in walked:
-        return Finding(index, "membership: the store's list of changes omits this block")
-    return Finding(index, "membership: the store wrongly lists this block as a membership change")
+        return AuditFailure(index, "membership: the store's list of changes omits this block")
+    return AuditFailure(
+        index, "membership: the store wrongly lists this block as a membership change"
+    )
 
 
 class SeenIds:

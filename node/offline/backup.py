@@ -19,9 +19,9 @@ import msgspec
 
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.config import CHAIN_FOLDER, GENESIS_FILE, NODE_FILE
-from bitnexus.node.files.staged import staged_folder, write_whole
+from bitnexus.node.files.staged import staged_directory, write_whole
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.offline.chain_builder import ChainBuilder, Head, roster_of
+from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError, StoreMissingError
@@ -38,7 +38,7 @@ _DATA_FILE: Final = f"{CHAIN_FOLDER}/data.mdb"
 _LOCK_FILE: Final = "lock.mdb"
 _FILES: Final = (_DATA_FILE, GENESIS_FILE)
 _CONTENTS: Final = frozenset({CHAIN_FOLDER, f"{CHAIN_FOLDER}.new", GENESIS_FILE, MANIFEST_FILE})
-OTHER_END: Final = "the last block of the backup does not match its manifest"
+MANIFEST_MISMATCH: Final = "the last block of the backup does not match its manifest"
 LAST_PART: Final = CHAIN_FOLDER
 """Moved into place last. Without it, `verify` and restore do not accept the directory."""
 _READ_BLOCKS: Final = 1_000
@@ -57,7 +57,7 @@ class BackupFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sha256: str
 
 
-class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class BackupManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The contents of manifest.json: a backup of blocks 0 to `through`. Hashes are in hex."""
 
     format: int
@@ -72,9 +72,9 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     files: list[BackupFile]
 
     @property
-    def head(self) -> Head:
+    def head(self) -> ChainEnd:
         """The last block in the backup."""
-        return Head(bytes.fromhex(self.cluster_id), self.through, bytes.fromhex(self.hash))
+        return ChainEnd(bytes.fromhex(self.cluster_id), self.through, bytes.fromhex(self.hash))
 
 
 def is_backup(directory: Path) -> bool:
@@ -90,9 +90,9 @@ def open_to_read(directory: Path) -> ChainStore:
     return ChainStore.open(directory / CHAIN_FOLDER, readonly=True, locked=not is_backup(directory))
 
 
-def head_at(chain: ChainStore, index: int) -> Head:
+def head_at(chain: ChainStore, index: int) -> ChainEnd:
     """Return the `ChainEnd` for the block at `index`. Raises StorageError."""
-    return Head(chain.cluster_id, index, chain.header(index).hash)
+    return ChainEnd(chain.cluster_id, index, chain.header(index).hash)
 
 
 def committed_index(chain: ChainStore, data_dir: Path) -> int:
@@ -137,17 +137,22 @@ def _read_through(chain: ChainStore, first: int, last: int) -> Iterator[Block]:
 
 
 def make_backup(
-    chain: ChainStore, head: Head, output: Path, *, created: str, on_block: Callable[[int], None]
-) -> Manifest:
+    chain: ChainStore,
+    head: ChainEnd,
+    output: Path,
+    *,
+    created: str,
+    on_block: Callable[[int], None],
+) -> BackupManifest:
     """Back up `chain` through `head`, calling `on_block` with each block index.
 
     Raises:
-        FolderTakenError: `output` exists and is not empty.
+        TargetExistsError: `output` exists and is not empty.
         DataFolderInUseError: another process is writing to `output`.
         ChainRefusedError, StorageError: a block is invalid, or cannot be read or saved.
         OSError: the directory cannot be written.
     """
-    with staged_folder(output, contents=_CONTENTS, last=LAST_PART) as building:
+    with staged_directory(output, contents=_CONTENTS, last=LAST_PART) as building:
         with closing(ChainBuilder(building / CHAIN_FOLDER, head)) as builder:
             for block in _read_through(chain, 0, head.index):
                 builder.add(block)
@@ -158,7 +163,7 @@ def make_backup(
         with closing(made):
             genesis, incarnation = genesis_of(made.block(0)), roster_of(made).incarnation
         write_whole(building / GENESIS_FILE, dump_genesis(genesis))
-        manifest = Manifest(
+        manifest = BackupManifest(
             format=FORMAT,
             cluster=genesis.name,
             cluster_id=head.cluster_id.hex(),
@@ -174,7 +179,7 @@ def make_backup(
     return manifest
 
 
-def check_backup(directory: Path) -> Manifest:
+def check_backup(directory: Path) -> BackupManifest:
     """Read a backup's manifest and verify the size and checksum of each file.
 
     The blocks themselves are verified later, by `ChainBuilder`.
@@ -184,7 +189,9 @@ def check_backup(directory: Path) -> Manifest:
         OSError: a file cannot be read.
     """
     try:
-        manifest = msgspec.json.decode((directory / MANIFEST_FILE).read_bytes(), type=Manifest)
+        manifest = msgspec.json.decode(
+            (directory / MANIFEST_FILE).read_bytes(), type=BackupManifest
+        )
         head = manifest.head
     except FileNotFoundError as error:
         raise BackupError(f"{directory} is not a backup: it has no {MANIFEST_FILE}") from error

@@ -36,7 +36,7 @@ class ChainRefusedError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class ChainEnd:
     """The cluster id of a chain, and the index and hash of its last committed block."""
 
     cluster_id: bytes
@@ -47,7 +47,7 @@ class Head:
 class ChainBuilder:
     """Verifies blocks in order from genesis and saves them in a new store at `path`."""
 
-    def __init__(self, path: Path, head: Head) -> None:
+    def __init__(self, path: Path, head: ChainEnd) -> None:
         """The chain must end at `head`. The store is created when block 0 is added."""
         self._path = path
         self._head = head

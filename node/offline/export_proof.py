@@ -32,7 +32,7 @@ import msgspec
 from bitnexus.consensus.block import HASH_BYTES, ZERO_HASH
 from bitnexus.consensus.membership.changes import holds_change
 from bitnexus.consensus.merkle import CompactRange
-from bitnexus.node.files.staged import sync_folder
+from bitnexus.node.files.staged import sync_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -251,7 +251,7 @@ class ProofFile:
             os.fsync(stream.fileno())
             self._kept_bytes = stream.tell()
         if is_new:
-            sync_folder(self.path.parent)
+            sync_directory(self.path.parent)
         self._waiting.seek(0)
         self._waiting.truncate()
 

@@ -45,7 +45,7 @@ class RecoveryRefusedError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class RecoveryPlan:
     """The state of a chain before a forced recovery, and the term that the recovery will use."""
 
     member: Member
@@ -77,7 +77,7 @@ class Recovery:
 
 def plan_recovery(
     chain: Chain, identity: Identity, *, is_own: bool = True, newer: Sequence[Block] = ()
-) -> Recovery:
+) -> RecoveryPlan:
     """Check that a forced recovery is allowed and return its plan, without changing anything.
 
     `is_own` is False if the chain was restored or copied from another member. Such a chain may lack
@@ -105,7 +105,7 @@ def plan_recovery(
     hard_state = chain.hard_state
     changes = [(index, chain.header(index).hash) for index in (0, *chain.change_indexes())]
     changes += [(block.index, block.hash) for block in newer]
-    return Recovery(
+    return RecoveryPlan(
         member=member,
         before=membership,
         last_index=last.index,
@@ -118,7 +118,7 @@ def plan_recovery(
     )
 
 
-def recover(chain: Chain, identity: Identity, recovery: Recovery) -> Block:
+def recover(chain: Chain, identity: Identity, recovery: RecoveryPlan) -> Block:
     """Append and commit the RECOVER block in one durable save, and return the block.
 
     Raises:
@@ -143,18 +143,18 @@ def recover(chain: Chain, identity: Identity, recovery: Recovery) -> Block:
     return block
 
 
-def who_answers(
+def responding_members(
     members: Sequence[Member], places: Mapping[MemberId, Collection[str]], cluster_id: bytes
 ) -> tuple[Member, ...]:
     """Return the members for which a node of this cluster responds at any address in `places`."""
     addresses = sorted({place for member in members for place in places[member.public_key]})
     with ThreadPoolExecutor(MAX_PROBES) as pool:
-        answers = pool.map(lambda address: _answers(address, cluster_id), addresses)
+        answers = pool.map(lambda address: _responds(address, cluster_id), addresses)
         alive = {place for place, is_there in zip(addresses, answers, strict=True) if is_there}
     return tuple(one for one in members if not alive.isdisjoint(places[one.public_key]))
 
 
-def _answers(address: str, cluster_id: bytes) -> bool:
+def _responds(address: str, cluster_id: bytes) -> bool:
     """Return True if a node of this cluster responds over HTTP or HTTPS, even with a 401."""
     return any(_responds_over(scheme, address, cluster_id.hex()) for scheme in ("http", "https"))
 

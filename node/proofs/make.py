@@ -1,9 +1,8 @@
-"""Makes what proves the chain to those who trust no node: signed heads, and proofs.
+"""Builds signed heads, inclusion proofs and consistency proofs from the applied chain.
 
-The store's proofs are verified before it gives them out, so a damaged tree proves nothing wrong.
-All of it is read, hashed and signed in threads, few at a time: a proof is asked for seldom, and
-costs some O(log n) reads for each of its parts. Relies on the applied part of the chain, which
-never changes, so that a head of a size is signed once.
+The store verifies each Merkle path before returning it, so a damaged tree cannot produce a wrong
+proof. Each part of a proof costs O(log n) reads, so the work runs in threads with limited
+concurrency. Applied blocks never change, so signed heads are cached by size.
 """
 
 from __future__ import annotations
@@ -34,21 +33,21 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 _AT_ONCE: Final = 2
-"""Calls that are worked on at a time; the threads are those of other reads, too."""
+"""The limit on concurrent proof requests, which share a thread pool with other reads."""
 _KEPT_HEADS: Final = 64
 
 _Made = TypeVar("_Made")
 
 
 class UnprovenError(LedgerError):
-    """This node cannot prove it, and another may.
+    """This node cannot build the proof, but another node may be able to.
 
-    What the proof is made of is damaged on its disk, or the proof would not lead to its key.
+    Either the data is damaged on this node's disk, or the node was not yet a member at that size.
     """
 
 
 class Proving:
-    """The proofs of one node. No size may be above what is applied, as the callers know."""
+    """Builds proofs for one node. Sizes must not exceed the number of applied blocks."""
 
     def __init__(
         self,
@@ -58,7 +57,7 @@ class Proving:
         signing_key: SigningKey,
         on_damage: Callable[[DamagedBlockError], None],
     ) -> None:
-        """`signing_key` is the node's identity; `on_damage` hears of each damaged block."""
+        """`signing_key` is the node's identity. `on_damage` is called for each damaged block."""
         self._chain = chain
         self._cluster_id = cluster_id
         self._signing_key = signing_key
@@ -67,25 +66,25 @@ class Proving:
         self._heads: OrderedDict[int, str] = OrderedDict()
 
     async def head(self, size: int) -> str:
-        """The signed head of the first `size` blocks.
+        """Return the signed head of the first `size` blocks.
 
         Raises:
-            DamagedBlockError, UnprovenError: this node's disk is damaged there.
+            DamagedBlockError, UnprovenError: the required data is damaged on this node's disk.
         """
         note = self._heads.get(size)
         return await self._in_thread(partial(self._head, size)) if note is None else note
 
     async def transaction(self, receipt: Receipt, size: int) -> Proof:
-        """The proof that what a receipt tells of is in the chain of `size`.
+        """Return a proof that the receipt's transaction is in the first `size` blocks.
 
-        Raises as `head`, and UnprovenError where this node was no member yet at that size.
+        Raises the errors of `head`, and UnprovenError if this node was not a member at that size.
         """
-        assert receipt.index < size, "a block is in the tree only of what follows it"
+        assert receipt.index < size, "the head must cover the transaction's block"
         return await self._in_thread(partial(self._prove, receipt, size))
 
     async def consistency(self, old_size: int, new_size: int) -> Consistency:
-        """The proof that the chain of `new_size` begins with that of `old_size`; as `head`."""
-        assert 0 < old_size <= new_size, "a chain only grows"
+        """Return a consistency proof between two chain sizes. Raises the errors of `head`."""
+        assert 0 < old_size <= new_size, "the sizes must be positive and in order"
         return await self._in_thread(partial(self._compare, old_size, new_size))
 
     async def _in_thread(self, work: Callable[[], _Made]) -> _Made:
@@ -96,7 +95,7 @@ class Proving:
                 self._on_damage(error)
                 raise
             except DamagedStoreError as error:
-                raise UnprovenError(f"{error}; ask another node") from error
+                raise UnprovenError(f"{error}; try another node") from error
 
     def _head(self, size: int) -> str:
         note = self._heads.get(size)
@@ -125,12 +124,12 @@ class Proving:
         )
 
     def _changes(self, size: int) -> list[Block]:
-        """Block 0 and those that change the members, which must lead to this node's own key."""
+        """Return block 0 and the membership changes, which must include this node's key."""
         indexes = (index for index in self._chain.change_indexes() if index < size)
         genesis, *changes = [self._chain.block(index) for index in (0, *indexes)]
         if bytes(self._signing_key.verify_key) not in signers_of(Roster(genesis, changes)):
-            detail = f"this node was no member yet when the chain had {size} blocks"
-            raise UnprovenError(f"{detail}; ask another node, or for a larger size")
+            detail = f"this node was not yet a member when the chain had {size} blocks"
+            raise UnprovenError(f"{detail}; try another node or request a larger size")
         return [genesis, *changes]
 
     def _compare(self, old_size: int, new_size: int) -> Consistency:

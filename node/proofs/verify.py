@@ -1,12 +1,12 @@
-"""Verifies proofs offline: that a transaction is in a cluster's chain, and that a chain only grew.
+"""Verifies inclusion and consistency proofs offline, without any I/O.
 
-Trust begins with the cluster id, which is the hash of block 0: that block names the first members,
-each later block that changes the members is lawful by the rules of `consensus.membership.history`
-and sealed by who might, and so whoever sealed the transaction's block and signed the head is known
-to be, or to have been, a member. All of these blocks are leaves of the head's tree; one that is
-left out can hide that a member has left, and lets nobody in. What remains to be believed is that
-one member, the signer: a member that lies can sign another chain, and is then convicted by two
-heads that are not consistent. Pure. Relies on `consensus` and on the shapes of proofs.
+The only trusted input is the cluster id, the hash of block 0, which lists the initial members. Each
+later membership change must be valid and sealed by an eligible member, and every block in the proof
+must be a leaf of the head's tree. This shows that the block's sealer and the head's signer are
+current or former members. Omitting a change can hide a removal but cannot add a member.
+
+The signer is still trusted. A malicious member can sign a different chain, which is detected only
+by comparing two heads that turn out to be inconsistent.
 """
 
 from __future__ import annotations
@@ -47,13 +47,11 @@ if TYPE_CHECKING:
 
 FORMAT: Final = "bitnexus-proof/1"
 MAX_PROOF_BYTES: Final = 16 << 20
-"""Enough for a thousand changes of the members; more is no proof that a node makes."""
-
-_OTHER_CLUSTER: Final = "is of another cluster than the one to be proved against"
+"""The size limit for a proof. It allows for a thousand membership changes."""
 
 
 class ProofError(PicklableError, ValueError):
-    """A proof that does not hold. `field` is the part that is wrong; `detail` says how."""
+    """A proof failed verification. `field` is the path of the invalid part."""
 
     def __init__(self, field: str, detail: str) -> None:
         super().__init__(f"{field}: {detail}")
@@ -63,54 +61,55 @@ class ProofError(PicklableError, ValueError):
 
 @dataclass(frozen=True, slots=True)
 class ProvedTransaction:
-    """What a proof that holds has shown."""
+    """A transaction whose inclusion proof has been verified."""
 
     document: bytes
-    """The proof, to be kept."""
+    """The proof as JSON, for saving to a file."""
     cluster_id: bytes
     raw: bytes
     transaction: Transaction
-    """Decoded; `payload` is msgpack."""
+    """The decoded transaction. Its `payload` is still msgpack."""
     index: int
     position: int
     block_hash: bytes
     timestamp_us: int
     head: Head
     signer: Member
-    """Who vouches for the head: a member of the cluster, or one that was."""
+    """The current or former member that signed the head."""
     note: str
     """The signed text of the head."""
     members: Mapping[bytes, Member]
-    """Each that is or was a member by then, by key."""
+    """All current and former members as of the head, by public key."""
 
 
 def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> ProvedTransaction:
-    """Verify a proof as a node gives it; raises ProofError for the first part that does not hold.
+    """Verify a transaction's inclusion proof. Raises ProofError for the first invalid part.
 
-    Without a `cluster_id` the proof is held against the one it names itself, which tells that it is
-    whole but not of which ledger it is: compare that id, which the result has.
+    Without `cluster_id`, the proof is verified against the id that it states. That shows only that
+    it is self-consistent, so the caller must then compare the result's `cluster_id` with a trusted
+    id.
     """
     if len(raw) > MAX_PROOF_BYTES:
-        raise ProofError("$", f"has more than {MAX_PROOF_BYTES} bytes")
+        raise ProofError("$", f"the proof is larger than {MAX_PROOF_BYTES} bytes")
     try:
         proof = msgspec.json.decode(raw, type=Proof)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise ProofError("$", f"is no proof: {error}") from None
+        raise ProofError("$", f"malformed proof: {error}") from None
     named = _from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
     if cluster_id is not None and named != to_hash(cluster_id):
-        raise ProofError("cluster_id", _OTHER_CLUSTER)
+        raise ProofError("cluster_id", f"the proof belongs to another cluster, {named.hex()}")
     signed = _read_head(proof.head)
     if signed.head.origin != origin_of(named):
-        raise ProofError("head", "is of another cluster")
+        raise ProofError("head", "the head belongs to another cluster")
     if signed.head.size != proof.size:
-        raise ProofError("size", f"is {proof.size}, and the head is of {signed.head.size} blocks")
+        raise ProofError("size", f"is {proof.size}, but the head covers {signed.head.size} blocks")
     roster = _check_members(proof, named, signed.head)
     block = _check_block(proof.block, named, signed.head, roster)
     transaction, content = _check_transaction(proof, block)
     known = signers_of(roster)
     try:
         signer = known[signed.verify(known)]
-    except HeadError as error:  # it is nobody who was ever a member
+    except HeadError as error:
         raise ProofError("head", str(error)) from None
     return ProvedTransaction(
         document=raw.encode() if isinstance(raw, str) else raw,
@@ -129,36 +128,37 @@ def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> Pro
 
 
 def check_consistency(answer: Consistency, *, old: Head | None = None) -> SignedHead:
-    """Verify that the new chain begins with the old one; returns the new head, not yet verified.
+    """Verify that the new chain extends the old chain, and return the new head.
 
-    `old` is the head that the caller knows, which the old root must be of. Raises ProofError.
+    The caller must still verify the signature of that head. If `old` is given, the proof must start
+    from it. Raises ProofError.
     """
     signed = _read_head(answer.head)
     new = signed.head
     old_root = _from_hex("old_root", answer.old_root, HASH_BYTES)
     new_root = _from_hex("new_root", answer.new_root, HASH_BYTES)
     if (new.size, new.root) != (answer.new_size, new_root):
-        raise ProofError("head", "is not of the new size and root")
+        raise ProofError("head", "does not match new_size and new_root")
     if old is not None and (old.origin, old.size, old.root) != (
         new.origin,
         answer.old_size,
         old_root,
     ):
-        raise ProofError("old_root", "is not of the head that is known")
-    holds = verify_consistency(
+        raise ProofError("old_root", "does not match the given old head")
+    is_valid = verify_consistency(
         old_size=answer.old_size,
         new_size=answer.new_size,
         old_root=old_root,
         new_root=new_root,
         proof=_read_path("path", answer.path),
     )
-    if not holds:
-        raise ProofError("path", "does not lead from the old root to the new one")
+    if not is_valid:
+        raise ProofError("path", "does not prove that the new chain extends the old chain")
     return signed
 
 
 def signers_of(roster: Roster) -> dict[bytes, Member]:
-    """Who may sign the heads of a chain with these members, by key: each that is or was one."""
+    """Return all current and former members by public key. Any of them may sign a head."""
     known = {key: member for key, (member, _) in roster.former(roster.latest_index).items()}
     return known | {member.public_key: member for member in roster.latest.members}
 
@@ -171,7 +171,7 @@ def _read_head(note: str) -> SignedHead:
 
 
 def _check_members(proof: Proof, cluster_id: bytes, head: Head) -> Roster:
-    """Follow the members from block 0 on, as every follower does when it takes a block."""
+    """Replay the membership changes from block 0, with the checks that a follower applies."""
     roster: Roster | None = None
     for number, each in enumerate(proof.members):
         field = f"members[{number}]"
@@ -181,20 +181,20 @@ def _check_members(proof: Proof, cluster_id: bytes, head: Head) -> Roster:
             check_content(block)
             if roster is None:
                 if block.hash != cluster_id:
-                    raise ProofError(field, "is not the block whose hash is the cluster id")
+                    raise ProofError(field, "the block's hash does not match the cluster id")
                 roster = Roster(block)
             else:
                 if block.index <= roster.latest_index:
-                    raise ProofError(f"{field}.index", "is not above that of the one before")
+                    raise ProofError(f"{field}.index", "the membership changes are out of order")
                 _check_seal(field, block, cluster_id, roster)
                 if not holds_change(block):
-                    raise ProofError(f"{field}.transaction", "is no change of the members")
+                    raise ProofError(f"{field}.transaction", "is not a membership change")
                 roster.verify(block)
                 roster.append(block)
         except InvalidBlockError as error:
             raise ProofError(field, str(error)) from None
         _check_place(field, each, block, head)
-    assert roster is not None, "the shape asks for one at least"
+    assert roster is not None, "the schema requires at least one block in `members`"
     return roster
 
 
@@ -203,16 +203,16 @@ def _check_block(each: SealedHeader, cluster_id: bytes, head: Head, roster: Rost
     _check_place("block", each, block, head)
     if block.index == 0:
         if block.hash != cluster_id:
-            raise ProofError("block", "is not the block whose hash is the cluster id")
+            raise ProofError("block", "the hash of block 0 does not match the cluster id")
         if any(block.signature):
-            raise ProofError("block.signature", "is not that of block 0, which nobody signs")
+            raise ProofError("block.signature", "block 0 must not have a signature")
     else:
         _check_seal("block", block, cluster_id, roster)
     return block
 
 
 def _block_of(field: str, each: SealedHeader, transactions: Sequence[bytes]) -> Block:
-    """The block with these transactions in it; whether they are all, its root tells."""
+    """Build a block from a header and `transactions`, without checking the transactions root."""
     header = _from_hex(f"{field}.header", each.header)
     signature = _from_hex(f"{field}.signature", each.signature)
     try:
@@ -221,22 +221,23 @@ def _block_of(field: str, each: SealedHeader, transactions: Sequence[bytes]) -> 
         raise ProofError(f"{field}.header", str(error)) from None
     version = block.header.version
     if version != FORMAT_VERSION:
-        raise ProofError(f"{field}.header", f"is of version {version}, not {FORMAT_VERSION}")
+        detail = f"block format {version} is not supported (expected {FORMAT_VERSION})"
+        raise ProofError(f"{field}.header", detail)
     if block.index != each.index:
-        raise ProofError(f"{field}.index", f"is {each.index}, and the header's is {block.index}")
+        raise ProofError(f"{field}.index", f"is {each.index}, but the header has {block.index}")
     if block.timestamp_us > MAX_TIMESTAMP_US:
-        detail = f"its time, {block.timestamp_us}, is after the last that a block has"
+        detail = f"the timestamp {block.timestamp_us} is out of range"
         raise ProofError(f"{field}.header", detail)
     return block
 
 
 def _check_seal(field: str, block: Block, cluster_id: bytes, roster: Roster) -> None:
-    """Check that the block is of the cluster, and sealed by one who might lead it there."""
+    """Check that the block belongs to the cluster and is signed by an eligible member."""
     header = block.header
     if header.cluster_id != cluster_id:
-        raise ProofError(f"{field}.header", "is of another cluster")
+        raise ProofError(f"{field}.header", "the block belongs to another cluster")
     if header.sealer not in roster.electors(block.index):
-        raise ProofError(f"{field}.header", f"{header.sealer.hex()} is no member that may seal")
+        raise ProofError(f"{field}.header", f"the sealer {header.sealer.hex()} was not a member")
     try:
         check_signature(block)
     except InvalidBlockError as error:
@@ -244,39 +245,40 @@ def _check_seal(field: str, block: Block, cluster_id: bytes, roster: Roster) -> 
 
 
 def _check_place(field: str, each: SealedHeader, block: Block, head: Head) -> None:
-    """Check that the block's hash is the leaf at its index of the head's tree."""
+    """Check that the block's hash is the leaf at its index in the head's Merkle tree."""
     path = _read_path(f"{field}.history_path", each.history_path)
     if block.index >= head.size:
-        raise ProofError(f"{field}.index", f"is not below the head's size {head.size}")
-    leads = verify_inclusion(
+        raise ProofError(f"{field}.index", f"is beyond the head, which covers {head.size} blocks")
+    is_included = verify_inclusion(
         leaf=leaf_hash(block.hash),
         position=block.index,
         size=head.size,
         proof=path,
         root=head.root,
     )
-    if not leads:
-        raise ProofError(f"{field}.history_path", "does not lead to the head's root")
+    if not is_included:
+        raise ProofError(f"{field}.history_path", "the block does not match the head's root")
 
 
 def _check_transaction(proof: Proof, block: Block) -> tuple[Transaction, bytes]:
-    """Check that the bytes are a transaction, the one named, and a leaf of the block's tree."""
+    """Check that the transaction is valid, has the stated id and is included in the block."""
     raw = _from_hex("transaction", proof.transaction)
     try:
         transaction = check_transaction(raw)
     except InvalidTransactionError as error:
         raise ProofError("transaction", str(error)) from None
     if proof.id != str(UUID(bytes=transaction.id)):
-        raise ProofError("id", "is not that of the transaction")
-    leads = verify_inclusion(
+        raise ProofError("id", "does not match the transaction's id")
+    is_included = verify_inclusion(
         leaf=leaf_hash(raw),
         position=proof.position,
         size=block.header.transaction_count,
         proof=_read_path("transaction_path", proof.transaction_path),
         root=block.header.transactions_root,
     )
-    if not leads:
-        raise ProofError("transaction_path", "does not lead to the block's transactions_root")
+    if not is_included:
+        detail = "the transaction does not match the block's transactions_root"
+        raise ProofError("transaction_path", detail)
     return transaction, raw
 
 
@@ -285,7 +287,7 @@ def _read_path(field: str, path: Sequence[str]) -> list[bytes]:
 
 
 def _from_hex(field: str, text: str, length: int | None = None) -> bytes:
-    """Decode the one spelling of these bytes: lower case, and nothing in between."""
+    """Decode canonical hex: lower case, without whitespace."""
     try:
         raw = bytes.fromhex(text)
     except ValueError:

@@ -1,12 +1,12 @@
-"""Checks a node's chain at its start, and repairs as much as the start needs.
+"""Checks a node's chain at startup and repairs the parts that the node needs to start.
 
-The core cannot begin without the tips, the runs of terms, the memberships and every block that is
-not known to be committed. Where LMDB's pages are damaged, or a row that all this rests on, the
-store is built anew from whatever verifies (`storage.chain.salvage`). What is gone is asked of the
-members by its hash, and of PostgreSQL; meanwhile this node takes no part, votes for nobody, and
-serves what it has to others who are in the same plight. What nobody has stays, unless another block
-has been committed in its place (`blocks`, `headers`). Its durable state is recovered, or it
-never votes again. Relies on the transport; old damage is left to the running node.
+The Raft core needs the tips, the term boundaries, the membership changes and every block not known
+to be committed. If LMDB pages or essential rows are damaged, the store is rebuilt from the data
+that still verifies (`storage.chain.salvage`). Missing blocks are fetched by hash from peers and
+PostgreSQL. Meanwhile the node does not vote or replicate, but it serves blocks to other repairing
+nodes. A block that cannot be found is kept, unless a different block was committed at its index
+(`blocks`, `headers`). If the hard state cannot be recovered, the node never votes again. Damage to
+older blocks is repaired later by the running node.
 """
 
 from __future__ import annotations
@@ -71,32 +71,31 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
 
 SUSPECT_FILE: Final = "chain.suspect"
-"""A node that has met damaged pages leaves it behind: the next start looks at all of them."""
+"""Created when a node finds damaged pages, so that the next start checks every page."""
 CHECKED_BYTES: Final = 256 << 20
-"""Up to so large a file is looked at as a whole at each start, in a third of a second."""
+"""Files up to this size are checked in full at every start, in about a third of a second."""
 HELD_TRANSACTIONS: Final = RECENT_TRANSACTIONS + PIPELINE_BLOCKS * MAX_BLOCK_TRANSACTIONS
-"""What a running node may hold in memory that is not indexed; it must be able to start again."""
+"""The most unindexed transactions that a running node holds. A restart must accept as many."""
 HEADERS_AT_ONCE: Final = 1_000
-"""Read in one turn of the loop, some 10 ms."""
-TURN_S: Final = 0.05
-TOLD_S: Final = 10.0
+"""The number of headers read before yielding to the event loop, about 10 ms of work."""
+POLL_S: Final = 0.05
+LOG_INTERVAL_S: Final = 10.0
 ARCHIVE_S: Final = 5.0
-"""How often what is missed is said, and asked of PostgreSQL."""
+"""The interval between attempts to read missing blocks from PostgreSQL."""
 COMPARE_S: Final = 1.0
-"""How often others are asked what they have committed where a block is missed."""
+"""The interval between requests for the peers' committed blocks while a block is missing."""
 ADVICE: Final = (
-    "start the members that are down; a block that was never sent to them gives way once the "
-    "others have recorded something in its place; where none of them answers, stop this node, tell "
-    "it of them by `bitnexus node rejoin`, and start it again"
+    "start the members that are down. A block that was never replicated is replaced once the other "
+    "members commit a block at its index. If no member responds, stop this node, run "
+    "`bitnexus node rejoin` to update its member list, and start it again"
 )
-"""A damaged block may be the one that says who they are, or which incarnation they are of."""
-ADVICE_ALONE: Final = (
-    "this chain names no other member: where there is one, stop this node, tell it of that by "
-    "`bitnexus node rejoin`, and start it again; where there is none, stop it, copy identity.key, "
-    "node.toml and genesis.json into a new folder, and see `bitnexus node recover --unsafe "
-    "--data-dir` that folder `--from-backup`"
+"""Mentions `rejoin` because the damaged block may hold the member list or the incarnation."""
+SINGLE_MEMBER_ADVICE: Final = (
+    "this chain lists no other member. If there is one, stop this node, run `bitnexus node rejoin` "
+    "and start it again. Otherwise stop this node, copy identity.key, node.toml and genesis.json "
+    "into a new directory, and see `bitnexus node recover --unsafe --data-dir NEW_DIRECTORY "
+    "--from-backup`"
 )
-"""Nobody can be started who would have the block."""
 _NO_END: Final = 1 << 62
 _log = structlog.get_logger("healing")
 
@@ -104,17 +103,17 @@ _log = structlog.get_logger("healing")
 async def open_repaired(
     config: NodeConfig, bootstrap: Bootstrap, is_stopped: Callable[[], bool]
 ) -> ChainStore:
-    """Open the chain; repair it first where that is needed, however long the others take to help.
+    """Open the chain and repair it if necessary, waiting for peers without a time limit.
 
     Raises:
-        NodeFailedError: it waited for others, and `is_stopped` became true.
-        LostChainError: it is gone, or this member's durable state is.
-        StorageError: it cannot be opened, for another reason than damage.
+        NodeFailedError: `is_stopped` returned True while waiting for peers.
+        LostChainError: the chain or this member's hard state is lost.
+        StorageError: the chain cannot be opened for a reason other than damage.
     """
-    chain = await _open_sound(config, bootstrap, is_stopped)
+    chain = await _open_or_rebuild(config, bootstrap, is_stopped)
     try:
-        await heal_blocks(config, bootstrap, chain, _needed(chain), is_stopped)
-        chain.check_head()  # of which a damaged block may have told nothing when it was opened
+        await repair_blocks(config, bootstrap, chain, _needed(chain), is_stopped)
+        chain.check_head()  # a damaged block may have prevented this check in `open`
     except BaseException:
         chain.close()
         raise
@@ -129,44 +128,44 @@ async def index_repaired(
     bootstrap: Bootstrap,
     is_stopped: Callable[[], bool],
 ) -> None:
-    """Have the index answer for all that is known to be committed, and repair what it cannot read.
+    """Index all committed blocks, repairing any that the indexer cannot read.
 
     Raises:
-        NodeFailedError: as `open_repaired`.
-        NoSpaceError: it has no room, and lacks more than can be answered from memory.
-        IndexerFailedError: it cannot, for another reason.
+        NodeFailedError: `is_stopped` returned True.
+        NoSpaceError: the disk is full, and the unindexed transactions do not fit in memory.
+        IndexerFailedError: indexing failed for another reason.
     """
     while True:
         try:
             await _unless_stopped(_catch_up(indexer, chain, config), is_stopped)
         except NodeFailedError:
-            await indexer.close(timeout_s=0)  # what is durable stays, and the next start goes on
+            await indexer.close(timeout_s=0)  # the next start resumes from the saved progress
             raise
         except IndexerFailedError:
             damaged = take_damage()
             if not damaged:
                 raise
-            await heal_blocks(config, bootstrap, chain, damaged, is_stopped)
+            await repair_blocks(config, bootstrap, chain, damaged, is_stopped)
         else:
             return
 
 
 async def _catch_up(indexer: Indexer, chain: ChainStore, config: NodeConfig) -> None:
-    """Have the index reach what is committed, or so far that memory can answer for the rest."""
+    """Index up to the commit index or, on a full disk, until the remainder fits in memory."""
     commit_index = chain.hard_state.commit_index
     while True:
         await indexer.catch_up(commit_index)
         missing = await _count_transactions(chain, indexer.applied_index + 1, commit_index)
         if missing <= HELD_TRANSACTIONS or not indexer.is_full:
             return
-        purpose = f"to index {missing} transactions, too many to be answered from memory"
+        purpose = f"to index {missing} transactions, which are too many to keep in memory"
         needed_bytes = missing * INDEXED_BYTES + config.index_reserve_bytes
         check_free(config.index_dir, needed_bytes, directory=config.index_dir, purpose=purpose)
-        # Somebody has made room since: the index goes on.
+        # Space has been freed in the meantime, so try again.
 
 
 async def _count_transactions(chain: ChainStore, first: int, last: int) -> int:
-    """How many these blocks have, but for those whose headers the running node will repair."""
+    """Count the transactions in blocks `first` to `last`, skipping damaged headers."""
     count = 0
     for index in range(first, last + 1):
         with suppress(DamagedBlockError):
@@ -177,29 +176,29 @@ async def _count_transactions(chain: ChainStore, first: int, last: int) -> int:
 
 
 async def _unless_stopped(work: Coroutine[Any, Any, None], is_stopped: Callable[[], bool]) -> None:
-    """Wait for some work; raises NodeFailedError, and ends it, once `is_stopped` is true."""
+    """Await `work`. If `is_stopped` returns True, cancel it and raise NodeFailedError."""
     task = asyncio.create_task(work)
     try:
         while not task.done():
             if is_stopped():
-                raise NodeFailedError("the node was stopped while it started")
-            await asyncio.wait({task}, timeout=TURN_S)
+                raise NodeFailedError("the node was stopped during startup")
+            await asyncio.wait({task}, timeout=POLL_S)
         task.result()
     finally:
         await cancelled(task)
 
 
 def prepare_restart(config: NodeConfig, error: BaseException) -> bool:
-    """Whether a new start repairs what has ended the node; what it must know is left behind."""
+    """Return True if a restart can repair `error`, and prepare the data directory for it."""
     match error:
         case IndexMistakenError() | IndexUnusableError():
             remove_index(config.index_dir)
         case DamagedStoreError() if error.path == config.index_dir:
             remove_index(config.index_dir)
         case StoreMissingError() if error.path == config.index_dir:
-            pass  # its process has found it damaged and removed it, while this one was to open it
+            pass  # the indexer found it damaged and removed it while this process was opening it
         case IndexDiskFailedError():
-            return False  # what failed to be written is not tried again
+            return False  # a failed write is never retried
         case DamagedStoreError() | DamagedBlockError() | IndexerFailedError():
             (config.data_dir / SUSPECT_FILE).touch()
         case StorageFailedError() if is_damage(error.cause):
@@ -210,7 +209,7 @@ def prepare_restart(config: NodeConfig, error: BaseException) -> bool:
 
 
 async def check_index(config: NodeConfig, *, is_suspect: bool) -> None:
-    """Delete an index whose pages are damaged: it is made anew from the chain."""
+    """Delete the index if its pages are damaged, so that it is rebuilt from the chain."""
     path = config.index_dir
     if not has_environment(path) or not (is_suspect or _is_small(path)):
         return
@@ -226,10 +225,10 @@ def _is_small(path: Path) -> bool:
     return file.exists() and file.stat().st_size <= CHECKED_BYTES
 
 
-async def _open_sound(
+async def _open_or_rebuild(
     config: NodeConfig, bootstrap: Bootstrap, is_stopped: Callable[[], bool]
 ) -> ChainStore:
-    """Open the store, or build it anew; what the core rests on beside blocks is proven."""
+    """Open the store and verify its metadata, or rebuild the store if it is damaged."""
     genesis = genesis_block(bootstrap.genesis)
     path, suspect = config.chain_dir, config.data_dir / SUSPECT_FILE
     finish_rebuild(path)
@@ -239,7 +238,7 @@ async def _open_sound(
     try:
         everything = _is_small(path) or suspect.exists()
         await asyncio.to_thread(check_pages, path, everything=everything)
-        chain = _open_proven(config, genesis)
+        chain = _open_verified(config, genesis)
     except (DamagedStoreError, DamagedBlockError) as error:
         _log.error("chain_damaged", error=str(error))
         await _rebuild(config, bootstrap, genesis, is_stopped)
@@ -249,16 +248,16 @@ async def _open_sound(
 
 
 def _open_rebuilt(config: NodeConfig, genesis: Block) -> ChainStore:
-    """Open a store that ends where the last write is said to have ended it."""
+    """Open a rebuilt store. Raises LostChainError if its last block fails verification."""
     try:
-        return _open_proven(config, genesis)
+        return _open_verified(config, genesis)
     except DamagedBlockError as error:
-        # No member has made that end, so nobody knows this one's durable state.
+        # No member signed the recorded end of the chain, so the hard state cannot be trusted.
         raise lost_chain(config, f"the chain is damaged ({error})") from error
 
 
-def _open_proven(config: NodeConfig, genesis: Block) -> ChainStore:
-    """Open it, and read what the core will: raises DamagedStoreError or DamagedBlockError."""
+def _open_verified(config: NodeConfig, genesis: Block) -> ChainStore:
+    """Open the store and read the metadata that Raft needs, raising an error if it is damaged."""
     chain = open_chain(config, genesis)
     try:
         chain.term_starts()
@@ -273,14 +272,14 @@ def _open_proven(config: NodeConfig, genesis: Block) -> ChainStore:
 async def _rebuild(
     config: NodeConfig, bootstrap: Bootstrap, genesis: Block, is_stopped: Callable[[], bool]
 ) -> None:
-    """Salvage what is left, fetch the headers that are not, and put the store together."""
+    """Salvage the intact data, fetch the missing headers and rebuild the store."""
     try:
         salvage = await asyncio.to_thread(Salvage, config.chain_dir, genesis)
-    except DamagedStoreError as error:  # DurableStateLostError, or hardly a page is left
+    except DamagedStoreError as error:  # DurableStateLostError, or almost every page is damaged
         raise lost_chain(config, f"the chain is damaged ({error.what})") from error
     headers = DamagedHeaders(salvage, genesis)
     if headers.wanted():
-        await _Asking(config, bootstrap, salvage.known_membership(), headers).run(is_stopped)
+        await _BlockFetcher(config, bootstrap, salvage.known_membership(), headers).run(is_stopped)
         salvage = headers.salvage
     lost = await asyncio.to_thread(
         salvage.rebuild, map_bytes=config.map_bytes, reserve_bytes=config.reserve_bytes
@@ -288,14 +287,14 @@ async def _rebuild(
     _log.warning("chain_rebuilt", blocks=salvage.marker.last_index + 1, bodies_missing=lost)
 
 
-async def heal_blocks(
+async def repair_blocks(
     config: NodeConfig,
     bootstrap: Bootstrap,
     chain: ChainStore,
     indexes: Iterable[int],
     is_stopped: Callable[[], bool],
 ) -> None:
-    """Put back those of these blocks that are damaged, before the node takes part."""
+    """Repair any damaged blocks among `indexes` before the node joins the cluster."""
     genesis = genesis_block(bootstrap.genesis)
     if not is_readable(chain, 0):
         chain.repair(genesis)
@@ -307,7 +306,7 @@ async def heal_blocks(
     known = [chain.block(index) for index in changes if is_readable(chain, index)]
     place = known_membership(genesis, known, changes, chain.hard_state.commit_index)
     place = place._replace(incarnations=_incarnations(chain))
-    await _Asking(config, bootstrap, place, damaged).run(is_stopped)
+    await _BlockFetcher(config, bootstrap, place, damaged).run(is_stopped)
 
 
 def _needed(chain: ChainStore) -> list[int]:
@@ -316,18 +315,18 @@ def _needed(chain: ChainStore) -> list[int]:
 
 
 def _incarnations(chain: ChainStore) -> tuple[bytes, ...]:
-    """Those of the cluster, the oldest first, also where the block that began one is damaged.
+    """Return the cluster's incarnations, oldest first, even if their first blocks are damaged.
 
-    Of all blocks that change the members, RECOVER alone begins a term: any other one is made after
-    a commit in its term.
+    RECOVER is the only membership change that can be the first block of a term. Every other change
+    requires an earlier commit in its term.
     """
     starts = {first for first, _ in chain.term_starts()}
     begun = [chain.expected_hash(index) for index in chain.change_indexes() if index in starts]
     return (chain.cluster_id, *(one for one in begun if one is not None))
 
 
-class _Asking:
-    """This node's peer socket while it does not take part: it asks for blocks and serves them."""
+class _BlockFetcher:
+    """Fetches and serves blocks on the peer port while the node is not yet running Raft."""
 
     def __init__(
         self,
@@ -336,7 +335,7 @@ class _Asking:
         place: KnownMembership,
         damaged: DamagedBlocks | DamagedHeaders,
     ) -> None:
-        """`place` is what this node's own chain still knows."""
+        """`place` is the membership information that is still readable in the local chain."""
         bootstrap = bootstrap.without_old_invitation(place.incarnations)
         members = find_members(place, bootstrap.seeds, bootstrap.seeds_index)
         members.pop(bootstrap.identity.public_key, None)
@@ -350,11 +349,11 @@ class _Asking:
         self._block_repair = BlockRepair(
             expected_hash=self._wanted.get,
             held=lambda _index: None,
-            random=random.Random(secrets.randbits(64)),  # noqa: S311 - whom to ask is no secret
+            random=random.Random(secrets.randbits(64)),  # noqa: S311 - only selects a peer
         )
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._failure: BaseException | None = None
-        self._told_s = self._archive_s = self._compared_s = time.monotonic()
+        self._logged_s = self._archive_s = self._compared_s = time.monotonic()
         self._transport = Transport(
             identity=bootstrap.identity,
             cluster_id=bootstrap.incarnation(place.incarnations),
@@ -366,44 +365,44 @@ class _Asking:
         )
 
     async def run(self, is_stopped: Callable[[], bool]) -> None:
-        """Return once nothing damaged is wanted any more.
+        """Fetch blocks until all damaged blocks are repaired or replaced.
 
         Raises:
-            NodeFailedError: `is_stopped` became true.
+            NodeFailedError: `is_stopped` returned True.
         """
         self._transport.set_peers(self._peers, self._former_places)
         await self._transport.start()
         try:
-            while self._wants(self._damaged.wanted()):
+            while self._set_wanted(self._damaged.wanted()):
                 if is_stopped():
-                    raise NodeFailedError("the node was stopped while it started")
-                self._ask()
+                    raise NodeFailedError("the node was stopped during startup")
+                self._send_requests()
                 await self._wait()
                 if self._failure is not None:
                     raise self._failure
-                self._put_back()
+                self._write_repairs()
                 self._compare()
-                await self._go_further()
+                await self._escalate()
         finally:
             await self._transport.close()
 
-    def _wants(self, wanted: dict[int, bytes]) -> bool:
+    def _set_wanted(self, wanted: dict[int, bytes]) -> bool:
         for index in self._wanted.keys() - wanted.keys():
-            self._block_repair.written(index, is_repaired=False)  # it may have given way
+            self._block_repair.written(index, is_repaired=False)  # it may have been replaced
         self._wanted.clear()
         self._wanted.update(wanted)
         return bool(wanted)
 
-    def _put_back(self) -> None:
+    def _write_repairs(self) -> None:
         for repair in self._block_repair.take_repairs():
             if isinstance(repair, LookAgain):
-                self._look_again(repair.index)
+                self._reread(repair.index)
             else:
                 self._damaged.put(repair)
                 self._block_repair.written(repair.index, is_repaired=True)
 
     def _compare(self) -> None:
-        """What nobody has may have lost its election: others tell what they have committed."""
+        """Ask peers for their committed blocks, because a missing block may have been replaced."""
         for reply in self._replies.values():
             self._others_committed = max(self._others_committed, reply.commit_index)
             self._damaged.compare(reply)
@@ -414,16 +413,16 @@ class _Asking:
             for peer in self._peers:
                 self._transport.send(peer, Channel.CONTROL, encode_message(question))
 
-    async def _go_further(self) -> None:
-        """Where the members have not got it, a person must know, and PostgreSQL may help."""
+    async def _escalate(self) -> None:
+        """Periodically log the missing blocks and try to read them from PostgreSQL."""
         now_s = time.monotonic()
-        if now_s > self._told_s + TOLD_S:
-            self._told_s = now_s
+        if now_s > self._logged_s + LOG_INTERVAL_S:
+            self._logged_s = now_s
             _log.error(
                 "waits_for_blocks",
                 blocks=self._block_repair.damaged,
                 others_committed=self._others_committed,
-                advice=ADVICE if self._peers else ADVICE_ALONE,
+                advice=ADVICE if self._peers else SINGLE_MEMBER_ADVICE,
             )
         dsn = self._config.postgres_dsn
         if dsn is not None and self._block_repair.missed and now_s > self._archive_s + ARCHIVE_S:
@@ -432,49 +431,49 @@ class _Asking:
             await read_archive(dsn, self._block_repair.missed, self._block_repair.offer)
             self._archive_s = time.monotonic()
 
-    def _ask(self) -> None:
+    def _send_requests(self) -> None:
         for index in self._wanted:
-            self._block_repair.note(index, "needed for the start")
+            self._block_repair.note(index, "required for startup")
         now_us = time.monotonic_ns() // 1_000
         requests = self._block_repair.go_on(now_us, self._peers.keys(), last_index=_NO_END)
         for target, request in requests:
             self._transport.send(target, Channel.CONTROL, encode_message(request))
 
-    def _look_again(self, index: int) -> None:
-        """What the disk did not give may be there by now."""
+    def _reread(self, index: int) -> None:
+        """Read a block from the local disk again, in case the error was transient."""
         expected = self._wanted.get(index)
-        block = None if expected is None else self._own(index, expected)
+        block = None if expected is None else self._local_block(index, expected)
         if block is not None:
             self._block_repair.offer(block)
 
     async def _wait(self) -> None:
-        self._news.clear()
+        self._wakeup.clear()
         try:
-            await asyncio.wait_for(self._news.wait(), TURN_S)
+            await asyncio.wait_for(self._wakeup.wait(), POLL_S)
         except TimeoutError:
             return
 
     def _receive(self, source: MemberId, raw: bytes) -> None:
-        """Everything but questions for blocks and their answers is for a node that takes part."""
+        """Handle repair requests and block replies, and ignore all other messages."""
         try:
             message = decode_message(raw)
         except InvalidMessageError:
             return
         if isinstance(message, RepairRequest):
-            self._answer(source, message)
+            self._serve(source, message)
         elif isinstance(message, BlocksReply):
             self._block_repair.arrived(source, message)
             self._replies[source] = message
-            self._news.set()
+            self._wakeup.set()
 
-    def _answer(self, source: MemberId, request: RepairRequest) -> None:
-        block = self._own(request.index, request.hash)
+    def _serve(self, source: MemberId, request: RepairRequest) -> None:
+        block = self._local_block(request.index, request.hash)
         found = () if block is None else (block.encode(),)
         reply = BlocksReply(0, request.index, 0, found)
         self._transport.send(source, Channel.BULK, encode_message(reply))
 
-    def _own(self, index: int, expected: bytes) -> Block | None:
-        """The block of that hash, where this node has it."""
+    def _local_block(self, index: int, expected: bytes) -> Block | None:
+        """Return the local block at `index` if it is intact and has the `expected` hash."""
         try:
             return self._damaged.serve(index, expected)
         except (DamagedBlockError, DamagedStoreError, InvalidBlockError):
@@ -482,4 +481,4 @@ class _Asking:
 
     def _fail(self, error: BaseException) -> None:
         self._failure = error
-        self._news.set()
+        self._wakeup.set()

@@ -16,7 +16,7 @@ from bitnexus.node.api.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.identity import curve_public_z85
-from bitnexus.node.offline.backup import Manifest
+from bitnexus.node.offline.backup import BackupManifest
 from bitnexus.node.outcomes import Receipt, RefusalReason, Wait
 from bitnexus.node.proofs.signed_head import key_id, origin_of
 from bitnexus.node.zmq_port.limits import PortLimits
@@ -105,7 +105,7 @@ def test_transaction_is_shown_whole():
     "names",
     [
         pytest.param(kind.__struct_fields__, id=kind.__name__)
-        for kind in (block.Header, block.Transaction, Proof, Consistency, Manifest)
+        for kind in (block.Header, block.Transaction, Proof, Consistency, BackupManifest)
     ],
 )
 def test_every_field_is_described(names):

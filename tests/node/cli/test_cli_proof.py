@@ -34,7 +34,7 @@ def kept(tmp_path):
         assert json.loads(out.read_bytes()) == full.document
         other = run("proof", "get", ID, "--node", url, "--cluster-id", "00" * 32)
         assert ExitCode.VERIFY_FAILED == other.code
-        assert "of another cluster" in other.error
+        assert "belongs to another cluster" in other.error
         unknown = run("proof", ID[:-1] + "3", "--node", url)
         assert ExitCode.NOT_FOUND == unknown.code
     return out
@@ -60,11 +60,11 @@ def test_a_proof_that_does_not_hold_is_one_line(kept):
     """With a code of its own, and the part that is wrong."""
     other = run("proof", "verify", kept, "--cluster-id", "00" * 32)
     assert ExitCode.VERIFY_FAILED == other.code
-    assert "cluster_id: is of another cluster" in other.error
+    assert "cluster_id: the proof belongs to another cluster" in other.error
     kept.write_text(kept.read_text().replace('"position":0', '"position":1'))
     changed = run("proof", "verify", kept)
     assert ExitCode.VERIFY_FAILED == changed.code
-    assert "transaction_path: does not lead" in changed.error
+    assert "transaction_path: the transaction does not match" in changed.error
 
 
 def test_the_checker_is_written_as_nodes_serve_it(tmp_path):

@@ -283,7 +283,7 @@ async def test_a_proof_is_verified_before_it_is_given(stage):
         assert (1, 2) == (proved.index, proved.head.size)
         assert proved == verify_proof(proved.document)
         assert proved == await ledger.proof(str(ID))
-        with pytest.raises(ProtocolError, match="of another cluster"):
+        with pytest.raises(ProtocolError, match="belongs to another cluster"):
             await ledger.proof(ID, cluster_id=bytes(32))
         with pytest.raises(NotFoundError):
             await ledger.proof(UUID(int=7))
@@ -304,7 +304,7 @@ async def test_client_asks_another_node_if_the_signer_joined_later():
         assert "node4" == (await ledger.proof(wanted)).signer.name
         assert "node1" == (await ledger.proof(wanted, size=3)).signer.name
     async with http_apis(nodes[0]) as servers, client_of(servers, timeout_s=0.2) as ledger:
-        with pytest.raises(UnavailableError, match="no member yet when the chain had 3 blocks"):
+        with pytest.raises(UnavailableError, match="not yet a member when the chain had 3 blocks"):
             await ledger.proof(wanted, size=3)
 
 
@@ -356,6 +356,6 @@ async def test_a_later_head_continues_the_one_that_is_known():
         assert 6 == (await ledger.consistency(old)).head.size
         assert 4 == (await ledger.consistency(old, 4)).head.size
     async with http_apis(other) as servers, client_of(servers) as ledger:
-        with pytest.raises(ProtocolError, match="not of the head that is known"):
+        with pytest.raises(ProtocolError, match="does not match the given old head"):
             await ledger.consistency(old)
         assert 3 == parse_head((await ledger.head(3)).note).head.size

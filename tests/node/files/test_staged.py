@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.files.staged import FolderTakenError, staged_folder, write_whole
+from bitnexus.node.files.staged import TargetExistsError, staged_directory, write_whole
 
 CONTENTS = frozenset({"chain", "key", "settings"})
 LAST = "settings"
@@ -35,7 +35,7 @@ fill(Path(sys.argv[1]), "old")
 
 def fill(folder, text):
     """Make the folder with all its contents."""
-    with staged_folder(folder, contents=CONTENTS, last=LAST) as building:
+    with staged_directory(folder, contents=CONTENTS, last=LAST) as building:
         (building / "chain").mkdir()
         for name in ("chain/data", "key", "settings"):
             (building / name).write_text(text)
@@ -75,7 +75,7 @@ def test_a_folder_that_is_there_is_filled_from_within(tmp_path):
     folder = tmp_path / "x"
     folder.mkdir()
     before = folder.stat().st_ino
-    with staged_folder(folder, contents=CONTENTS, last=LAST) as building:
+    with staged_directory(folder, contents=CONTENTS, last=LAST) as building:
         assert folder == building.parent
         (building / LAST).touch()
     assert before == folder.stat().st_ino
@@ -112,11 +112,11 @@ def test_complete_or_foreign_files_are_kept(tmp_path):
     """Also where a killed run had not yet taken away its empty folder."""
     fill(tmp_path, "old")
     (tmp_path / ".partial").mkdir()
-    with pytest.raises(FolderTakenError, match="already exists"):
+    with pytest.raises(TargetExistsError, match="already exists"):
         fill(tmp_path, "new")
     assert whole("old") == texts(tmp_path)
     (tmp_path / LAST).rename(tmp_path / "letters")
-    with pytest.raises(FolderTakenError, match="already exists"):
+    with pytest.raises(TargetExistsError, match="already exists"):
         fill(tmp_path, "new")
     assert {"chain/data", "key", "letters"} == texts(tmp_path).keys()
 
@@ -125,7 +125,7 @@ def test_a_key_put_beside_what_a_killed_run_left_stays(tmp_path):
     """It has the name of a part, but that run was still filling its folder."""
     (tmp_path / ".partial" / "chain").mkdir(parents=True)
     (tmp_path / "key").write_text("mine")
-    with pytest.raises(FolderTakenError, match="already exists"):
+    with pytest.raises(TargetExistsError, match="already exists"):
         fill(tmp_path, "new")
     assert {"key": "mine"} == texts(tmp_path)
 
@@ -136,7 +136,7 @@ def test_foreign_file_is_not_taken_for_a_killed_runs_part(tmp_path, name):
     kill_at_a_rename(tmp_path, 0)
     (tmp_path / name).write_text("mine")
     before = texts(tmp_path)
-    with pytest.raises(FolderTakenError, match=f"holds {name}"):
+    with pytest.raises(TargetExistsError, match=f"unexpected entry, {name}"):
         fill(tmp_path, "new")
     assert before == texts(tmp_path)
 
@@ -153,10 +153,10 @@ def test_the_root_of_a_new_file_system_is_filled(tmp_path):
 def test_file_created_meanwhile_is_not_overwritten(tmp_path):
     """Somebody puts a file there while the folder is being filled."""
     with ExitStack() as filling:
-        building = filling.enter_context(staged_folder(tmp_path, contents=CONTENTS, last=LAST))
+        building = filling.enter_context(staged_directory(tmp_path, contents=CONTENTS, last=LAST))
         (building / "key").write_text("new")
         (tmp_path / "key").write_text("mine")
-        with pytest.raises(FolderTakenError, match="already exists"):
+        with pytest.raises(TargetExistsError, match="already exists"):
             filling.close()
     assert {"key": "mine"} == texts(tmp_path)
 

@@ -25,13 +25,13 @@ from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.offline import audit
 from bitnexus.node.offline.audit import (
     SLICE_TRANSACTIONS,
+    AuditFailure,
     ChainAuditor,
-    Finding,
     SeenIds,
     Step,
     audit_index,
     audit_store,
-    check_told_block,
+    check_served_block,
 )
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import (
@@ -193,7 +193,7 @@ def test_a_broken_page_behind_a_damaged_block_does_not_hide_it(ledger, monkeypat
 
     monkeypatch.setattr(ledger.chain, "blocks", fail)
     ledger.chain.damaged.add(4)
-    assert ledger.finding() == Finding(4, "its body is not what was saved")
+    assert ledger.finding() == AuditFailure(4, "its body is not what was saved")
 
 
 def test_a_page_that_cannot_be_read_does_not_hide_a_fault_before_it(ledger, monkeypatch):
@@ -208,7 +208,7 @@ def test_a_page_that_cannot_be_read_does_not_hide_a_fault_before_it(ledger, monk
     monkeypatch.setattr(audit, "_READ_BLOCKS", 1)
     monkeypatch.setattr(ledger.chain, "block", fail)
     ledger.chain.damaged.add(4)
-    assert ledger.finding() == Finding(4, "its body is not what was saved")
+    assert ledger.finding() == AuditFailure(4, "its body is not what was saved")
     ledger.chain.damaged.clear()
     with pytest.raises(DamagedStoreError):
         ledger.finding()
@@ -217,7 +217,7 @@ def test_a_page_that_cannot_be_read_does_not_hide_a_fault_before_it(ledger, monk
 def test_a_damaged_block_is_found(ledger):
     """What the store itself finds damaged is the finding."""
     ledger.chain.damaged.add(4)
-    expected = Finding(4, "its body is not what was saved")
+    expected = AuditFailure(4, "its body is not what was saved")
     assert ledger.finding() == expected
     assert str(expected) == "block 4: its body is not what was saved"
 
@@ -227,8 +227,8 @@ def test_an_id_that_is_there_twice_is_found(ledger):
     again = ledger.chain.block(2).transactions[0]
     fresh = make_transaction(ledger.author.random)
     ledger.save(ledger.author.seal([fresh, again], term=3))
-    expected = f"transaction 1: id: {transaction_id(again).hex()} is in the chain already"
-    assert ledger.finding() == Finding(7, expected)
+    expected = f"transaction 1: id: {transaction_id(again).hex()} is already in the chain"
+    assert ledger.finding() == AuditFailure(7, expected)
 
 
 def test_bytes_that_are_no_transaction_are_found(ledger):
@@ -253,11 +253,11 @@ def test_a_fault_is_found_in_whichever_slice_it_is(ledger, place):
 
 
 def test_a_second_genesis_is_found(ledger):
-    """The kind of the genesis document stands in block 0 alone."""
+    """The kind of the genesis document is allowed only in block 0."""
     raw = encode_transaction(transaction_id=bytes(16), user_id="x", kind="genesis", payload={})
     ledger.save(ledger.author.seal([raw], term=3))
-    expected = "transaction 0: kind: genesis stands in block 0 alone"
-    assert ledger.finding() == Finding(7, expected)
+    expected = "transaction 0: kind: genesis is allowed only in block 0"
+    assert ledger.finding() == AuditFailure(7, expected)
 
 
 def test_a_false_history_tree_is_found(ledger):
@@ -267,21 +267,21 @@ def test_a_false_history_tree_is_found(ledger):
     for number in range(tip.index + 1):
         history = history.append(bytes([number]) * 32)
     ledger.chain.false_tip = replace(tip, history=history)
-    expected = Finding(6, "history: the stored tree is not that of the blocks")
+    expected = AuditFailure(6, "history: the stored history tree does not match the blocks")
     assert ledger.finding() == expected
 
 
 def test_false_term_starts_are_found(ledger):
     """Elections replicate by them, so they must be what the blocks say."""
     ledger.chain.false_terms = [(0, 0), (1, 1), (6, 3)]
-    expected = Finding(6, "terms: where they start is not what the blocks say")
+    expected = AuditFailure(6, "terms: the stored term boundaries do not match the blocks")
     assert ledger.finding() == expected
 
 
 def test_a_hard_state_behind_the_chain_is_found(ledger):
     """A member whose term is below its own block's has lost durable state."""
     ledger.chain.hard_state = HardState(term=2, commit_index=6)
-    expected = Finding(6, "term: the node is in 2, behind its block")
+    expected = AuditFailure(6, "term: the node's term 2 is lower than this block's term")
     assert ledger.finding() == expected
 
 
@@ -347,7 +347,9 @@ def test_derived_data_is_checked_while_the_chain_grows(ledger):
         next(walk)
     ledger.save(ledger.author.seal(term=4))
     (step,) = walk
-    assert step.finding == Finding(6, "terms: where they start is not what the blocks say")
+    assert step.finding == AuditFailure(
+        6, "terms: the stored term boundaries do not match the blocks"
+    )
 
 
 def test_a_committed_block_that_is_gone_is_found(ledger, monkeypatch):
@@ -358,7 +360,7 @@ def test_a_committed_block_that_is_gone_is_found(ledger, monkeypatch):
         next(walk)
     del ledger.chain._blocks[6:]  # the one before it may have been read by now
     *_, step = walk
-    assert step.finding == Finding(6, "is missing from the store")
+    assert step.finding == AuditFailure(6, "is missing from the store")
 
 
 class Index:
@@ -388,7 +390,12 @@ def test_an_index_that_is_wrong_about_a_block_is_found(ledger):
     index = Index(ledger)
     index.mistaken = {3, 5}
     steps = list(audit_index(ledger.chain, index))
-    assert steps == [Step(0, 1), Step(1, 0), Step(2, 2), Step(3, 2, Finding(3, "a row is wrong"))]
+    assert steps == [
+        Step(0, 1),
+        Step(1, 0),
+        Step(2, 2),
+        Step(3, 2, AuditFailure(3, "a row is wrong")),
+    ]
 
 
 def test_an_index_beyond_its_chain_is_found(ledger):
@@ -396,7 +403,9 @@ def test_an_index_beyond_its_chain_is_found(ledger):
     index = Index(ledger)
     index.applied_index = 9
     (step,) = audit_index(ledger.chain, index)
-    assert step.finding == Finding(6, "the index is applied beyond the chain, up to 9")
+    assert step.finding == AuditFailure(
+        6, "the index covers blocks up to 9, beyond the end of the chain"
+    )
 
 
 PAYLOADS = [
@@ -429,7 +438,7 @@ def test_a_chain_told_in_json_is_the_same_chain(ledger):
     ]
     ledger.save(ledger.author.seal(raws, term=3))
     auditor = ChainAuditor()
-    findings = [check_told_block(auditor, told(ledger, index)) for index in range(8)]
+    findings = [check_served_block(auditor, told(ledger, index)) for index in range(8)]
     assert findings == [None] * 8
     assert auditor.tip == tip_after(ledger.chain.tip(6), ledger.chain.block(7))
 
@@ -437,9 +446,9 @@ def test_a_chain_told_in_json_is_the_same_chain(ledger):
 @pytest.mark.parametrize(
     ("field", "value", "what"),
     [
-        ("hash", "00" * 32, "hash: the node tells 0000"),
-        ("nonce", 1, "hash: the node tells"),
-        ("term", 2, "hash: the node tells"),
+        ("hash", "00" * 32, "hash: the node reports 0000"),
+        ("nonce", 1, "hash: the node reports"),
+        ("term", 2, "hash: the node reports"),
         ("transactions", [], "count: 0 transactions, not 2"),
         ("transaction_count", 1 << 64, "encoding: "),
         ("signature", "00", "encoding: "),
@@ -451,9 +460,9 @@ def test_a_node_that_tells_another_block_is_found(ledger, field, value, what):
     """Each field is encoded anew: it must make the hash, and hold."""
     auditor = ChainAuditor()
     for index in range(3):
-        assert check_told_block(auditor, told(ledger, index)) is None
+        assert check_served_block(auditor, told(ledger, index)) is None
     spoilt = msgspec.structs.replace(told(ledger, 3), **{field: value})
-    finding = check_told_block(auditor, spoilt)
+    finding = check_served_block(auditor, spoilt)
     assert finding.index == 3
     assert finding.what.startswith(what)
 
@@ -471,11 +480,11 @@ def test_a_node_that_tells_another_transaction_is_found(ledger, field, value, wh
     """The transactions root is recomputed from the JSON; what makes none is a finding too."""
     auditor = ChainAuditor()
     for index in range(3):
-        check_told_block(auditor, told(ledger, index))
+        check_served_block(auditor, told(ledger, index))
     detail = told(ledger, 3)
     first, *rest = detail.transactions
     changed = msgspec.structs.replace(first, **{field: value})
-    finding = check_told_block(
+    finding = check_served_block(
         auditor, msgspec.structs.replace(detail, transactions=[changed, *rest])
     )
     assert (3, True) == (finding.index, finding.what.startswith(what))

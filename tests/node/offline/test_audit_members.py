@@ -9,11 +9,11 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.answers import block_detail
 from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.offline.audit import (
+    AuditFailure,
     ChainAuditor,
-    Finding,
     MemberChange,
     audit_store,
-    check_told_block,
+    check_served_block,
 )
 from bitnexus.storage.chain.memory import MemoryChain
 from tests.storage.society import Society
@@ -143,7 +143,7 @@ def test_a_change_among_other_transactions_is_found(society, position):
     raws = [other, society.change_bytes(ChangeKind.ADD, 5)]
     society.seal(raws if position else raws[::-1], by=4, term=2)
     expected = "membership: a membership change must be the only transaction in its block"
-    assert Finding(7, expected) == finding(society)
+    assert AuditFailure(7, expected) == finding(society)
 
 
 def test_a_change_for_somebody_else_than_the_cluster_is_found(society):
@@ -156,11 +156,13 @@ def test_a_change_for_somebody_else_than_the_cluster_is_found(society):
 @pytest.mark.parametrize(
     ("stored", "expected"),
     [
-        ([2, 5], Finding(4, "membership: the store's list of changes lacks this block")),
-        ([], Finding(2, "membership: the store's list of changes lacks this block")),
+        ([2, 5], AuditFailure(4, "membership: the store's list of changes omits this block")),
+        ([], AuditFailure(2, "membership: the store's list of changes omits this block")),
         (
             [2, 3, 4, 5],
-            Finding(3, "membership: the store lists this block as a change, and it is none"),
+            AuditFailure(
+                3, "membership: the store wrongly lists this block as a membership change"
+            ),
         ),
     ],
 )
@@ -193,5 +195,5 @@ def test_the_members_are_followed_over_http(society):
     auditor = ChainAuditor()
     for block in society.blocks:
         raw = msgspec.json.encode(block_detail(block))
-        assert check_told_block(auditor, msgspec.json.decode(raw, type=BlockDetail)) is None
+        assert check_served_block(auditor, msgspec.json.decode(raw, type=BlockDetail)) is None
     assert [2, 4, 5] == [change.index for change in auditor.changes]

@@ -23,7 +23,7 @@ OWN = 4
 
 @pytest.fixture(autouse=True)
 def no_member_responds(monkeypatch):
-    monkeypatch.setattr("bitnexus.node.offline.force_recovery._answers", lambda *_: False)
+    monkeypatch.setattr("bitnexus.node.offline.force_recovery._responds", lambda *_: False)
 
 
 @pytest.fixture

@@ -148,21 +148,21 @@ def test_a_head_is_signed_as_the_specification_says():
 
 
 OTHERS = [
-    ("no known key has signed it", lambda note: note.replace("— bitnexus", "— other")),
-    ("does not hold", lambda note: note.replace("\n12\n", "\n13\n")),
-    ("its size is not a whole number", lambda note: note.replace("\n12\n", "\n012\n")),
-    ("its size is not a whole number", lambda note: note.replace("\n12\n", "\n-1\n")),
-    ("its size is not a whole number", lambda note: note.replace("\n12\n", f"\n{'9' * 20}\n")),
-    ("its root is not 32 bytes", lambda note: note.replace("AQ", "A", 1)),
-    ("its root is not 32 bytes", lambda note: note.replace("AQE=\n", "AQF=\n", 1)),
-    ("no signatures", lambda note: note[:-1]),
-    ("no signatures", lambda note: note.replace("\n\n", "\n")),
-    ("no signature", lambda note: note.replace("— ", "- ")),
-    ("no signature", lambda note: note.rpartition(" ")[0] + " AAAA\n"),
-    ("no signature", lambda note: note + "\n"),
+    ("the head is not signed by any known key", lambda note: note.replace("— bitnexus", "— other")),
+    ("is invalid", lambda note: note.replace("\n12\n", "\n13\n")),
+    ("the size is not a whole number", lambda note: note.replace("\n12\n", "\n012\n")),
+    ("the size is not a whole number", lambda note: note.replace("\n12\n", "\n-1\n")),
+    ("the size is not a whole number", lambda note: note.replace("\n12\n", f"\n{'9' * 20}\n")),
+    ("the root is not 32 bytes", lambda note: note.replace("AQ", "A", 1)),
+    ("the root is not 32 bytes", lambda note: note.replace("AQE=\n", "AQF=\n", 1)),
+    ("followed by signatures", lambda note: note[:-1]),
+    ("followed by signatures", lambda note: note.replace("\n\n", "\n")),
+    ("signature line is malformed", lambda note: note.replace("— ", "- ")),
+    ("signature line is malformed", lambda note: note.rpartition(" ")[0] + " AAAA\n"),
+    ("followed by signatures", lambda note: note + "\n"),
     ("a control character", lambda note: note.replace("\n12", "\r\n12")),
-    ("not the lines", lambda note: "\n" + note),
-    ("has more than", lambda note: note + "— a " + "A" * 65536 + "\n"),
+    ("expected lines for", lambda note: "\n" + note),
+    ("is larger than", lambda note: note + "— a " + "A" * 65536 + "\n"),
 ]
 
 
@@ -271,7 +271,7 @@ async def test_a_removed_member_still_vouches_for_what_it_saw():
     proof["head"] = head.signed(SigningKey(b"4" * 32))
     assert "node4" == verify_proof(json.dumps(proof)).signer.name
     proof["head"] = head.signed(SigningKey(b"5" * 32))
-    assert "head: no known key has signed it" == refusal_of(proof)
+    assert "head: the head is not signed by any known key" == refusal_of(proof)
 
 
 def flip(text):
@@ -282,10 +282,10 @@ def flip(text):
 def tampered():
     """Every field of the golden proof, changed; and what is said of it."""
     cases = [
-        ("format", "$: is no proof", ["bitnexus-proof/2"]),
-        ("cluster_id", "head: is of another cluster", ["00" * 32]),
-        ("id", "id: is not that of the transaction", [str(UUID(int=1))]),
-        ("position", "transaction_path: does not lead", [0, 3, 4, 5, 1 << 70]),
+        ("format", "$: malformed proof", ["bitnexus-proof/2"]),
+        ("cluster_id", "head: the head belongs to another cluster", ["00" * 32]),
+        ("id", "id: does not match the transaction's id", [str(UUID(int=1))]),
+        ("position", "transaction_path: the transaction does not match", [0, 3, 4, 5, 1 << 70]),
         ("size", "size: is ", [5, 7]),
     ]
     return [
@@ -343,7 +343,7 @@ def test_any_altered_field_is_refused(path):
 def test_a_proof_of_another_cluster_is_refused():
     """Though it is whole in itself."""
     reason = refusal_of(VECTORS["proof"], cluster_id=b"\x01" * 32)
-    assert reason.startswith("cluster_id: is of another cluster")
+    assert reason.startswith("cluster_id: the proof belongs to another cluster")
 
 
 @pytest.mark.asyncio
@@ -354,7 +354,7 @@ async def test_a_block_of_somebody_who_was_no_member_is_refused():
     node._sealer = Sealer(stranger, node.cluster_id, node._sealer._random)
     node.seal([raw_of(20)])
     reason = refusal_of(await prove(node, 20, 7))
-    assert f"block.header: {bytes(stranger.verify_key).hex()} is no member that may seal" == reason
+    assert f"block.header: the sealer {bytes(stranger.verify_key).hex()} was not a member" == reason
 
 
 @pytest.mark.asyncio
@@ -367,7 +367,7 @@ async def test_a_time_that_no_block_may_have_is_refused():
     node._tip = tip_after(node._tip, block)
     receipt = Receipt(raw[3:19], block.index, 0, block.hash, block.timestamp_us)
     proof = json.loads(msgspec.json.encode(await node.proving.transaction(receipt, 7)))
-    expected = f"block.header: its time, {block.timestamp_us}, is after the last that a block has"
+    expected = f"block.header: the timestamp {block.timestamp_us} is out of range"
     assert expected == refusal_of(proof)
 
 
@@ -379,7 +379,9 @@ async def test_a_block_of_an_unknown_version_is_refused(version, monkeypatch):
     monkeypatch.setattr(block_module, "FORMAT_VERSION", version)
     node.seal([raw_of(20)])
     proof = await prove(node, 20, 7)
-    assert f"block.header: is of version {version}, not 1" == refusal_of(proof)
+    assert f"block.header: block format {version} is not supported (expected 1)" == refusal_of(
+        proof
+    )
 
 
 @pytest.mark.asyncio
@@ -391,10 +393,10 @@ async def test_a_block_that_changes_members_cannot_be_passed_off():
     plain = await prove(node, 9)
     other = {**plain["block"], "transaction": plain["transaction"]}
     wrong = {
-        "is not the block whose hash is the cluster id": [added, removed],
-        "is not above that of the one before": [genesis, added, added],
+        "hash does not match the cluster id": [added, removed],
+        "changes are out of order": [genesis, added, added],
         "node4 is not a member": [genesis, removed],
-        "is no change of the members": [genesis, added, removed, other],
+        "is not a membership change": [genesis, added, removed, other],
     }
     for reason, members in wrong.items():
         assert reason in refusal_of({**proof, "members": members})
@@ -408,7 +410,7 @@ async def test_the_last_change_may_be_left_out_and_lets_nobody_in():
     assert verify_proof(json.dumps({**proof, "members": proof["members"][:2]})).index == 1
     head = parse_head(proof["head"]).head
     proof["head"] = head.signed(SigningKey(b"4" * 32))
-    assert "head: no known key has signed it" == refusal_of(
+    assert "head: the head is not signed by any known key" == refusal_of(
         {**proof, "members": proof["members"][:1]}
     )
 
@@ -425,19 +427,19 @@ async def test_transaction_of_block_0_can_be_proved():
         verify_proof(json.dumps(proof)).transaction.kind,
     )
     proof["block"]["signature"] = "01" * 64
-    assert refusal_of(proof).startswith("block.signature: is not that of block 0")
+    assert refusal_of(proof).startswith("block.signature: block 0 must not have a signature")
 
 
 @pytest.mark.parametrize("raw", [b"", b"{}", b"[]", b"\xff", b"[" * 100_000, b'{"format":1}'])
 def test_malformed_proof_is_refused(raw):
     """Whatever the bytes are."""
-    with pytest.raises(ProofError, match=r"\$: is no proof"):
+    with pytest.raises(ProofError, match=r"\$: malformed proof"):
         verify_proof(raw)
 
 
 def test_a_proof_that_is_too_large_is_not_read():
     """A verifier bounds what it takes in."""
-    with pytest.raises(ProofError, match="has more than"):
+    with pytest.raises(ProofError, match="is larger than"):
         verify_proof(b" " * ((16 << 20) + 1))
 
 
@@ -460,14 +462,14 @@ async def test_every_pair_of_sizes_is_consistent():
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"old_root": "00" * 32}, "old_root: is not of the head that is known"),
-        ({"new_root": "00" * 32}, "head: is not of the new size and root"),
-        ({"old_size": 2}, "old_root: is not of the head that is known"),
-        ({"new_size": 5}, "head: is not of the new size and root"),
-        ({"path": []}, "path: does not lead"),
-        ({"path": ["00" * 32] * 3}, "path: does not lead"),
+        ({"old_root": "00" * 32}, "old_root: does not match the given old head"),
+        ({"new_root": "00" * 32}, "head: does not match new_size and new_root"),
+        ({"old_size": 2}, "old_root: does not match the given old head"),
+        ({"new_size": 5}, "head: does not match new_size and new_root"),
+        ({"path": []}, "path: does not prove"),
+        ({"path": ["00" * 32] * 3}, "path: does not prove"),
         ({"path": ["00" * 32 + "\n"]}, r"path\[0\]: is not lower-case hex"),
-        ({"head": "x"}, "head: it has no signatures"),
+        ({"head": "x"}, "head: expected an empty line"),
     ],
 )
 def test_an_inconsistent_answer_is_refused(change, reason):

@@ -321,7 +321,7 @@ async def test_stop_during_start_ends_the_start(tmp_path):
     starting = asyncio.create_task(node.start())
     await asyncio.sleep(0)
     await node.stop()
-    with pytest.raises(NodeFailedError, match="stopped while it started"):
+    with pytest.raises(NodeFailedError, match="stopped during startup"):
         await starting
     async with Node(config) as again:
         await again.record_transaction(user_id="ada", kind="n", payload=1)

@@ -44,7 +44,7 @@ from bitnexus.cluster.cli.app import app
 from bitnexus.node.startup_repair import at_start
 from bitnexus.node.runtime import node as server
 
-at_start.TOLD_S = 0.0
+at_start.LOG_INTERVAL_S = 0.0
 app(args=["node", "run", "--data-dir", sys.argv[1]])
 """
 
@@ -216,7 +216,7 @@ async def expect_end_of_start(config, waits):
     start = asyncio.create_task(node.start())
     await asyncio.wait_for(waits.wait(), DEADLINE_S)
     await asyncio.wait_for(node.stop(), 5)
-    with pytest.raises(NodeFailedError, match="stopped while it started"):
+    with pytest.raises(NodeFailedError, match="stopped during startup"):
         await start
     with FolderLock(config.data_dir / LOCK_FILE):
         pass
@@ -233,7 +233,7 @@ async def test_a_node_that_waits_for_blocks_can_be_stopped(tmp_path, monkeypatch
         raise structlog.DropEvent
 
     monkeypatch.setattr(at_start, "_log", structlog.wrap_logger(None, processors=[note]))
-    monkeypatch.setattr(at_start, "TOLD_S", 0.0)
+    monkeypatch.setattr(at_start, "LOG_INTERVAL_S", 0.0)
     await expect_end_of_start(await lonely(tmp_path), waits)
 
 
@@ -336,7 +336,7 @@ async def test_a_damaged_header_waits_until_something_is_committed_in_its_place(
         lost = [seal_on(chain, configs[0]) for _ in range(9)][-1]
     damage_headers(configs[0].chain_dir, [lost.index])
     monkeypatch.setattr(at_start, "_log", structlog.wrap_logger(None, processors=[note]))
-    monkeypatch.setattr(at_start, "TOLD_S", 0.0)
+    monkeypatch.setattr(at_start, "LOG_INTERVAL_S", 0.0)
     async with AsyncExitStack() as stack:
         others = await start_all(stack, configs[1:])
         await record(others[0], 1)
@@ -346,7 +346,7 @@ async def test_a_damaged_header_waits_until_something_is_committed_in_its_place(
             while not (event := await waits.get())["others_committed"]:
                 pass
             assert ([lost.index], True) == (event["blocks"], event["others_committed"] < lost.index)
-            assert "once the others have recorded something in its place" in event["advice"]
+            assert "once the other members commit a block at its index" in event["advice"]
             assert not start.done()
             indexes = await record(others[0], 9)
             await start
