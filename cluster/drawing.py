@@ -1,7 +1,6 @@
-"""Charts as SVG: panels of lines and lanes of bars, one below the other on one horizontal axis.
+"""Draws self-contained SVG charts for chaos reports and benchmark results.
 
-Reports of chaos runs and results of benchmarks are drawn with it. Pure: numbers in, a text out that
-needs no script, no font and no other file.
+A chart is a vertical stack of line panels and bar lanes that share one horizontal axis.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _LANE: Final = 20
 _HEADING: Final = 30
 _STEPS: Final = (1, 2, 5)
 _FINE_DECADES: Final = 2
-"""Above so many powers of ten, only these are marked."""
+"""A logarithmic axis that spans more decades has ticks only at powers of ten."""
 _LOOKS: Final = {
     "series0 ok leader better": "#1f5fa8",
     "series1 unknown dead worse longest": "#c0392b",
@@ -42,7 +41,7 @@ _STYLE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """From one place of the picture to another, with round numbers on it."""
+    """Maps values to the coordinates from `start` to `end`, with ticks at round numbers."""
 
     ticks: tuple[float, ...]
     start: float
@@ -51,7 +50,7 @@ class Axis:
 
     @classmethod
     def through(cls, values: Sequence[float], *, start: float, end: float) -> Self:
-        """A logarithmic axis on which all these values, above 0, have their place."""
+        """Return a logarithmic axis that covers `values`, which must be positive."""
         first = math.floor(math.log10(min(values)))
         last = math.ceil(math.log10(max(values)))
         steps = _STEPS if last - first <= _FINE_DECADES else (1,)
@@ -63,14 +62,14 @@ class Axis:
 
     @classmethod
     def from_zero(cls, most: float, *, start: float, end: float, count: int = 4) -> Self:
-        """A linear axis with about `count` steps of 1, 2 or 5 times a power of ten."""
+        """Return a linear axis with about `count` steps of 1, 2 or 5 times a power of ten."""
         power = 10.0 ** math.floor(math.log10(most / count))
         step = next(each * power for each in (*_STEPS, 10) if each * power * count >= most)
         ticks = tuple(number * step for number in range(math.ceil(most / step) + 1))
         return cls(ticks, start, end, is_log=False)
 
     def place(self, value: float) -> float:
-        """Where a value stands."""
+        """Return the coordinate of a value."""
         low, high = self.ticks[0], self.ticks[-1]
         if self.is_log:
             value, low, high = math.log10(value), math.log10(low), math.log10(high)
@@ -78,7 +77,7 @@ class Axis:
 
 
 class Bar(NamedTuple):
-    """From one value to another; `title` is what a pointer over it shows."""
+    """A horizontal bar. `look` is its CSS class and `title` is its tooltip."""
 
     start: float
     end: float
@@ -87,7 +86,7 @@ class Bar(NamedTuple):
 
 
 class Chart:
-    """A picture that grows downwards."""
+    """An SVG chart. Each method adds an element below the previous elements."""
 
     def __init__(self, axis: Axis) -> None:
         self.axis = axis
@@ -95,7 +94,7 @@ class Chart:
         self._parts: list[str] = []
 
     def heading(self, text: str, legend: Mapping[str, str] | None = None) -> None:
-        """A line of text above what follows; `legend` has the meaning of each look."""
+        """Add a heading. `legend` maps CSS classes to their labels."""
         self._top += _HEADING
         self._text(self.axis.start, text)
         x = self.axis.end
@@ -105,7 +104,7 @@ class Chart:
             self._text(x + 15, meaning)
 
     def lane(self, label: str, bars: Iterable[Bar], note: str = "") -> None:
-        """Bars beside each other; `note` stands behind the last."""
+        """Add a row of bars, with `note` after the last bar."""
         self._top += _LANE
         self._text(self.axis.start - 8, label, "end")
         end = self.axis.start
@@ -123,10 +122,10 @@ class Chart:
         is_log: bool = True,
         is_joined: bool = True,
     ) -> None:
-        """Points by their look, joined by lines or not; `words` are for the vertical axis."""
+        """Add a panel with one series per CSS class. `words` formats the vertical axis labels."""
         values = [y for points in lines.values() for _, y in points]
         if not values:
-            self.lane("", (), "nothing was done")
+            self.lane("", (), "no data")
             return
         top, self._top = self._top, self._top + _PANEL
         axis = (
@@ -147,7 +146,7 @@ class Chart:
                 self._parts.append(f'<circle class="{look}" cx="{left}" cy="{down}" r="1.6"/>')
 
     def ticks(self, words: Callable[[float], str]) -> None:
-        """The numbers of the horizontal axis, with a line through all that is above."""
+        """Add the labels of the horizontal axis, with grid lines across the chart so far."""
         for tick in self.axis.ticks:
             x = self.axis.place(tick)
             self._line(x, 40, x, self._top)
@@ -155,13 +154,13 @@ class Chart:
         self._top += 16
 
     def shade(self, bars: Iterable[Bar]) -> None:
-        """Mark these times in all that is above."""
+        """Shade these intervals across the chart so far."""
         for bar in bars:
             x, end = self.axis.place(bar.start), self.axis.place(bar.end)
             self._box(x, 40, end - x, self._top - 40, f"{bar.look} shade")
 
     def svg(self, title: str, *, is_file: bool = False) -> str:
-        """The whole picture, named for whoever cannot see it; a file of its own says what it is."""
+        """Return the SVG with `title` as its accessible name. `is_file` adds the XML namespace."""
         space = 'xmlns="http://www.w3.org/2000/svg" ' if is_file else ""
         size = f'viewBox="0 0 {WIDTH} {self._top + 14:.0f}"'
         head = f'<svg {space}{size} role="img" aria-label="{escape(title)}">'

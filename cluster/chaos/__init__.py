@@ -1,1 +1,1 @@
-"""Faults against real processes, the history of what clients then saw, and what it proves."""
+"""Fault injection against real processes, and checks of the recorded client history."""

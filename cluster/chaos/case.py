@@ -1,8 +1,7 @@
-"""A history sorted for the checkers: what clients did in the checker's terms, the rest by kind.
+"""Parses a history into the input of the checkers, and defines the rules for a whole run.
 
-A million operations must fit into memory, so what occurs again and again (users, rows) is kept
-once, and of writes and reads only what some rule asks for. Relies on `history` and
-`cluster.checker.check`.
+A million operations must fit in memory, so users and rows are interned, and writes and reads keep
+only the fields that a rule needs.
 """
 
 from __future__ import annotations
@@ -47,14 +46,14 @@ _FATES: Final = {
 
 
 class Numbered(NamedTuple, Generic[_LineT]):
-    """A line of a history with its number, from 1."""
+    """A history line with its line number, starting at 1."""
 
     number: int
     line: _LineT
 
 
 class Claim(NamedTuple):
-    """An acknowledged write that names the hash of its block."""
+    """The block hash that the receipt of an acknowledged write reported."""
 
     number: int
     block_index: int
@@ -62,7 +61,7 @@ class Claim(NamedTuple):
 
 
 class Asked(NamedTuple):
-    """When a write was asked for, and until when somebody waited for it."""
+    """The interval in which a client waited for a write."""
 
     start_us: int
     over_us: int
@@ -75,11 +74,11 @@ class Case:
     operations: list[checker.Operation] = field(default_factory=list)
     asked: list[Asked] = field(default_factory=list)
     outcomes: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """How many operations of each kind had which outcome."""
+    """Operation counts by (type, outcome)."""
     timed: int = 0
-    """Operations with a deadline."""
+    """The number of operations with a deadline."""
     late: list[Numbered[Operation]] = field(default_factory=list)
-    """Those of them that were answered later, or not at all."""
+    """Operations that got a response after their deadline, or no response."""
     claims: list[Claim] = field(default_factory=list)
     transfers: list[Numbered[Write]] = field(default_factory=list)
     balances: list[Numbered[Read]] = field(default_factory=list)
@@ -88,7 +87,7 @@ class Case:
     end: End | None = None
     lines: int = 0
     last_us: int = 0
-    """The latest time that any line tells."""
+    """The latest timestamp in the history."""
     _others: defaultdict[type, list[Numbered[Any]]] = field(
         default_factory=lambda: defaultdict(list)
     )
@@ -97,9 +96,9 @@ class Case:
         self._others[type(line)].append(Numbered(number, line))
 
     def every(self, kind: type[_LineT]) -> list[Numbered[_LineT]]:
-        """The lines of a kind; blocks are without their transactions.
+        """Return the lines of one type. Blocks are returned without their transactions.
 
-        Of writes, reads and receipts, which are many, only what is above is kept.
+        Writes, reads and receipt lookups are too many to keep here. They are in `operations`.
         """
         return self._others[kind]
 
@@ -118,11 +117,11 @@ class Case:
 
 
 def sort_lines(lines: Iterable[AnyLine]) -> Case:
-    """Sort a history; raises HistoryError where it cannot be read or has no header."""
+    """Parse a history. Raise HistoryError if it is unreadable or has no header."""
     every = iter(lines)
     header = next(every, None)
     if not isinstance(header, Header):
-        raise HistoryError("a history begins with its header")
+        raise HistoryError("the first line of a history must be its header")
     sorter = _Sorter(Case(header))
     for number, line in enumerate(every, 2):
         sorter.take(number, line)
@@ -145,7 +144,7 @@ class _Sorter:
             case End():
                 self.case.end = line
             case Header():
-                raise HistoryError(f"line {number}: the header is the first line and no other")
+                raise HistoryError(f"line {number}: only the first line may be a header")
             case _:
                 self.case.keep(number, line)
         if isinstance(line, Operation | Fault):
@@ -227,7 +226,7 @@ class _Sorter:
         case = self.case
         for position, transaction in enumerate(line.transactions):
             if not transaction.id:
-                continue  # somebody else's
+                continue  # written by a client outside this run
             place = (line.index, position)
             row = self._kept(place, transaction.id, transaction.content)
             case.chain.append(checker.Entry(self._user(transaction.user), row))
@@ -239,7 +238,7 @@ class _Sorter:
         return self._users.setdefault(user, user)
 
     def _kept(self, place: tuple[int, int], transaction_id: str, content: str) -> checker.Row:
-        """The row that is kept for that place, if it is the same; reads repeat rows many times."""
+        """Return an interned row, because reads return the same rows many times."""
         known = self._rows.get(place)
         if known is not None and known.id == transaction_id and known.content == content:
             return known
@@ -253,7 +252,10 @@ class _Sorter:
 
 @unique
 class RunRule(StrEnum):
-    """What must hold of a run beyond what clients saw of the ledger: see `checker.check.Rule`."""
+    """Rules for a whole run, in addition to the client-visible rules of `checker.check.Rule`.
+
+    The values identify the rules in JSON output and must not change. See `rule_title`.
+    """
 
     HISTORY = "the history is whole"
     CHAIN = "the chain is whole"
@@ -273,3 +275,40 @@ class RunRule(StrEnum):
     MEMORY = "memory stays flat"
     DESCRIPTORS = "descriptors stay flat"
     SEEN = "the harness sees nothing that must not be"
+
+
+_RULE_TITLES: Final[dict[str, str]] = {
+    checker.Rule.ACKNOWLEDGED: "acknowledged writes are in the chain",
+    checker.Rule.KEPT: "acknowledged writes never change",
+    checker.Rule.CONFLICT_PRESENT: "a conflicting id is in the chain",
+    checker.Rule.CONFLICT: "a write rejected as a conflict is not in the chain",
+    checker.Rule.CONFLICT_FUTURE: "a write conflicts only with an earlier write",
+    checker.Rule.RISING: "chain positions increase",
+    checker.Rule.OFFERED: "the chain has no rejected or unsubmitted write",
+    checker.Rule.ORDER: "chain order matches real-time order",
+    checker.Rule.PIECE: "a read matches the chain",
+    checker.Rule.FUTURE: "a read returns only submitted writes",
+    checker.Rule.READ_INDEX: "a read includes all writes up to its read index",
+    checker.Rule.MIN_INDEX: "a read satisfies its min_index",
+    checker.Rule.MONOTONIC: "a session's reads are monotonic",
+    checker.Rule.LOOKUP: "a receipt lookup matches the chain",
+    checker.Rule.LOOKUP_STALE: "a receipt lookup is not stale",
+    RunRule.HISTORY: "the history is complete",
+    RunRule.CHAIN: "the chain has no gap and its terms never decrease",
+    RunRule.BLOCK: "returned blocks match the chain",
+    RunRule.EVENTS_CHAIN: "events match the chain",
+    RunRule.EVENTS_THROUGH: "event streams reach the last committed block",
+    RunRule.TRANSFER: "committed transfers match the submitted transfers",
+    RunRule.BALANCE: "balances match the chain",
+    RunRule.HEAL: "commits resume after each fault",
+    RunRule.FAILOVER: "failover finishes within its limit",
+    RunRule.ANSWER: "a running node responds within the deadline",
+    RunRule.MEMORY: "no memory leak",
+    RunRule.DESCRIPTORS: "no file descriptor leak",
+    RunRule.SEEN: "the harness detects no other error",
+}
+
+
+def rule_title(rule: str) -> str:
+    """Return the title under which reports show a rule."""
+    return _RULE_TITLES.get(rule, rule)

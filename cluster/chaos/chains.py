@@ -1,7 +1,4 @@
-"""Checks the final chain, and the answers, streams and balances that clients saw, against it.
-
-Relies on `case`, and on `consensus.merkle` for heads and proofs.
-"""
+"""Checks the final chain, and compares the responses, streams and balances with it."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ _SHORT: Final = 12
 
 
 def check_chains(tally: Tally, case: Case) -> None:
-    """Hold every node's chain, every block, head and proof, and PostgreSQL against the chain."""
+    """Compare each node's chain, all returned blocks and proofs, and PostgreSQL with the chain."""
     hashes = _check_chain(tally, case)
     _check_nodes(tally, case, hashes)
     _check_blocks(tally, case, hashes)
@@ -38,15 +35,15 @@ def check_chains(tally: Tally, case: Case) -> None:
 
 
 def _check_chain(tally: Tally, case: Case) -> list[str]:
-    """The hashes by index; every index once and in order, with terms that never fall."""
+    """Check that indexes are consecutive and terms never decrease. Return the block hashes."""
     hashes: list[str] = []
     term = 0
     for number, block in case.every(ChainBlock):
         if block.index != len(hashes):
-            detail = f"block {block.index} where {len(hashes)} follows"
+            detail = f"expected block {len(hashes)}, found block {block.index}"
             tally.breach(RunRule.CHAIN, detail, lines=(number,))
         if block.term < term:
-            detail = f"block {block.index} is of term {block.term}, after {term}"
+            detail = f"block {block.index} has term {block.term}, after a block of term {term}"
             tally.breach(RunRule.CHAIN, detail, lines=(number,))
         term = block.term
         hashes.append(block.hash)
@@ -60,14 +57,14 @@ def _check_nodes(tally: Tally, case: Case, hashes: list[str]) -> None:
     for number, line in case.every(ChainHashes):
         following = ends.get(line.node, 0)
         if line.first != following:
-            detail = f"{line.node}: hashes from block {line.first} where {following} follows"
+            detail = f"the hashes of {line.node} resume at block {line.first}, expected {following}"
             tally.breach(RunRule.SAME_CHAIN, detail, lines=(number,))
         end = line.first + len(line.hashes)
         if list(line.hashes) != reference[line.first : end]:
             found = enumerate(line.hashes, line.first)
             index = next(at for at, each in found if reference[at : at + 1] != [each])
             if index < len(reference):
-                detail = f"{line.node} has another block {index}"
+                detail = f"block {index} on {line.node} differs from the reference chain"
                 shows = (number, *_line_of(case, index))
                 tally.breach(RunRule.SAME_CHAIN, detail, lines=shows)
             else:
@@ -75,13 +72,13 @@ def _check_nodes(tally: Tally, case: Case, hashes: list[str]) -> None:
         ends[line.node] = end
         tally.looked[RunRule.SAME_CHAIN] += len(line.hashes)
     if case.end is not None and case.end.is_interrupted:
-        return  # nobody waited for those that were down or behind
+        return  # the run did not wait for nodes that were down or behind
     unreachable = {} if case.end is None else case.end.unreachable
     for node in sorted(set(case.voters) - set(unreachable)):
         if ends.get(node, 0) < len(hashes):
             last = ends.get(node, 0) - 1
-            where = "is not told" if last < 0 else f"ends at block {last}"
-            detail = f"the chain of {node} {where}, of {len(hashes) - 1}"
+            where = "is missing" if last < 0 else f"ends at block {last}"
+            detail = f"the chain of {node} {where}, but the last block is {len(hashes) - 1}"
             tally.breach(RunRule.SAME_CHAIN, detail)
 
 
@@ -98,16 +95,16 @@ def _check_blocks(tally: Tally, case: Case, hashes: list[str]) -> None:
         if line.index is None or line.hash is None:
             continue
         if line.asked is not None and line.asked != line.index:
-            detail = f"asked for block {line.asked} and answered with {line.index}"
+            detail = f"requested block {line.asked}, received block {line.index}"
             tally.breach(RunRule.BLOCK, detail, lines=(number,))
         _check_block(tally, number, line.index, line.hash, hashes)
 
 
 def _check_block(tally: Tally, number: int, index: int, found: str, hashes: list[str]) -> None:
     tally.looked[RunRule.BLOCK] += 1
-    expected = hashes[index] if 0 <= index < len(hashes) else "not there"
+    expected = hashes[index] if 0 <= index < len(hashes) else "none"
     if found != expected:
-        detail = f"block {index} is {found[:_SHORT]}, in the chain {expected[:_SHORT]}"
+        detail = f"block {index} has hash {found[:_SHORT]}, but the chain has {expected[:_SHORT]}"
         tally.breach(RunRule.BLOCK, detail, lines=(number,))
 
 
@@ -120,13 +117,13 @@ def _check_heads(tally: Tally, case: Case, hashes: list[str]) -> None:
         tally.looked[RunRule.PROOF] += 1
         fault = _fault_of_head(head, roots)
         if fault is None and head.id is not None and head.place != places.get(head.id):
-            fault = f"{head.id} is proved at {head.place} and stands at {places.get(head.id)}"
+            fault = f"the proof puts {head.id} at {head.place}, the chain at {places.get(head.id)}"
         if fault is not None:
             tally.breach(RunRule.PROOF, fault, lines=(number,))
 
 
 def _roots(hashes: list[str], sizes: set[int]) -> dict[int, str]:
-    """The root over the first so many blocks, for each of these sizes."""
+    """Return the Merkle root of the first `size` blocks for each of `sizes`."""
     roots: dict[int, str] = {}
     if not sizes:
         return roots
@@ -140,12 +137,12 @@ def _roots(hashes: list[str], sizes: set[int]) -> dict[int, str]:
 
 def _fault_of_head(head: Head, roots: dict[int, str]) -> str | None:
     if head.is_verified is False:
-        return "the client could not verify it"
+        return "the client could not verify the signed head or the proof"
     if head.size is not None and head.root != roots.get(head.size):
-        return f"the root over {head.size} blocks is not the chain's"
+        return f"the Merkle root of {head.size} blocks does not match the chain"
     for proof in head.proofs:
         if not _holds(proof):
-            return f"the proof of leaf {proof.position} of {proof.size} does not hold"
+            return f"the proof of leaf {proof.position} of {proof.size} fails verification"
     return None
 
 
@@ -170,12 +167,12 @@ def _check_postgres(tally: Tally, case: Case, last_index: int) -> None:
             tally.breach(RunRule.POSTGRES, line.difference, lines=(number,))
     if compared and compared[-1].line.through < last_index:
         number, line = compared[-1]
-        detail = f"it holds blocks 0 to {line.through} at the end, of {last_index}"
+        detail = f"PostgreSQL ends at block {line.through}, but the last block is {last_index}"
         tally.breach(RunRule.POSTGRES, detail, lines=(number,))
 
 
 def check_events(tally: Tally, case: Case) -> None:
-    """Every block once and in order, over all pieces of a client's stream; and the chain's own."""
+    """Check that each client's event stream delivers the chain's blocks once and in order."""
     hashes = {block.index: block.hash for _, block in case.every(ChainBlock)}
     last: dict[int, Numbered[Events]] = {}
     for each in sorted(case.every(Events), key=lambda each: each.line.start_us):
@@ -185,25 +182,25 @@ def check_events(tally: Tally, case: Case) -> None:
         _check_order(tally, each, last.get(piece.client))
         for index, found in piece.blocks:
             if hashes.get(index) != found:
-                detail = f"client {piece.client} was sent another block {index}"
+                detail = f"client {piece.client} received a block {index} that is not in the chain"
                 tally.breach(RunRule.EVENTS_CHAIN, detail, lines=(number,))
                 break
         if piece.through is not None:
             tally.looked[RunRule.EVENTS_THROUGH] += 1
             reached = _reached(piece)
             if reached < piece.through:
-                detail = f"client {piece.client} came to block {reached}, not to {piece.through}"
+                detail = f"client {piece.client} reached block {reached}, expected {piece.through}"
                 tally.breach(RunRule.EVENTS_THROUGH, detail, lines=(number,))
         last[piece.client] = each
 
 
 def check_money(tally: Tally, case: Case, ledger: Ledger) -> None:
-    """A recorded transfer is what was sent, and accounts are what the chain makes of them."""
+    """Check that committed transfers match the submitted ones, and balances match the chain."""
     for number, write in case.transfers:
         if write.id in ledger.order and write.outcome == "ok":
             tally.looked[RunRule.TRANSFER] += 1
             if case.chain_transfers.get(write.id) != write.transfer:
-                detail = f"{write.id} moves other money in the chain"
+                detail = f"transfer {write.id} in the chain differs from the submitted transfer"
                 tally.breach(RunRule.TRANSFER, detail, lines=(number,))
     _check_balances(tally, case, ledger)
 
@@ -218,17 +215,17 @@ def _check_order(tally: Tally, each: Numbered[Events], before: Numbered[Events] 
     number, piece = each
     start = piece.first - 1 if piece.after is None else piece.after
     if before is not None and start != _reached(before.line):
-        detail = f"client {piece.client} goes on after {start}, and had {_reached(before.line)}"
+        detail = f"client {piece.client} resumed after block {start}, not {_reached(before.line)}"
         tally.breach(RunRule.EVENTS_ORDER, detail, lines=(before.number, number))
     for one, other in pairwise((start, *(index for index, _ in piece.blocks))):
         if other != one + 1:
-            detail = f"client {piece.client} was sent block {other} after {one}"
+            detail = f"client {piece.client} received block {other} after block {one}"
             tally.breach(RunRule.EVENTS_ORDER, detail, lines=(number,))
             break
 
 
 def _check_balances(tally: Tally, case: Case, ledger: Ledger) -> None:
-    """Fold the chain once, and stop where a read ended to compare."""
+    """Replay each user's transfers once, and compare the balances where each read ended."""
     due: dict[str, list[tuple[int, int]]] = {}
     for place, (_, read) in enumerate(case.balances):
         rows = read.rows
@@ -250,12 +247,12 @@ def _check_balances(tally: Tally, case: Case, ledger: Ledger) -> None:
 
 def _compare(tally: Tally, each: Numbered[Read], accounts: dict[str, int]) -> None:
     balances = each.line.balances
-    assert balances is not None, "only such reads are kept"
+    assert balances is not None, "Case.balances contains only reads with balances"
     tally.looked[RunRule.BALANCE] += 1
     if balances != accounts:
         total, expected = sum(balances.values()), sum(accounts.values())
         wrong = sorted(
             name for name in {*balances, *accounts} if balances.get(name) != accounts.get(name)
         )
-        detail = f"{', '.join(wrong)} differ; {total} in all where the chain has {expected}"
+        detail = f"wrong balances for {', '.join(wrong)}: total {total}, expected {expected}"
         tally.breach(RunRule.BALANCE, detail, lines=(each.number,))

@@ -1,8 +1,7 @@
-"""Computes when a majority was connected, and how much CPU time the machine left to the nodes.
+"""Computes when a majority was connected, and how much CPU time the nodes received.
 
-A fault names the nodes that were down and the ways that were closed; nothing else is asked. A
-majority is connected where enough voters are up, each reaches each other both ways, and clients
-reach one of them. Relies on `history`.
+Only the `down` and `cuts` fields of a fault are used. A majority is connected if enough voters are
+up, each pair of them can communicate in both directions, and clients can reach one of them.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import Fault, Machine, Members
 
 OVERLOADED: Final = 0.7
-"""Of a run's time, what may be withheld before its figures tell more of the machine.
+"""The share of a run spent waiting for a CPU above which timings mostly measure the host.
 
-On two cores that nobody else uses it is 0.45 with three nodes under load, and 0.5 with five.
+On two otherwise idle cores, the share is 0.45 with three nodes under load and 0.5 with five.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """A time in which nothing changed but for the better, and whether a majority was connected."""
+    """An interval in which no new fault began, and whether a majority was connected during it."""
 
     start_us: int
     end_us: int
@@ -41,9 +40,9 @@ class Period:
 def find_periods(
     nodes: tuple[str, ...], members: Iterable[Members], faults: Iterable[Fault], end_us: int
 ) -> list[Period]:
-    """Split a run, from 0 to `end_us`, wherever a fault begins to bite or a majority comes or goes.
+    """Split a run at each new fault, membership change, and loss or return of a majority.
 
-    So a connected period is one in which the cluster is left alone: it has to recover in it.
+    Nothing new disturbs the cluster during a connected period, so the cluster must recover in it.
     """
     begun: dict[int, list[Fault]] = {}
     for fault in faults:
@@ -74,7 +73,7 @@ def find_periods(
 def is_connected(
     voters: tuple[str, ...], down: frozenset[str], cuts: frozenset[tuple[str, str]]
 ) -> bool:
-    """Whether a majority of the voters is up, connected, and reached by clients."""
+    """Return whether a majority of the voters is up, connected and reachable by clients."""
     up = [node for node in voters if node not in down]
     return any(
         any(_reach(CLIENTS, node, cuts) for node in group)
@@ -84,7 +83,7 @@ def is_connected(
 
 
 def was_hindered(node: str, start_us: int, end_us: int, faults: Sequence[Fault]) -> bool:
-    """Whether a node was down or cut off from clients at any time from `start_us` to `end_us`."""
+    """Return whether a node was down or unreachable for clients at any time in the interval."""
     return any(
         (node in fault.down or not _reach(CLIENTS, node, frozenset(fault.cuts)))
         and fault.start_us < end_us
@@ -94,42 +93,41 @@ def was_hindered(node: str, start_us: int, end_us: int, faults: Sequence[Fault])
 
 
 def _reach(one: str, other: str, cuts: frozenset[tuple[str, str]]) -> bool:
-    """Whether two of them can talk to each other."""
+    """Return whether the link is open in both directions."""
     return (one, other) not in cuts and (other, one) not in cuts
 
 
 class Load(msgspec.Struct, frozen=True):
-    """What the machine kept for others."""
+    """The time that the run's processes spent waiting for a CPU."""
 
     withheld_us: int
     run_us: int
     excused: int = 0
-    """How often something took longer than its limit, but not in the time that the cluster had."""
+    """How often a time limit was exceeded only because of waiting for a CPU."""
 
     @property
     def share(self) -> float:
-        """Of the run's time, from 0 to 1."""
+        """The fraction of the run spent waiting for a CPU, from 0 to 1."""
         return self.withheld_us / max(1, self.run_us)
 
     @property
     def is_overloaded(self) -> bool:
-        """Whether figures in seconds tell more of the machine than of the cluster."""
+        """True if the timings measure the host more than the cluster."""
         return self.share >= OVERLOADED
 
 
 class Pace:
-    """Turns times of a run into time that the cluster had, and back.
+    """Converts between elapsed time and effective time, which excludes waiting for a CPU.
 
-    A limit in seconds is a promise of the cluster, not of the machine. So it is counted in the time
-    in which no process of the run waited for a processor, by what the kernel says of that; without
-    `Machine` lines every second counts. Waiting for a disk is not left out. Longer limits instead
-    would hide slow elections on machines with room, and the load average says nothing of one
-    process. Nodes that wait for each other count as well as others' work: four that start at once
-    make each other late.
+    Time limits apply to effective time, so that an overloaded host does not fail a run. The waiting
+    time comes from the kernel's scheduler statistics. Without `Machine` lines, all time counts.
+    Waiting for a disk always counts. Nodes that compete with each other for a CPU are excused too.
+    Longer limits would hide slow elections on idle hosts, and the load average does not describe a
+    single process.
     """
 
     def __init__(self, machine: Iterable[Machine]) -> None:
-        """What was observed, in the order of its time."""
+        """Build the conversion from samples in chronological order."""
         self._excused = 0
         self._times = [0]
         self._had = [0]
@@ -139,7 +137,7 @@ class Pace:
                 self._had.append(max(self._had[-1], each.at_us - each.withheld_us))
 
     def is_late(self, start_us: int, end_us: int, limit_us: int) -> bool:
-        """Whether the cluster had more than `limit_us`; what only the machine did is counted."""
+        """Return whether the interval exceeds `limit_us` of effective time. Count excused cases."""
         if end_us - start_us <= limit_us:
             return False
         is_late = end_us > self.due_us(start_us, limit_us)
@@ -147,7 +145,7 @@ class Pace:
         return is_late
 
     def due_us(self, start_us: int, limit_us: int) -> int:
-        """When the cluster has had `limit_us` since `start_us`."""
+        """Return when `limit_us` of effective time has passed since `start_us`."""
         return _between(self._had, self._times, self._had_by(start_us) + limit_us)
 
     def load(self, run_us: int) -> Load:
@@ -158,7 +156,7 @@ class Pace:
 
 
 def _between(known: list[int], wanted: list[int], value: int) -> int:
-    """Where `value` of the one is on the other; beyond the last both go on at the same speed."""
+    """Interpolate `value` from `known` to `wanted`, with slope 1 after the last point."""
     place = bisect_right(known, value)
     if place == len(known):
         return wanted[-1] + value - known[-1]

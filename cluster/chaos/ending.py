@@ -1,9 +1,8 @@
 """Collects the results of a run: reads every node's chain, and compares PostgreSQL with it.
 
-First everybody is given time to come to the same height; then the nodes stop, so that what is read
-from their disks is what a restart would find. On a cluster that goes on, where others write
-meanwhile, each node is asked for its chain instead, until it has come to the last block that
-anybody was told of. Relies on `storage`, and on the ledger's own client for what nodes serve.
+The nodes first get time to reach the same height. Then they stop, so that the data read from their
+disks is what a restart would find. A joined cluster keeps running and may have other writers, so
+each node's chain is read over HTTP instead, up to the highest block known to be committed.
 """
 
 from __future__ import annotations
@@ -46,9 +45,9 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import BlockDetail, BlockSummary
 
 PROVER: Final = 900_000
-"""The number of the client that asks for proofs at the end."""
+"""The number of the client that requests proofs at the end."""
 FIRST_LISTENER: Final = 910_000
-"""The numbers of the clients that follow each node's stream at the end."""
+"""The first number of the clients that read each node's event stream at the end."""
 _LAST_BLOCKS: Final = 20
 _PIECE_S: Final = 2.0
 _PAUSE_S: Final = 0.1
@@ -59,7 +58,7 @@ _SOMEBODY: Final = ChainTransaction("", "", "")
 
 
 async def same_height(context: FaultContext, *, timeout_s: float) -> None:
-    """Wait until every node has applied, and PostgreSQL holds, all that is committed."""
+    """Wait until all nodes have applied, and PostgreSQL contains, every committed block."""
     observer = context.observer
 
     def height() -> int | None:
@@ -72,7 +71,7 @@ async def same_height(context: FaultContext, *, timeout_s: float) -> None:
         (index,) = known
         return index if context.site.dsn is None or max(copied, default=-1) >= index else None
 
-    await observer.look()  # what was seen before the last client stopped does not count
+    await observer.look()  # observations from before the last client stopped are stale
     until_s = observer.had_s + timeout_s
     async with observer.news:
         await observer.news.wait_for(lambda: height() is not None or observer.had_s > until_s)
@@ -81,13 +80,13 @@ async def same_height(context: FaultContext, *, timeout_s: float) -> None:
             name: None if seen is None else seen.applied_index
             for name, seen in observer.latest.items()
         }
-        context.journal.breach(f"the nodes did not come to one height: {heights}")
+        context.journal.breach(f"the nodes did not reach the same height: {heights}")
 
 
 async def follow_streams(context: FaultContext, *, timeout_s: float) -> None:
-    """Have each node's stream of events tell the last blocks.
+    """Read the last blocks from each node's event stream.
 
-    Of one that falls silent under load nobody could say that it had more to tell.
+    This detects a stalled stream, which under load is indistinguishable from an idle one.
     """
     caller = Caller(FIRST_LISTENER, context.site, context.journal)
     try:
@@ -100,7 +99,7 @@ async def follow_streams(context: FaultContext, *, timeout_s: float) -> None:
 
 
 async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: float) -> None:
-    """Write down how far a stream came, also where it told nothing; who refuses owes nothing."""
+    """Record how far a node's stream gets. A node that rejects the request is not checked."""
     observer, journal = context.observer, context.journal
     through = observer.highest_commit
     first = max(0, through - _LAST_BLOCKS + 1)
@@ -127,10 +126,10 @@ async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: f
 
 
 async def prove_sample(context: FaultContext) -> None:
-    """Have nodes prove, in turn, transactions that they acknowledged; each must be proved by one.
+    """Request proofs of a sample of acknowledged transactions, from the nodes in rotation.
 
-    What the proofs say is for the checker to hold against the chain. After one that nobody proves
-    no more are asked for: each could take all nodes' time.
+    The checker compares the proofs with the chain. Stop at the first transaction that no node can
+    prove, because each further one could take a timeout on every node.
     """
     caller = Caller(PROVER, context.site, context.journal)
     names = context.site.names
@@ -141,16 +140,16 @@ async def prove_sample(context: FaultContext) -> None:
                 if line.outcome is Outcome.OK:
                     break
             else:
-                context.journal.breach(f"no node proves {transaction_id}, which was acknowledged")
+                context.journal.breach(f"no node returned a proof of acknowledged {transaction_id}")
                 return
     finally:
         await caller.close()
 
 
 def known_commit(context: FaultContext) -> int:
-    """The last block known to be committed, by any node's word or disk, or any answer to a client.
+    """Return the highest commit index in any node's status, on any disk or in any response.
 
-    The nodes have stopped: what cannot be opened now is told of when it is read.
+    The nodes must have stopped. `dump_chains` reports a chain that cannot be opened.
     """
     known = [context.observer.highest_commit, context.journal.highest_told]
     for node in context.site.nodes.values():
@@ -163,9 +162,9 @@ def known_commit(context: FaultContext) -> int:
 
 
 def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) -> dict[str, str]:
-    """Write every node's hashes, and one node's blocks; which nodes could not be read, and why.
+    """Record every node's hashes and one node's blocks. Return the error of each unreadable node.
 
-    Where a person interrupted the run, a node may have lost its chain or have none yet.
+    In an interrupted run, a missing chain is no violation: the node may have been wiped or be new.
     """
     unreadable: dict[str, str] = {}
     longest, last_index = None, -1
@@ -173,7 +172,7 @@ def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) ->
         folder = node.data_dir / CHAIN_FOLDER
         try:
             with closing(ChainStore.open(folder, readonly=True)) as chain:
-                # Whole blocks: a header does not show that its transactions are damaged.
+                # Read whole blocks, because a header does not reveal damaged transactions.
                 blocks = map(chain.block, range(min(through, chain.last_index) + 1))
                 _dump_hashes(context.journal, name, [block.hash.hex() for block in blocks])
                 if chain.last_index > last_index:
@@ -182,9 +181,9 @@ def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) ->
             if not (is_interrupted and isinstance(error, StoreMissingError)):
                 context.journal.breach(f"the chain of {name} cannot be read: {error}")
             unreadable[name] = str(error)
-    if max(last_index, 0) < through:  # genesis is committed before anybody has a chain
+    if max(last_index, 0) < through:  # genesis is committed before any node has a chain
         context.journal.breach(
-            f"block {through} was committed, and no chain is longer than {last_index}"
+            f"block {through} was committed, but the longest chain ends at block {last_index}"
         )
     if longest is not None:
         with closing(ChainStore.open(longest, readonly=True)) as chain:
@@ -194,7 +193,7 @@ def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) ->
 
 
 async def dump_postgres(context: FaultContext, through: int) -> None:
-    """Compare PostgreSQL with a chain, row by row, and write what came of it."""
+    """Compare PostgreSQL with one node's chain row by row, and record the result."""
     dsn = context.site.dsn
     if dsn is None:
         return
@@ -207,7 +206,7 @@ async def dump_postgres(context: FaultContext, through: int) -> None:
                     store, SavedBlocks(chain), through=through, on_block=lambda _: None
                 )
     except (psycopg.Error, CheckpointError, CheckpointClusterError, StorageError) as error:
-        journal.breach(f"PostgreSQL cannot be compared: {error}")
+        journal.breach(f"cannot compare PostgreSQL with the chain: {error}")
         return
     journal.add(
         Postgres(
@@ -226,7 +225,7 @@ def _dump_hashes(journal: Journal, name: str, hashes: Sequence[str]) -> None:
 
 
 async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, str]:
-    """Write every node's hashes, and the blocks; which nodes did not tell them, and why."""
+    """Record the hashes and blocks served over HTTP. Return the error of each unreadable node."""
     through = max(context.observer.highest_commit, context.journal.highest_told)
     terms: dict[int, tuple[str, int]] = {}
     missing: dict[str, str] = {}
@@ -234,7 +233,7 @@ async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, s
         try:
             found = await _headers(node.url, through, timeout_s)
         except (TimeoutError, LedgerClientError) as error:
-            missing[name] = str(error) or f"for {timeout_s:g} s it told no block"
+            missing[name] = str(error) or f"no block received for {timeout_s:g} s"
             context.journal.breach(f"the chain of {name} cannot be read: {missing[name]}")
             continue
         terms = terms or found
@@ -243,7 +242,7 @@ async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, s
         try:
             await _dump_served_blocks(context, terms, through, timeout_s)
         except (TimeoutError, LedgerClientError) as error:
-            cause = str(error) or f"for {timeout_s:g} s no node told a block"
+            cause = str(error) or f"no node sent a block for {timeout_s:g} s"
             raise ClusterError(f"the chain cannot be read: {cause}", ExitCode.FAILED) from error
     return missing
 
@@ -251,9 +250,9 @@ async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, s
 async def _until(
     last: int, blocks: AsyncGenerator[Told, None], timeout_s: float
 ) -> AsyncGenerator[Told, None]:
-    """The blocks up to the last; raises TimeoutError where one does not come in that time.
+    """Yield blocks up to index `last`. Raise TimeoutError if one takes longer than `timeout_s`.
 
-    The whole may take as long as it likes: others' blocks may be many, and large.
+    The total time is unlimited, because other clients may have written many large blocks.
     """
     async with aclosing(blocks):
         index = -1
@@ -273,7 +272,7 @@ async def _headers(url: str, through: int, timeout_s: float) -> dict[int, tuple[
 async def _dump_served_blocks(
     context: FaultContext, terms: dict[int, tuple[str, int]], through: int, timeout_s: float
 ) -> None:
-    """The blocks with what this run has in them: nothing in those from before it."""
+    """Record the blocks, omitting the transactions of blocks that precede this run."""
     site, journal = context.site, context.journal
     first = min(site.first_index, through + 1)
     for index in range(first):

@@ -1,7 +1,4 @@
-"""What a node showed a client: a piece of its stream, a row of a history, a transaction's proof.
-
-Relies on the project's own verifier of proofs; the checker of histories verifies them by itself.
-"""
+"""Converts streams, history pages and proofs that a node returned into history fields."""
 
 from __future__ import annotations
 
@@ -32,20 +29,20 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Piece:
-    """What came of a stream: index and hash of each block, and whether it broke off."""
+    """The index and hash of each block received from an event stream, and how the stream ended."""
 
     blocks: list[tuple[int, str]] = field(default_factory=list)
     is_broken: bool = False
     is_refused: bool = False
-    """Broken before it began: the node may have no more streams."""
+    """True if the stream failed to open, for example because the node is at its stream limit."""
 
     @property
     def last(self) -> int:
-        """The index of the last block; -1 before one has come."""
+        """The index of the last block received, or -1."""
         return self.blocks[-1][0] if self.blocks else -1
 
     def take(self, events: Sequence[StreamEvent]) -> None:
-        """Take events as they came; raises ValueError for one that tells no block."""
+        """Add received events. Raise ValueError for an event that is not a block."""
         for event in events:
             if event.kind != "message":
                 raise ValueError(event.kind)
@@ -55,9 +52,9 @@ class Piece:
 
 
 def proved(line: Head, raw: bytes, genesis: Genesis) -> Head:
-    """The line of a proof, with what it proves.
+    """Verify a proof and return `line` with the result.
 
-    Its parts are kept, so that the checker can verify them once more.
+    The line keeps the inclusion paths, so that the checker can verify them independently.
     """
     try:
         found = verify_proof(raw, cluster_id=genesis_block(genesis).hash)
@@ -94,9 +91,9 @@ def proved(line: Head, raw: bytes, genesis: Genesis) -> Head:
 
 
 def told_by(page: HistoryPage, limit: int) -> dict[str, Any]:
-    """What a line of a history keeps of a page, by its names for it.
+    """Return the fields of a `Read` line for a page of a user's history.
 
-    A page that goes on was cut for its size, so no more rows were asked for in effect.
+    A page with a successor may have been cut at the size limit, so its row count becomes `limit`.
     """
     rows = tuple(
         Row(index=item.index, position=item.position, id=item.id, content=digest(raw_of(item)))
@@ -112,7 +109,7 @@ def place_of(found: ReceiptLookup) -> tuple[int, int] | None:
 
 
 def raw_of(shown: RecordedTransaction) -> bytes:
-    """The bytes that were recorded, of a transaction that is shown as JSON."""
+    """Return the canonical bytes of a transaction that was received as JSON."""
     return encode_transaction(
         transaction_id=UUID(shown.id).bytes,
         user_id=shown.user_id,

@@ -1,9 +1,8 @@
-"""Checks for leaks: the trend of a node's memory and descriptors between its restarts.
+"""Checks for leaks: the trend of a node's memory and file descriptors between restarts.
 
-A life is a time in which a process was not ended. Its beginning is left out, for caches fill then.
-A trend counts where it is both larger than the limit and larger than its own uncertainty, which is
-that of a line through means: what is seen at one moment is mostly as it was the moment before, and
-bursts of clients would pass for a leak. Relies on `case`.
+The start of each process lifetime is ignored, because caches fill then. A trend is a violation if
+it exceeds both the limit and a multiple of its standard error. The regression uses window means,
+because consecutive samples are correlated and a burst of clients would otherwise resemble a leak.
 """
 
 from __future__ import annotations
@@ -29,15 +28,15 @@ if TYPE_CHECKING:
 _WARM_UP: Final = 0.3
 _MIN_MEANS: Final = 8
 _MIN_SPAN_US: Final = 100_000_000
-"""Connections and caches of a young process grow as work comes; a leak goes on."""
+"""Shorter lifetimes are not checked: a young process still adds connections and fills caches."""
 _MEAN_OF_US: Final = 10_000_000
-"""Longer than a burst of clients holds its connections."""
+"""The averaging window. It is longer than a burst of clients keeps its connections."""
 _CERTAINTY: Final = 5.0
-"""Standard errors."""
+"""The number of standard errors that a trend must exceed."""
 
 
 class Trend(msgspec.Struct, frozen=True, kw_only=True):
-    """How much something grew over one life of a node, by a straight line through what was seen."""
+    """The growth of one metric over one process lifetime, estimated by linear regression."""
 
     node: str
     what: str
@@ -62,13 +61,13 @@ def check_growth(tally: Tally, case: Case) -> list[Trend]:
             trends.append(trend)
             tally.looked[rule] += len(life)
             if trend.growth > max(limit, _CERTAINTY * trend.uncertainty):
-                detail = f"{trend.node} grew by {trend.growth:,.0f}, allowed {limit:,}"
+                detail = f"{what} of {trend.node} grew by {trend.growth:,.0f} (limit: {limit:,})"
                 tally.breach(rule, detail, lines=(life[0].number, life[-1].number))
     return trends
 
 
 def _lives(case: Case) -> Iterator[list[Numbered[Observation]]]:
-    """What was observed of each process from its start to its end, without the beginning."""
+    """Yield the observations of each process lifetime, without its warm-up."""
     by_node: dict[str, list[Numbered[Observation]]] = {}
     for each in sorted(case.every(Observation), key=lambda each: each.line.at_us):
         by_node.setdefault(each.line.node, []).append(each)
@@ -83,7 +82,7 @@ def _lives(case: Case) -> Iterator[list[Numbered[Observation]]]:
 
 
 def _trend(life: Sequence[Numbered[Observation]], what: str) -> Trend | None:
-    """The least-squares line; None where too little was seen."""
+    """Fit a least-squares line. Return None if there are too few samples."""
     seen = [
         (each.line.at_us, value) for each in life if (value := getattr(each.line, what)) is not None
     ]

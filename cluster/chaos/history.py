@@ -1,8 +1,8 @@
-"""The history of a run as a file: `bitnexus-history/1`, one JSON object on each line.
+"""The history file format `bitnexus-history/1`, with one JSON object per line.
 
-What clients asked and heard, which faults were at work, how the nodes were, and the chain that came
-of it. README.md beside this file documents every field, so that other checkers can read it. Times
-are microseconds of one monotonic clock, 0 where the run began. Relies on msgspec.
+A history contains client operations, faults, node observations and the final chain. README.md in
+this directory documents every field. Times are microseconds of one monotonic clock since the start
+of the run.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 FORMAT: Final = "bitnexus-history/1"
 CLIENTS: Final = "clients"
-"""Stands for all clients in a fault's `cuts`."""
+"""The name that represents all clients in a fault's `cuts`."""
 
 _BUFFER_BYTES: Final = 1 << 18
 _MAX_SHOWN: Final = 60
@@ -29,18 +29,18 @@ _DIGEST_DIGITS: Final = 32
 
 
 class HistoryError(Exception):
-    """A history that cannot be read or written; the message is one line and names the place."""
+    """A history cannot be read or written. The one-line message names the file or the line."""
 
 
 @unique
 class Outcome(StrEnum):
     OK = "ok"
     CONFLICT = "conflict"
-    """The id is in the chain with other content."""
+    """The id is in the chain with different content."""
     REFUSED = "refused"
-    """It was not taken: by this call it has no effect, now or later."""
+    """The request was rejected, so this call has no effect, now or later."""
     UNKNOWN = "unknown"
-    """Anything else: an error, a broken connection, no answer."""
+    """Any other result: an error, a broken connection or no response."""
 
 
 @unique
@@ -58,61 +58,61 @@ class Line(
     forbid_unknown_fields=True,
     gc=False,
 ):
-    """Base of the lines; `type` says which one it is."""
+    """The base class of all history lines, tagged by the field `type`."""
 
 
 class Limits(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
     commit_after_heal_us: int = 5_000_000
-    """The longest time without a commit while a majority was up, connected and asked."""
+    """The longest allowed time without a commit while a connected majority has pending writes."""
     answer_slack_us: int = 1_000_000
-    """How much later than its own `timeout_us` an answer may come."""
+    """The time by which a response may exceed its `timeout_us`."""
     failover_us: int | None = None
-    """The longest time from a leader's end to the next commit; None to measure it only."""
+    """The longest allowed time from losing the leader to the next commit. None means no limit."""
     rss_growth_bytes: int = 64 << 20
-    """How much a node's memory may grow over the run, by its trend."""
+    """The allowed growth of a node's memory, measured by its trend."""
     descriptor_growth: int = 16
-    """How many descriptors more a node may have at the end, by their trend."""
+    """The allowed growth of a node's open file descriptors, measured by their trend."""
 
 
 class Header(Line, tag="header", frozen=True, kw_only=True, gc=False):
-    """The first line: what was run, where, and how to run it again."""
+    """The first line of a history: the scenario, the host, and the command that repeats the run."""
 
     format: Literal["bitnexus-history/1"]
     scenario: str
     story: str = ""
-    """What happened once to somebody, in a sentence."""
+    """A short description of the incident that the scenario reproduces."""
     seed: int
     started: str
-    """RFC 3339."""
+    """The start time in RFC 3339 format."""
     nodes: tuple[str, ...]
-    """The members at the start, all of them voters."""
+    """The initial members, which are all voters."""
     versions: dict[str, str] = {}
     machine: dict[str, str] = {}
     command: str = ""
-    """What runs it again."""
+    """The command line that repeats the run."""
     cluster_id: str = ""
     limits: Limits = Limits()
 
 
 class Operation(Line, frozen=True, kw_only=True, gc=False):
-    """One call of one client at one node. A client is a session: it does one thing at a time."""
+    """One call by one client to one node. A client is a session, with one call at a time."""
 
     client: int
     node: str
     start_us: int
     end_us: int | None = None
-    """When the answer or the error came; None where nothing came before the client gave up."""
+    """When the response or error arrived, or None if the client gave up first."""
     outcome: Outcome
     timeout_us: int | None = None
-    """By when the node was asked to answer, whatever it can do."""
+    """The time within which the node must respond, even if only with an error."""
     problem: str = ""
-    """The error as the node named it, or what became of the connection."""
+    """The error that the node returned, or the connection error."""
 
 
 class Transfer(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Money that moves: `[source, target, amount]`; an empty source opens an account."""
+    """A money transfer `[source, target, amount]`. An empty source opens an account."""
 
     source: str
     target: str
@@ -125,20 +125,20 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Write(Operation, tag="write", frozen=True, kw_only=True, gc=False):
-    """A transaction offered once; a retry is a line of its own with the same id and content."""
+    """One attempt to submit a transaction. A retry is a new line with the same id and content."""
 
     user: str
     id: str
     content: str
-    """See `digest`."""
+    """The `digest` of the transaction."""
     place: tuple[int, int] | None = None
-    """Block index and position, of the receipt."""
+    """The block index and position from the receipt."""
     block_hash: str | None = None
     transfer: Transfer | None = None
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A transaction in an answer: `[index, position, id, content]`."""
+    """A transaction in a response: `[index, position, id, content]`."""
 
     index: int
     position: int
@@ -147,21 +147,21 @@ class Row(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 
 
 class Read(Operation, tag="read", frozen=True, kw_only=True, gc=False):
-    """A user's newest transactions, newest first; `rows` is None where no answer came.
+    """A read of a user's newest transactions, newest first. `rows` is None without a response.
 
-    Fewer rows than `limit` mean that there were no more.
+    Fewer rows than `limit` mean that the user has no more.
     """
 
     user: str
     consistency: Consistency = Consistency.LINEARIZABLE
     min_index: int | None = None
-    """The answer must be at least as new as this block."""
+    """The block that the request required the response to include."""
     read_index: int | None = None
-    """The answer says that it is at least as new as this block."""
+    """The block that the response claims to include."""
     limit: int
     rows: tuple[Row, ...] | None = None
     balances: dict[str, int] | None = None
-    """Accounts, as the client computed them from the rows of a whole history of transfers."""
+    """The account balances that the client computed from a complete history of transfers."""
 
 
 class Receipt(Operation, tag="receipt", frozen=True, kw_only=True, gc=False):
@@ -172,7 +172,7 @@ class Receipt(Operation, tag="receipt", frozen=True, kw_only=True, gc=False):
 
 
 class Proof(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An inclusion proof of RFC 6962, all hashes in hex, that `leaf` stands at `position`."""
+    """An RFC 6962 proof that `leaf` is at `position`. All hashes are in hex."""
 
     leaf: str
     position: int
@@ -182,21 +182,21 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Head(Operation, tag="head", frozen=True, kw_only=True, gc=False):
-    """A question for the signed head, or for a proof: what came, and whether it was in order."""
+    """A request for the signed head or for a proof, with the result of verifying the response."""
 
     size: int | None = None
-    """Of the tree of block hashes: blocks 0 to size - 1."""
+    """The size of the Merkle tree of block hashes, which covers blocks 0 to size - 1."""
     root: str | None = None
     is_verified: bool | None = None
-    """Whether the client could verify signature and proofs."""
+    """True if the client verified the signature and the proofs."""
     id: str | None = None
-    """The transaction that was to be proved."""
+    """The id of the transaction whose proof was requested."""
     place: tuple[int, int] | None = None
     proofs: tuple[Proof, ...] = ()
 
 
 class BlockRead(Operation, tag="block", frozen=True, kw_only=True, gc=False):
-    """A question for a block; `asked` None is for the latest."""
+    """A request for the block with index `asked`, or for the latest block if that is None."""
 
     asked: int | None = None
     index: int | None = None
@@ -204,15 +204,15 @@ class BlockRead(Operation, tag="block", frozen=True, kw_only=True, gc=False):
 
 
 class Events(Operation, tag="events", frozen=True, kw_only=True, gc=False):
-    """A piece of a stream of committed blocks, in the order of arrival."""
+    """A segment of an event stream, with its blocks in order of arrival."""
 
     after: int | None = None
-    """The Last-Event-ID sent; None for a stream from its beginning, block `first`."""
+    """The Last-Event-ID that was sent, or None for a stream that starts at block `first`."""
     first: int = 0
     blocks: tuple[tuple[int, str], ...] = ()
-    """Index and hash."""
+    """The index and hash of each block."""
     through: int | None = None
-    """How far the consumer was to come before it stopped; None where it was not waited for."""
+    """The block that the stream had to reach, or None if the client did not wait for one."""
 
 
 class Status(Operation, tag="status", frozen=True, kw_only=True, gc=False):
@@ -223,24 +223,23 @@ class Status(Operation, tag="status", frozen=True, kw_only=True, gc=False):
 
 
 class Change(Operation, tag="change", frozen=True, kw_only=True, gc=False):
-    """A request of an administrator: a change of members, a transfer of leadership."""
+    """An administrative request: a membership change or a leadership transfer."""
 
     what: str
     target: str = ""
 
 
 class Members(Line, tag="members", frozen=True, kw_only=True, gc=False):
-    """Who votes from now on. Without such a line all nodes of the header do."""
+    """The voters from `at_us` on. Before the first such line, the header's nodes are the voters."""
 
     at_us: int
     voters: tuple[str, ...]
 
 
 class Fault(Line, tag="fault", frozen=True, kw_only=True, gc=False):
-    """Something that was broken on purpose, and when it was healed.
+    """An injected fault, with its start and end time.
 
-    What it does to availability is said in words that need no knowledge of its kind: who could not
-    take part, and which ways were closed.
+    `down` and `cuts` describe its effect on availability, so checkers need not know its kind.
     """
 
     kind: str
@@ -248,13 +247,13 @@ class Fault(Line, tag="fault", frozen=True, kw_only=True, gc=False):
     parameters: dict[str, Any] = {}
     start_us: int
     end_us: int | None = None
-    """When it was healed; None where the run ended first."""
+    """When the fault was healed, or None if the run ended first."""
     down: tuple[str, ...] = ()
-    """Nodes that were dead, stopped or unable to save because of it."""
+    """The nodes that the fault killed, stopped or made unable to save."""
     cuts: tuple[tuple[str, str], ...] = ()
-    """Ways that were closed, from one node to another; `clients` stands for all clients."""
+    """The blocked links as (from, to). The name `clients` represents all clients."""
     leader: str | None = None
-    """Who led when it began, if that was known."""
+    """The leader when the fault began, if known."""
 
 
 class Observation(Line, tag="observation", frozen=True, kw_only=True, gc=False):
@@ -271,19 +270,19 @@ class Observation(Line, tag="observation", frozen=True, kw_only=True, gc=False):
 
 
 class Machine(Line, tag="machine", frozen=True, kw_only=True, gc=False):
-    """How much of the time the machine kept for others, up to a moment."""
+    """A sample of the time that the run's processes have spent waiting for a CPU."""
 
     at_us: int
     withheld_us: int
-    """How long, since the run began, a process of the run had work and was given no processor."""
+    """The total time since the start in which a process was runnable but had no CPU."""
 
 
 class ChainTransaction(
     msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False
 ):
-    """A committed transaction: `[id, user, content]`, and its transfer where it is one.
+    """A committed transaction: `[id, user, content]`, followed by its transfer if it has one.
 
-    Somebody else's, of which nobody here has to know more than its place, has an empty id.
+    A transaction from a client outside the run has an empty id, because only its position matters.
     """
 
     id: str
@@ -293,7 +292,7 @@ class ChainTransaction(
 
 
 class ChainBlock(Line, tag="chain-block", frozen=True, kw_only=True, gc=False):
-    """A block of the chain at the end, from genesis on, in order; one node's suffices."""
+    """A block of the final chain. One node's blocks are recorded, in order from genesis."""
 
     index: int
     hash: str
@@ -302,7 +301,7 @@ class ChainBlock(Line, tag="chain-block", frozen=True, kw_only=True, gc=False):
 
 
 class ChainHashes(Line, tag="chain-hashes", frozen=True, kw_only=True, gc=False):
-    """Block hashes of one node at the end, from block `first` on; long chains take many lines."""
+    """One node's final block hashes from block `first` on. A long chain takes several lines."""
 
     node: str
     first: int
@@ -312,24 +311,24 @@ class ChainHashes(Line, tag="chain-hashes", frozen=True, kw_only=True, gc=False)
 class Postgres(Line, tag="postgres", frozen=True, kw_only=True, gc=False):
     at_us: int
     through: int
-    """Blocks 0 to here were compared; -1 for none."""
+    """The last block that was compared, or -1 if none was."""
     transactions: int
     difference: str | None = None
-    """The first row that is not as the chain has it."""
+    """The first row that differs from the chain."""
 
 
 class End(Line, tag="end", frozen=True, kw_only=True, gc=False):
-    """The last line: without it the run, or its file, was cut off."""
+    """The last line of a history. If it is missing, the run died or the file was truncated."""
 
     at_us: int
     operations: int
-    """Lines of operations before it."""
+    """The number of operation lines in the history."""
     is_interrupted: bool = False
-    """Stopped before its time by a person."""
+    """True if the user stopped the run early."""
     unreachable: dict[str, str] = {}
-    """Nodes whose chain could not be read at the end, and why that was expected."""
+    """The nodes whose chain could not be read at the end, each with the reason."""
     seen: tuple[str, ...] = ()
-    """What the harness saw that must not be, and that no other line tells."""
+    """Errors that the harness detected and that no other line records."""
     has_unrecorded_clients: bool = False
     """Clients whose calls are not in this history may have written to the cluster."""
 
@@ -350,7 +349,7 @@ AnyLine = (
 
 
 def told_index(line: Operation) -> int | None:
-    """The last block that an answer tells of: whatever nodes tell of is committed."""
+    """Return the highest block index in a response. Nodes report only committed blocks."""
     match line:
         case Write(place=(index, _)) | Events(blocks=(*_, (index, _))):
             return index
@@ -362,27 +361,26 @@ def told_index(line: Operation) -> int | None:
 
 
 def digest(transaction: bytes) -> str:
-    """What a history keeps of a transaction's content: the first 16 bytes of SHA-256, in hex.
+    """Return the first 16 bytes, in hex, of the SHA-256 of a transaction's canonical bytes.
 
-    Of the canonical bytes (`consensus.block.encode_transaction`), so that whoever reads the
-    transaction back as JSON can make the same.
+    A client that reads the transaction as JSON can recompute them with `encode_transaction`.
     """
     return sha256(transaction).hexdigest()[:_DIGEST_DIGITS]
 
 
 class HistoryWriter:
-    """Appends lines to a new file; what is buffered is written by `flush` and `close`.
+    """Appends lines to a new history file, through a buffer.
 
-    A run that dies loses at most what was buffered, and its last line may be torn; readers say so.
+    If the run dies, the buffered lines are lost and the last line may be incomplete.
     """
 
     def __init__(self, path: Path, header: Header) -> None:
-        """Begin a file with its header; raises HistoryError, also where the file is there."""
+        """Create the file with its header. Raise HistoryError if that fails or the file exists."""
         self._path = path
         self._encoder = msgspec.json.Encoder()
         self._buffer = bytearray()
         self.operations = 0
-        """How many were appended: what `End` tells."""
+        """The number of operations appended, for `End.operations`."""
         try:
             self._file = path.open("xb", buffering=0)
         except OSError as error:
@@ -397,8 +395,8 @@ class HistoryWriter:
         self.close()
 
     def append(self, line: AnyLine) -> None:
-        """Add a line; raises HistoryError where the disk refuses."""
-        assert not isinstance(line, Header), "the header is the first line, and the only one"
+        """Append a line. Raise HistoryError if the write fails."""
+        assert not isinstance(line, Header), "only the first line may be a header"
         self.operations += isinstance(line, Operation)
         self._buffer += self._encoder.encode(line)
         self._buffer += b"\n"
@@ -406,7 +404,7 @@ class HistoryWriter:
             self.flush()
 
     def flush(self) -> None:
-        """Hand everything to the operating system; raises HistoryError."""
+        """Write the buffer to the file. Raise HistoryError if the write fails."""
         try:
             while self._buffer:
                 written = self._file.write(self._buffer)
@@ -415,7 +413,7 @@ class HistoryWriter:
             raise HistoryError(f"cannot write {self._path}: {error.strerror}") from error
 
     def close(self) -> None:
-        """Flush and close; raises HistoryError. Closing twice is harmless."""
+        """Flush and close the file, or raise HistoryError. A second call does nothing."""
         if not self._file.closed:
             try:
                 self.flush()
@@ -424,16 +422,15 @@ class HistoryWriter:
 
 
 class HistoryReader:
-    """Iterates over the lines of a file, header first; `line` and `is_torn` tell how far it came.
+    """Iterates over the lines of a history file. Each iteration restarts at the header.
 
-    It can be gone through again and again, one after the other.
-    Raises HistoryError, with the number of the line, for anything that is not as documented. A last
-    line without its newline is torn: it is left out, and `is_torn` says so.
+    An invalid line raises HistoryError with its line number. A last line without a newline is
+    skipped, and sets `is_torn`.
     """
 
     def __init__(self, path: Path) -> None:
         self.line = 0
-        """The number of the line read last, from 1."""
+        """The number of the last line read, starting at 1."""
         self.is_torn = False
         self._path = path
 
@@ -449,7 +446,7 @@ class HistoryReader:
                     self.line += 1
                     line = decode(raw)
                     if isinstance(line, Header) is not (self.line == 1):
-                        raise self._error("the header is the first line and no other")
+                        raise self._error("the first line, and no other, must be the header")
                     yield line
         except OSError as error:
             raise HistoryError(f"cannot read {self._path}: {error.strerror}") from error
@@ -458,7 +455,7 @@ class HistoryReader:
         except msgspec.DecodeError as error:
             raise self._error(f"{error}: {raw[:_MAX_SHOWN]!r}") from error
         if self.line == 0:
-            raise HistoryError(f"{self._path} is no history: it has no whole line")
+            raise HistoryError(f"{self._path} is not a history: it has no complete line")
 
     def _error(self, detail: str) -> HistoryError:
         return HistoryError(f"{self._path}, line {self.line}: {detail}")

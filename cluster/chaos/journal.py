@@ -1,7 +1,4 @@
-"""Where a run writes what happens: the history, its clock, and the numbers that people watch.
-
-One object for all parts of a run, so that they agree on time. Relies on `cluster.chaos.history`.
-"""
+"""The shared recorder of a run: its history, its clock and its progress counters."""
 
 from __future__ import annotations
 
@@ -20,24 +17,24 @@ _KEPT_IDS: Final = 100
 
 class Journal:
     def __init__(self, writer: HistoryWriter) -> None:
-        """Time 0 is now."""
+        """Start the run's clock at 0."""
         self._writer = writer
         self._origin_ns = time.monotonic_ns()
         self.outcomes: Counter[Outcome] = Counter()
         self.faults: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.breaches: list[str] = []
-        """What the harness itself saw that must not be: the history's end tells it."""
+        """Errors that the harness detected, for `End.seen`."""
         self.has_unrecorded_clients = False
-        """See `End.has_unrecorded_clients`."""
+        """True if clients outside the history may have written to the cluster."""
         self.highest_told = 0
-        """The last block that any answer has told of."""
+        """The highest block index in any response."""
         self.acknowledged: list[str] = []
-        """The ids of some transactions that were recorded, over the whole run."""
+        """A sample of acknowledged transaction ids, spread over the whole run."""
         self._acknowledged = 0
         self._stride = 1
         self.commits_us: deque[int] = deque(maxlen=1)
-        """When a client last heard of a commit."""
+        """When a client last received an acknowledgement."""
         self.news: deque[tuple[int, str]] = deque(maxlen=_KEPT_NEWS)
 
     @property
@@ -49,7 +46,7 @@ class Journal:
         return self._writer.operations
 
     def add(self, line: AnyLine) -> None:
-        """Write a line; raises HistoryError."""
+        """Append a line to the history, or raise HistoryError."""
         if isinstance(line, Operation):
             self.outcomes[line.outcome] += 1
             if isinstance(line, Write) and line.outcome is Outcome.OK:
@@ -59,7 +56,7 @@ class Journal:
         self._writer.append(line)
 
     def _note_acknowledged(self, identifier: str) -> None:
-        """Keep one of so many, and of twice as many whenever that becomes too much."""
+        """Sample every n-th id. When the sample is full, halve it and double n."""
         self._acknowledged += 1
         if self._acknowledged % self._stride == 0:
             self.acknowledged.append(identifier)
@@ -68,15 +65,15 @@ class Journal:
                 self._stride *= 2
 
     def say(self, text: str) -> None:
-        """Something that people who watch should see."""
+        """Add a message to the progress display."""
         self.news.append((self.now_us, text))
 
     def breach(self, text: str) -> None:
-        """Something happened that must not, and that no other line of the history tells."""
+        """Record an error that no other line of the history shows."""
         self.breaches.append(text)
         self.say(text)
 
     @property
     def last_commit_us(self) -> int | None:
-        """When a client last heard of a commit."""
+        """When a client last received an acknowledgement."""
         return self.commits_us[-1] if self.commits_us else None

@@ -1,7 +1,6 @@
-"""Judges a history by every rule, and shows the smallest piece of it that breaks one.
+"""Checks a history against every rule, and extracts the smallest excerpt of each violation.
 
-Relies on `cluster.checker.check` for what clients saw of the ledger, and on its own neighbours for
-the rest. The lines are gone through twice: once to judge, and once more for the excerpts, if any.
+The history is read once for the checks, and a second time if excerpts are needed.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from bitnexus.cluster.bench.timings import no_collection
-from bitnexus.cluster.chaos.case import Numbered, RunRule, sort_lines
+from bitnexus.cluster.chaos.case import Numbered, RunRule, rule_title, sort_lines
 from bitnexus.cluster.chaos.chains import check_chains, check_events, check_money
 from bitnexus.cluster.chaos.growth import Trend, check_growth
 from bitnexus.cluster.chaos.history import ChainBlock, Fault, Header, HistoryReader, Operation
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 _LEDGER_RULES = tuple(checker.Rule)
 _RUN_RULES = tuple(RunRule)
 MAX_EXCERPT = 12
-"""Lines of one breach that are shown."""
+"""The maximum number of lines shown for one violation."""
 
 
 class Shown(msgspec.Struct, frozen=True):
@@ -38,7 +37,7 @@ class Shown(msgspec.Struct, frozen=True):
 
 
 class Excerpt(msgspec.Struct, frozen=True, kw_only=True):
-    """The fewest lines that break a rule, and the faults that were at work meanwhile."""
+    """The fewest lines that show a violation, and the faults that were active at the time."""
 
     detail: str
     lines: tuple[Shown, ...]
@@ -48,25 +47,25 @@ class Excerpt(msgspec.Struct, frozen=True, kw_only=True):
 class RuleVerdict(msgspec.Struct, frozen=True, kw_only=True):
     rule: str
     looked_at: int
-    """Operations, blocks, faults: whatever the rule is about."""
+    """The number of items checked: operations, blocks or faults, depending on the rule."""
     breaches: int
     excerpt: Excerpt | None
-    """The smallest of them."""
+    """The excerpt of the smallest violation."""
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     header: Header
     is_sound: bool
-    """Nothing in it breaks a rule."""
+    """True if no rule was violated."""
     is_complete: bool
-    """It has its end and its chain: nothing is left unjudged."""
+    """True if the run finished and its chain was recorded, so every rule could be checked."""
     sentence: str
     notes: tuple[str, ...]
     operations: int
     outcomes: dict[str, dict[str, int]]
-    """By kind of operation."""
+    """Counts by operation type and outcome."""
     faults: dict[str, int]
-    """By kind of fault."""
+    """Counts by fault kind."""
     blocks: int
     transactions: int
     rules: tuple[RuleVerdict, ...]
@@ -75,17 +74,14 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def broken(self) -> tuple[RuleVerdict, ...]:
-        """The rules that were broken, the one with the smallest excerpt first."""
+        """The violated rules, smallest excerpt first."""
         broken = [rule for rule in self.rules if rule.breaches]
         return tuple(sorted(broken, key=lambda rule: _size(rule.excerpt)))
 
 
 def judge(lines: Iterable[AnyLine]) -> Verdict:
-    """Judge a history; `lines` can be gone through twice, as a reader or a list.
-
-    Raises HistoryError.
-    """
-    with no_collection():  # it would look through millions of rows, and find none
+    """Check a history, or raise HistoryError. `lines` must support being iterated twice."""
+    with no_collection():  # garbage collection would scan millions of rows and free nothing
         return _judge(lines)
 
 
@@ -94,7 +90,7 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
     is_torn = isinstance(lines, HistoryReader) and lines.is_torn
     tally = checker.Tally()
     has_chain = bool(case.every(ChainBlock))
-    if has_chain and case.end is not None:  # by half a chain honest nodes would be liars
+    if has_chain and case.end is not None:  # a partial chain would cause false violations
         ledger = checker.tally_history(
             tally, case.operations, case.chain, has_all_writes=not case.end.has_unrecorded_clients
         )
@@ -125,7 +121,7 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
 
 
 def _check_seen(tally: checker.Tally, case: Case) -> None:
-    """What the harness saw itself. People are shown one breach of each rule: this one tells all."""
+    """Add the errors that the harness detected. Reports show one per rule, so each lists all."""
     seen = () if case.end is None else case.end.seen
     tally.looked[RunRule.SEEN] = len(seen)
     for _ in seen:
@@ -136,16 +132,16 @@ def _notes(case: Case, tally: checker.Tally, *, has_chain: bool, is_torn: bool) 
     notes = []
     tally.looked[RunRule.HISTORY] = case.lines
     if is_torn:
-        notes.append("its last line is torn: the run died while it wrote")
+        notes.append("the last line is incomplete: the run died while writing it")
     if case.end is None:
-        notes.append("it has no end: the run died, or still goes on")
+        notes.append("the history has no end line: the run died or is still in progress")
     elif case.end.operations != case.operations_read:
-        detail = f"{case.operations_read} operations, and {case.end.operations} were written"
+        detail = f"found {case.operations_read} operations, but {case.end.operations} were written"
         tally.breach(RunRule.HISTORY, detail)
     if case.end is not None and case.end.is_interrupted:
-        notes.append("a person ended it: who was down or behind need not have the whole chain")
+        notes.append("the run was interrupted, so nodes with an incomplete chain are not reported")
     if not has_chain:
-        notes.append("it has no chain: what clients saw could not be judged")
+        notes.append("the history has no chain, so the clients' results were not checked")
     return tuple(notes)
 
 
@@ -177,7 +173,7 @@ def _numbers(breach: Breach) -> list[int]:
 
 
 def _weight(breach: Breach) -> tuple[int, int]:
-    """Fewer lines show more, and so does a shorter time."""
+    """Rank a violation by its number of lines, then by its time span."""
     times = [each.invoke_us for each in breach.operations]
     return len(_numbers(breach)), max(times) - min(times) if times else 0
 
@@ -214,22 +210,22 @@ def _times(line: AnyLine) -> list[int]:
 
 def _sentence(case: Case, rules: Sequence[RuleVerdict], *, is_complete: bool) -> str:
     operations = _count(case.operations_read, "operation")
-    what = f"{operations} under {_count(len(case.every(Fault)), 'fault')}"
+    what = f"{operations} and {_count(len(case.every(Fault)), 'fault')}"
     broken = [rule for rule in rules if rule.breaches]
     if broken:
         count = sum(rule.breaches for rule in broken)
         first = min(broken, key=lambda rule: _size(rule.excerpt))
         others = f" and {_count(len(broken) - 1, 'other rule')}" if len(broken) > 1 else ""
-        breaches = "one breach" if count == 1 else f"{count:,} breaches"
-        return f"The cluster broke its word: “{first.rule}”{others}, {breaches} in {what}."
+        violations = _count(count, "violation")
+        return f"Check failed: {violations} of “{rule_title(first.rule)}”{others} in {what}."
     if not is_complete:
-        return f"Nothing wrong was found, but not everything could be judged: {what}."
+        return f"No violations found in {what}, but the check is incomplete."
     judged = sum(1 for rule in rules if rule.looked_at)
-    return f"The cluster kept its word: {what}, {judged} rules, no breach."
+    return f"Check passed: {what}, {judged} rules checked, no violations."
 
 
 def _count(number: int, noun: str) -> str:
-    return f"one {noun}" if number == 1 else f"{number:,} {noun}s"
+    return f"1 {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 def _by_kind(case: Case) -> dict[str, dict[str, int]]:

@@ -1,8 +1,4 @@
-"""The kinds of faults, their parameters and their defaults.
-
-A kind's row is the whole of its interface: whom it strikes unless told, for how long, and the
-numbers that belong to it alone. Relies on nothing.
-"""
+"""The fault kinds, with their default targets, durations and parameters."""
 
 from __future__ import annotations
 
@@ -16,87 +12,87 @@ if TYPE_CHECKING:
 
 @unique
 class FaultKind(StrEnum):
-    """One kind of fault, by the word that scenarios use."""
+    """A kind of fault. The value is its name in scenario files."""
 
     KILL = "kill"
-    """SIGKILL, and the process stays down for a while."""
+    """Kill the target with SIGKILL, and keep it down for the duration."""
     CRASH_LOOP = "crash-loop"
-    """SIGKILL again and again, each soon after the start: also in the midst of recovery."""
+    """Kill the target repeatedly, soon after each start, including during recovery."""
     PAUSE = "pause"
-    """SIGSTOP, then SIGCONT: the process is there, its sockets are open, and it does nothing."""
+    """Suspend the target with SIGSTOP, then resume it with SIGCONT. Its sockets stay open."""
     STOP = "stop"
-    """SIGTERM, and the process stays down for a while: a planned stop."""
+    """Stop the target gracefully with SIGTERM, and keep it down for the duration."""
     ROLLING_RESTART = "rolling-restart"
-    """SIGTERM and a start for each node in turn, the next when the one before has caught up."""
+    """Restart the nodes one at a time, each after the previous node has caught up."""
     CLOCK_STEP = "clock-step"
-    """The wall clock of the process jumps, and jumps back at the end."""
+    """Step the target's wall clock, and step it back at the end."""
     DISK_FULL = "disk-full"
-    """The file system says to the process that next to nothing is free."""
+    """Make the file system report almost no free space to the target."""
 
     ISOLATE = "isolate"
-    """No node reaches the target, and the target reaches none."""
+    """Block all traffic between the target and the other nodes."""
     ONE_WAY = "one-way"
-    """What the target sends to other nodes does not arrive, or (`direction`) what is sent to it."""
+    """Block the target's outgoing peer traffic, or its incoming traffic (`direction`)."""
     CUT_LINK = "cut-link"
-    """The target and one other node cannot reach each other; a third reaches both.
+    """Block the link between the target and one other node. A third node reaches both.
 
-    Of several targets by name, no one reaches another.
+    With a list of targets, block every link between them.
     """
     SPLIT = "split"
-    """Two sides that do not reach each other; the target is the smaller one, or is in it."""
+    """Partition the cluster in two. The target is on the smaller side."""
     BRIDGE = "bridge"
-    """Two halves that reach each other only through the target, which is in both."""
+    """Partition the cluster into two halves that overlap only in the target."""
     RING = "ring"
-    """Each node reaches its two neighbours alone."""
+    """Let each node reach only its two neighbours."""
     FLAP = "flap"
-    """The target is isolated and back, many times."""
+    """Isolate and reconnect the target repeatedly."""
     SWIZZLE = "swizzle"
-    """The targets are isolated one by one and come back one by one in another order."""
+    """Isolate the targets one by one, then reconnect them in a different order."""
     SLOW_LINKS = "slow-links"
-    """What the target sends and is sent comes late, by a delay that differs each time."""
+    """Add delay and jitter to the target's peer traffic in both directions."""
     NARROW_LINKS = "narrow-links"
-    """So many bytes a second and no more pass to the target and from it."""
+    """Limit the bandwidth of the target's peer links in both directions."""
     RESET_LINKS = "reset-links"
-    """Every connection of the target is reset, and again while the fault lasts."""
+    """Reset the target's peer connections repeatedly."""
     BLACK_HOLE = "black-hole"
-    """What is sent to the target is taken and thrown away."""
+    """Accept and discard all peer traffic to the target."""
     CUT_CLIENTS = "cut-clients"
-    """Clients do not reach the target."""
+    """Block clients from reaching the target."""
     LOST_ANSWERS = "lost-answers"
-    """Clients reach the target, and its answers do not reach them."""
+    """Deliver client requests to the target, but drop its responses."""
     RESET_CLIENTS = "reset-clients"
-    """Every connection of a client to the target is reset, and again while the fault lasts."""
+    """Reset the target's client connections repeatedly."""
 
     POSTGRES_STOP = "postgres-stop"
-    """PostgreSQL is stopped at once ("immediate"), and comes back by recovery."""
+    """Stop PostgreSQL in immediate mode, so that it restarts with crash recovery."""
     POSTGRES_PAUSE = "postgres-pause"
-    """PostgreSQL does nothing, and its connections stay open."""
+    """Suspend PostgreSQL. Its connections stay open."""
     POSTGRES_LOCK = "postgres-lock"
-    """Somebody holds the tables of the checkpoints locked."""
+    """Hold a lock on the checkpoint tables."""
 
     TRANSFER = "transfer"
-    """The leader hands over, to the target where that is a node by name."""
+    """Transfer leadership, to the target if the target is a node name."""
     MEMBER_CHANGE = "member-change"
-    """A new node joins and votes, and leaves again at the end."""
+    """Add a new voter, and remove it at the end."""
     WIPE = "wipe"
-    """The target's data folder is lost: it is removed, and joins anew under a new key."""
+    """Delete the target's data directory, remove the member, and rejoin it with a new key."""
     WRONG_CLUSTER = "wrong-cluster"
-    """A node of another cluster with the target's keys runs at the same addresses."""
+    """Run a node of another cluster with the target's keys and the same addresses."""
     DUPLICATE = "duplicate-identity"
-    """A second process with a copy of the target's keys and chain takes part."""
+    """Run a second process with a copy of the target's keys and chain."""
 
 
 @dataclass(frozen=True, slots=True)
 class FaultDefaults:
-    """What a kind of fault does where a scenario does not say."""
+    """The values that apply to a kind of fault if the scenario omits them."""
 
     target: str
     for_s: tuple[float, float]
-    """How long it lasts in a mix, from and to; a fault by itself takes the middle."""
+    """The range of durations in a mix. A scheduled fault uses the midpoint."""
     numbers: Mapping[str, tuple[float, float]] = field(default_factory=dict)
-    """The numbers of this kind alone, each with its range in a mix."""
+    """The parameters specific to this kind, each with its range in a mix."""
     weight: float = 1.0
-    """How often it comes up in a mix that does not say."""
+    """The relative frequency in a mix without explicit weights."""
 
 
 FAULT_DEFAULTS: Final[Mapping[FaultKind, FaultDefaults]] = {
@@ -141,11 +137,11 @@ FAULT_DEFAULTS: Final[Mapping[FaultKind, FaultDefaults]] = {
 }
 
 GROUPS: Final = frozenset({"random", "leader", "follower", "majority", "minority", "all", "none"})
-"""Whom a fault may strike, beside nodes by name."""
+"""The valid targets other than node names."""
 DIRECTIONS: Final = ("out", "in")
-"""Of a one-way cut: what the target sends is lost, or what it is sent."""
+"""The directions of a one-way cut: traffic from the target, or traffic to it."""
 POSTGRES_FAULTS: Final = frozenset(
     {FaultKind.POSTGRES_STOP, FaultKind.POSTGRES_PAUSE, FaultKind.POSTGRES_LOCK}
 )
 MEMBER_FAULTS: Final = frozenset({FaultKind.MEMBER_CHANGE, FaultKind.WIPE})
-"""One at a time, while everybody else is up: a person changes members so, too."""
+"""The faults that change membership. They run one at a time, while all other nodes are up."""

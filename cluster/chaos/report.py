@@ -1,7 +1,6 @@
-"""A report of a run as one HTML file: nothing is fetched, nothing needs a script.
+"""Renders the report of a run as one self-contained HTML file without scripts.
 
-The verdict stands on top in one sentence; what it rests on, below. All text of a history is
-escaped, for anybody may have written it. Relies on `judge` and `timeline`.
+All text from the history is escaped, because the history file is untrusted.
 """
 
 from __future__ import annotations
@@ -9,6 +8,7 @@ from __future__ import annotations
 from html import escape
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.chaos.case import rule_title
 from bitnexus.cluster.chaos.service import heals_of
 from bitnexus.cluster.chaos.timeline import PERCENTILES, draw_timeline, percentiles
 from bitnexus.cluster.chaos.words import excerpt_lines, facts_of, length, spread
@@ -24,8 +24,8 @@ STYLE: Final = """
 body{max-width:1160px;margin:2em auto;padding:0 1em;font:15px/1.5 system-ui,sans-serif}
 h1{font-size:24px;padding:14px 18px;border-left:7px solid;border-radius:8px}
 h2{font-size:18px;margin-top:2em}
-.kept{border-color:#1a7f4b;background:#1a7f4b22}.broken{border-color:#c02f2f;background:#c02f2f22}
-.open{border-color:#b26a00;background:#b26a0022}
+.passed{border-color:#1a7f4b;background:#1a7f4b22}.failed{border-color:#c02f2f;background:#c02f2f22}
+.incomplete{border-color:#b26a00;background:#b26a0022}
 table{border-collapse:collapse;width:100%;font-variant-numeric:tabular-nums}
 th,td{text-align:left;padding:4px 10px;border-bottom:1px solid #8884;overflow-wrap:anywhere}
 svg{border-radius:8px}pre{background:#8882;padding:10px;white-space:pre-wrap;overflow-wrap:anywhere}
@@ -34,9 +34,9 @@ svg{border-radius:8px}pre{background:#8882;padding:10px;white-space:pre-wrap;ove
 
 def write_report(verdict: Verdict, figures: Figures) -> str:
     header = verdict.header
-    look, mark = ("kept", "✓") if verdict.is_complete else ("open", "!")
+    look, mark = ("passed", "✓") if verdict.is_complete else ("incomplete", "!")
     if not verdict.is_sound:
-        look, mark = "broken", "✗"
+        look, mark = "failed", "✗"
     machine = {**header.machine, **header.versions, "cluster": header.cluster_id}
     parts = [
         f'<h1 class="{look}">{mark} {escape(verdict.sentence)}</h1>',
@@ -47,18 +47,16 @@ def write_report(verdict: Verdict, figures: Figures) -> str:
         "<h2>Timeline</h2>",
         draw_timeline(figures, header.nodes),
         _table(
-            "Latency of what was done",
-            ("operation", "while", "count", *(f"{100 * share:g} %" for share in PERCENTILES)),
+            "Latency of successful operations",
+            ("operation", "condition", "count", *(f"{100 * share:g} %" for share in PERCENTILES)),
             _latencies(figures),
         ),
-        _table("Faults", ("kind", "times", "to the next commit"), _faults(verdict)),
-        _table(
-            "What must be true", ("rule", "looked at", "breaches", ""), map(_rule, verdict.rules)
-        ),
-        _table("Memory and descriptors", ("node", "what", "over", "grew by"), _growth(verdict)),
+        _table("Faults", ("kind", "count", "time to the next commit"), _faults(verdict)),
+        _table("Rules", ("rule", "checked", "violations", ""), map(_rule, verdict.rules)),
+        _table("Resource growth", ("node", "metric", "period", "growth"), _growth(verdict)),
         _table("Machine and versions", (), machine.items()),
-        f"<h2>Run it again</h2><pre>{escape(header.command)}</pre>",
-        "<p>Judge the same history again, anywhere:</p><pre>bitnexus chaos check HISTORY</pre>",
+        f"<h2>Repeat this run</h2><pre>{escape(header.command)}</pre>",
+        "<p>To check the recorded history again:</p><pre>bitnexus chaos check HISTORY</pre>",
     ]
     head = (
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8"/>'
@@ -68,9 +66,10 @@ def write_report(verdict: Verdict, figures: Figures) -> str:
 
 
 def _excerpt(rule: RuleVerdict) -> str:
-    assert rule.excerpt is not None, "a broken rule has one"
+    assert rule.excerpt is not None, "a violated rule has an excerpt"
     lines = escape("\n".join(excerpt_lines(rule.excerpt)))
-    return f"<h2>Broken {rule.breaches:,} times: {escape(rule.rule)}</h2><pre>{lines}</pre>"
+    title = escape(rule_title(rule.rule))
+    return f"<h2>Violated: {title} ({rule.breaches:,})</h2><pre>{lines}</pre>"
 
 
 def _latencies(figures: Figures) -> Iterator[Sequence[str]]:
@@ -87,12 +86,12 @@ def _faults(verdict: Verdict) -> Iterator[Sequence[str]]:
 
 
 def _rule(rule: RuleVerdict) -> Sequence[str]:
-    state = "✗ broken" if rule.breaches else "✓ kept" if rule.looked_at else "not exercised"
-    return rule.rule, f"{rule.looked_at:,}", f"{rule.breaches:,}", state
+    state = "✗ failed" if rule.breaches else "✓ passed" if rule.looked_at else "not exercised"
+    return rule_title(rule.rule), f"{rule.looked_at:,}", f"{rule.breaches:,}", state
 
 
 def _growth(verdict: Verdict) -> Iterator[Sequence[str]]:
-    """The steepest trend of each node; one for each life would be a table of hundreds."""
+    """Yield the steepest trend of each node and metric. A run can have hundreds of trends."""
     trends = sorted(verdict.trends, key=lambda each: each.growth)
     for (node, what), trend in sorted({(one.node, one.what): one for one in trends}.items()):
         grown = f"{trend.growth:+,.0f} ± {trend.uncertainty:,.0f}"

@@ -1,7 +1,7 @@
-"""A scenario: which cluster, which load, and which faults when. Read strictly from TOML.
+"""Parses and validates scenario files, which define a cluster, its workloads and its faults.
 
-    name = "a-pause-of-the-leader"
-    story = "The leader of an etcd cluster was suspended and woke up believing that it led."
+    name = "leader-pause"
+    story = "A paused etcd leader resumed and still acted as the leader."
     nodes = 3
     duration_s = 20
 
@@ -14,10 +14,9 @@
     for_s = 5
     target = "leader"
 
-Instead of faults at set times, or beside them, `[mix]` draws them from a seed. `plan` says what is
-injected when, and gives the same answer for the same scenario each time. What happens then is not
-repeatable: processes, disks and kernels take their own time, and who leads at that moment, so who
-is struck, may differ. Relies on tomllib, msgspec and the table of kinds.
+A `[mix]` table adds random faults, drawn from the seed. `plan` returns the same schedule for the
+same scenario. The run itself is not deterministic: timing varies, so a target such as `leader` may
+resolve to a different node.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ if TYPE_CHECKING:
 MIN_NODES: Final = 1
 MAX_NODES: Final = 9
 BURST: Final = 64
-"""How many clients of the workload `bursts` call at once."""
+"""The number of concurrent clients in the `bursts` workload."""
 _NAME: Final = re.compile(r"[a-z0-9-]{1,63}")
 _NODE: Final = re.compile(r"node([1-9])")
 _LOCATED: Final = re.compile(r"^(?P<detail>.*) - at `\$\.?(?P<key>[^`]*)`$", re.DOTALL)
@@ -65,22 +64,22 @@ SUFFIX: Final = ".toml"
 
 
 class ScenarioError(ValueError):
-    """A scenario that cannot be run: `file: key: what is wrong`."""
+    """A scenario is invalid. The message has the form `file: key: problem`."""
 
 
 class Workload(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Clients that do one kind of work, each its calls one after the other."""
+    """A group of clients that run the same workload, each with one call at a time."""
 
     kind: WorkloadKind
     clients: Annotated[int, Meta(ge=1, le=200)] = 2
     rate_per_s: Positive = 20.0
-    """Calls a second, at most, of each client."""
+    """The maximum number of calls per second for each client."""
     via: Via = "http"
-    """The way in that is asked; `both` is the one for some clients and the other for others."""
+    """The interface that the clients use. `both` splits them between HTTP and the client port."""
 
 
 class Fault(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One fault at a set time. What is left out is as the kind's defaults has it."""
+    """One scheduled fault. Omitted values come from `FAULT_DEFAULTS`."""
 
     kind: FaultKind
     at_s: NotNegative
@@ -96,35 +95,35 @@ class Fault(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Mix(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Faults drawn from the seed, all the while."""
+    """Settings for random faults, which are drawn from the seed throughout the run."""
 
     gap_s: Positive = 2.0
-    """From the beginning of one to that of the next, on average."""
+    """The mean time between the starts of two faults."""
     weights: dict[FaultKind, NotNegative] = {}
-    """How often each kind comes up beside the others; none: as the kinds' defaults have it."""
+    """The relative frequency of each kind. If empty, the default weights apply."""
     without: list[FaultKind] = []
     longest_s: Positive | None = None
-    """No fault lasts longer; None: as the kinds' defaults have it."""
+    """The maximum duration of a fault. If None, only each kind's default range applies."""
 
 
 class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Everything a run follows from. Checked when made: raises ScenarioError."""
+    """The complete definition of a run. The constructor raises ValueError for invalid values."""
 
     name: str
     story: str
     source: str = ""
-    """Where the story is told: an address, or a paper's title."""
+    """The source of the story: a URL or the title of a paper."""
     nodes: Annotated[int, Meta(ge=MIN_NODES, le=MAX_NODES)] = 3
     duration_s: Positive = 30.0
-    """From the first call of a client to the end of the last fault."""
+    """The time from the first client call to the end of the last fault."""
     quiet_s: Annotated[float, Meta(ge=1)] = 5.0
-    """After it everything is healed, clients go on, and within this time each node commits."""
+    """The time that clients continue after all faults are healed. Each node must commit in it."""
     seed: int = 0
     postgres: bool = True
     queue_transactions: Annotated[int, Meta(ge=1)] | None = None
-    """How many may wait at a node; None: as nodes have it, or with bursts fewer than one brings."""
+    """Each node's queue limit. None means the node's default, or half a burst with `bursts`."""
     workload: list[Workload] = []
-    """Empty: registers and a bank."""
+    """The workloads. If empty, `DEFAULT_WORKLOADS` applies."""
     fault: list[Fault] = []
     mix: Mix | None = None
 
@@ -137,10 +136,10 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
     @property
     def node_settings(self) -> dict[str, object]:
-        """What it has nodes be told in their `node.toml`."""
+        """The settings that this scenario adds to each `node.toml`."""
         queue = self.queue_transactions
         if queue is None and any(workload.kind == "bursts" for workload in self.workload):
-            queue = BURST // 2  # more than all others bring, who wait for their answers
+            queue = BURST // 2  # enough for the other clients, which have one call in flight each
         return {} if queue is None else {"queue_transactions": queue}
 
 
@@ -153,7 +152,7 @@ DEFAULT_WORKLOADS: Final = (
 
 
 class Injection(msgspec.Struct, frozen=True, kw_only=True):
-    """One fault of a plan: what is struck when, for how long, and with which numbers."""
+    """One planned fault with all defaults resolved."""
 
     number: int
     kind: FaultKind
@@ -163,16 +162,16 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
     direction: Direction
     numbers: dict[str, float]
     seed: int
-    """What is left to chance at the moment of the injection is drawn from this."""
+    """The seed for the random choices made during the injection."""
 
     @property
     def random(self) -> Random:
-        """The source of this fault's own chances; the same each time."""
+        """A new random generator, seeded with this fault's seed."""
         return Random(self.seed)
 
 
 def load_scenario(file: Path) -> Scenario:
-    """The scenario in a file; raises ScenarioError, naming the file and the key."""
+    """Load a scenario file. Raise ScenarioError, which names the file and the key, if invalid."""
     try:
         text = read_text(file)
     except OSError as error:
@@ -183,17 +182,17 @@ def load_scenario(file: Path) -> Scenario:
 
 
 def parse_scenario(text: str, *, source: str) -> Scenario:
-    """The scenario in a TOML text; raises ScenarioError, naming `source` and the key."""
+    """Parse a scenario. Raise ScenarioError, which names `source` and the key, if invalid."""
     try:
         return msgspec.convert(tomllib.loads(text), Scenario, strict=True)
     except tomllib.TOMLDecodeError as error:
-        raise ScenarioError(f"{source}: is not TOML: {error}") from error
+        raise ScenarioError(f"{source}: invalid TOML: {error}") from error
     except msgspec.ValidationError as error:
         raise ScenarioError(f"{source}: {_worded(error)}") from error
 
 
 def plan(scenario: Scenario) -> tuple[Injection, ...]:
-    """All faults of a run in the order of their time; the same for the same scenario."""
+    """Return all faults of a run in chronological order. The result is deterministic."""
     faults = [*scenario.fault, *_drawn(scenario)]
     faults.sort(key=lambda fault: fault.at_s)
     return tuple(
@@ -203,12 +202,12 @@ def plan(scenario: Scenario) -> tuple[Injection, ...]:
 
 
 def fitting(scenario: Scenario, possible: Collection[FaultKind], where: str) -> Scenario:
-    """The scenario with a mix of what is possible; raises ValueError where it names other kinds."""
+    """Restrict the mix to `possible` kinds. Raise ValueError if a scheduled fault is not one."""
     for number, fault in enumerate(scenario.fault):
         if fault.kind not in possible:
             known = ", ".join(sorted(possible))
             raise ValueError(
-                f"fault[{number}].kind: {fault.kind} cannot be done {where}, only {known}"
+                f"fault[{number}].kind: {fault.kind} is not supported {where}. Supported: {known}"
             )
     if scenario.mix is None:
         return scenario
@@ -218,13 +217,13 @@ def fitting(scenario: Scenario, possible: Collection[FaultKind], where: str) -> 
 
 
 def injection(fault: Fault, *, number: int, seed: int, last_s: float) -> Injection:
-    """One fault with all that its kind's defaults have; it ends at `last_s` at the latest."""
+    """Apply the defaults of the fault's kind, and shorten the fault to end by `last_s`."""
     defaults = FAULT_DEFAULTS[fault.kind]
     middle_s = sum(defaults.for_s) / 2
     numbers = {}
     for key, limits in defaults.numbers.items():
         given = getattr(fault, key)
-        # The middle; where that would be nothing at all, the most.
+        # Use the midpoint of the range, or its maximum if the midpoint is zero.
         usual = sum(limits) / 2 or limits[1]
         numbers[key] = usual if given is None else float(given)
     left_s = max(0.0, last_s - fault.at_s)
@@ -241,7 +240,7 @@ def injection(fault: Fault, *, number: int, seed: int, last_s: float) -> Injecti
 
 
 def _drawn(scenario: Scenario) -> list[Fault]:
-    """The faults of the mix. Each has a random stream of its own beside the one of times."""
+    """Draw the faults of the mix. The start times and each fault use separate random streams."""
     mix = scenario.mix
     if mix is None:
         return []
@@ -256,7 +255,7 @@ def _drawn(scenario: Scenario) -> list[Fault]:
 
 
 def _allowed(scenario: Scenario, mix: Mix) -> dict[FaultKind, float]:
-    """The kinds that may come up, and how often each does beside the others."""
+    """Return the weight of each fault kind that the mix may draw."""
     weights = mix.weights or {kind: defaults.weight for kind, defaults in FAULT_DEFAULTS.items()}
     return {
         kind: weight
@@ -272,7 +271,7 @@ def _draw(kind: FaultKind, at_s: float, random: Random, mix: Mix) -> Fault:
     for_s = random.uniform(*defaults.for_s)
     target = defaults.target
     if target == "random":
-        # Who leads has most to lose; now and then several go at once, as when power fails.
+        # Favour the leader. Occasionally target several nodes at once, as a power failure does.
         targets = ("random", "leader", "follower", "majority", "all")
         (target,) = random.choices(targets, (4, 4, 1, 1, 1))
     numbers = {key: round(random.uniform(*limits), 3) for key, limits in defaults.numbers.items()}
@@ -291,20 +290,20 @@ def _draw(kind: FaultKind, at_s: float, random: Random, mix: Mix) -> Fault:
 def _check(scenario: Scenario) -> None:
     _check_finite(msgspec.to_builtins(scenario))
     if not _NAME.fullmatch(scenario.name):
-        raise ValueError("name: must be 1 to 63 of a-z, 0-9 and -")
+        raise ValueError("name: must have 1 to 63 characters from a-z, 0-9 and -")
     if not scenario.story.strip():
-        raise ValueError("story: is empty: say in a sentence what is re-enacted")
+        raise ValueError("story: must not be empty. Describe the scenario in a sentence")
     for number, fault in enumerate(scenario.fault):
         try:
             _check_fault(scenario, fault)
         except ValueError as error:
             raise ValueError(f"fault[{number}].{error}") from error
     if scenario.mix is not None and not _allowed(scenario, scenario.mix):
-        raise ValueError("mix.weights: nothing is left to draw from")
+        raise ValueError("mix.weights: every fault kind is excluded or has weight 0")
 
 
 def _check_finite(value: object, key: str = "") -> None:
-    """TOML has `inf` and `nan`, and so has the command line: a run of them would never end."""
+    """Reject `inf` and `nan`, which TOML and the command line accept. The run would never end."""
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{key}: {value} is not finite")
     if isinstance(value, dict):
@@ -317,15 +316,15 @@ def _check_finite(value: object, key: str = "") -> None:
 
 def _check_fault(scenario: Scenario, fault: Fault) -> None:
     if fault.at_s >= scenario.duration_s:
-        raise ValueError(f"at_s: {fault.at_s:g} is not before the end, {scenario.duration_s:g}")
+        raise ValueError(f"at_s: {fault.at_s:g} must be below duration_s ({scenario.duration_s:g})")
     if fault.kind in POSTGRES_FAULTS and not scenario.postgres:
-        raise ValueError(f"kind: {fault.kind} without PostgreSQL: set postgres = true")
+        raise ValueError(f"kind: {fault.kind} requires PostgreSQL. Set postgres = true")
     own: Mapping[str, object] = FAULT_DEFAULTS[fault.kind].numbers
     for key in ("times", "every_s", "step_s", "delay_ms", "jitter_ms", "bytes_per_s"):
         if getattr(fault, key) is not None and key not in own:
-            raise ValueError(f"{key}: is no number of {fault.kind}")
+            raise ValueError(f"{key}: is not a parameter of {fault.kind}")
     if fault.direction is not None and fault.kind is not FaultKind.ONE_WAY:
-        raise ValueError(f"direction: is nothing of {fault.kind}")
+        raise ValueError(f"direction: is not a parameter of {fault.kind}")
     targets = fault.target if isinstance(fault.target, list) else [fault.target]
     for target in targets:
         if target is not None and not _is_target(
@@ -333,7 +332,7 @@ def _check_fault(scenario: Scenario, fault: Fault) -> None:
         ):
             groups = ", ".join(sorted(GROUPS - {"none"}))
             raise ValueError(
-                f"target: {target!r} is neither a node of {scenario.nodes} nor {groups}"
+                f"target: {target!r} must be node1 to node{scenario.nodes}, or one of {groups}"
             )
 
 
@@ -345,7 +344,7 @@ def _is_target(target: str, nodes: int, in_list: bool) -> bool:  # noqa: FBT001 
 
 
 def _worded(error: msgspec.ValidationError) -> str:
-    """`key: what is wrong`, the key as a path from the top of the file."""
+    """Format a validation error as `key: problem`, with the full path of the key."""
     text = str(error)
     located = _LOCATED.match(text)
     place = "" if located is None else located["key"]
@@ -355,25 +354,25 @@ def _worded(error: msgspec.ValidationError) -> str:
     field = _FIELD.match(detail)
     if field is not None:
         key = ".".join(part for part in (place, field[2]) if part)
-        return f"{key}: {'is no key' if field[1] == 'contains unknown' else 'is missing'}"
+        return f"{key}: {'unknown key' if field[1] == 'contains unknown' else 'is missing'}"
     words = detail[:1].lower() + detail[1:].replace("`", "")
     return ": ".join(part for part in (place, words) if part)
 
 
 def names() -> tuple[str, ...]:
-    """Every scenario of the library, in the order of the alphabet."""
+    """Return the names of the built-in scenarios in alphabetical order."""
     return tuple(sorted(file.stem for file in FOLDER.glob(f"*{SUFFIX}")))
 
 
 def library() -> tuple[Scenario, ...]:
-    """All of them; raises ScenarioError where one is damaged."""
+    """Load all built-in scenarios. Raise ScenarioError if one is invalid."""
     return tuple(load_scenario(FOLDER / f"{name}{SUFFIX}") for name in names())
 
 
 def find_scenario(word: str) -> Scenario:
-    """The scenario of that name in the library, or in the file of that path; raises ScenarioError.
+    """Load a built-in scenario by name or a scenario file by path, or raise ScenarioError.
 
-    What has a `/` or ends in `.toml` is a path and nothing else.
+    An argument that contains `/` or ends in `.toml` is always treated as a path.
     """
     if "/" in word or word.endswith(SUFFIX):
         return load_scenario(Path(word))
@@ -381,4 +380,4 @@ def find_scenario(word: str) -> Scenario:
         return load_scenario(FOLDER / f"{word}{SUFFIX}")
     like = get_close_matches(word, names(), n=3)
     hint = f"did you mean {', '.join(like)}?" if like else "`bitnexus chaos scenarios` lists them"
-    raise ScenarioError(f"{word}: no scenario of the library, and no path to a TOML file; {hint}")
+    raise ScenarioError(f"{word}: not a built-in scenario or a path to a TOML file; {hint}")

@@ -1,8 +1,7 @@
-"""Checks availability: gaps between commits, time to recover, failovers and deadlines.
+"""Checks availability: gaps between commits, recovery times, failovers and deadlines.
 
-Measured for every run in seconds, and judged by the limits in its header, which are counted in the
-time that the machine left to the cluster. A commit is seen when a client hears of it. Relies on
-`conditions` for what could be asked of the cluster, and for the time that it had.
+Measurements are in elapsed time. The header's limits apply to effective time (see `conditions`). A
+commit counts from the moment that a client receives its acknowledgement.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ if TYPE_CHECKING:
     from bitnexus.cluster.checker.check import Tally
 
 _LASTING_US: Final = 1_000_000
-"""A leader that is back sooner may never have been missed: its end is no failover."""
+"""A shorter outage of the leader may go unnoticed, so it does not count as a failover."""
 
 
 class Gap(msgspec.Struct, frozen=True):
-    """A time without a commit though somebody asked for one."""
+    """An interval in which a client waited for a write and nothing was committed."""
 
     start_us: int
     length_us: int
@@ -42,37 +41,39 @@ class Recovery(msgspec.Struct, frozen=True, kw_only=True):
     start_us: int
     end_us: int | None
     heal_us: int | None = None
-    """From its end to the next commit."""
+    """The time from the end of the fault to the next commit."""
     is_judged: bool = False
-    """Whether that commit was due: somebody waited for it, and a majority was left in peace."""
+    """True if that commit was required: a client was waiting and a majority was undisturbed."""
     failover_us: int | None = None
-    """From its start to the first commit of what was offered after, where it ended the leader and
-    left a majority."""
+    """The time from the start of the fault to the first commit of a write submitted after it.
+
+    Set only if the fault took down the leader and left a majority connected.
+    """
 
 
 class Availability(msgspec.Struct, frozen=True, kw_only=True):
     run_us: int
     connected_us: int
-    """The time in which a majority was connected."""
+    """The total time in which a majority was connected."""
     commits: int
     longest_gap: Gap | None
-    """The longest in a time in which a majority was connected."""
+    """The longest gap while a majority was connected."""
     recoveries: tuple[Recovery, ...]
     load: Load
 
     @property
     def heals(self) -> list[int]:
-        """How long each commit that was due after the end of a fault took."""
+        """The time to the next commit after each fault that required one."""
         return heals_of(self.recoveries)
 
     @property
     def failovers(self) -> list[int]:
-        """How long each commit after the end of a leader took."""
+        """The time to the next commit after each loss of the leader."""
         return [each.failover_us for each in self.recoveries if each.failover_us is not None]
 
 
 def heals_of(recoveries: Iterable[Recovery]) -> list[int]:
-    """How long those commits took that were due after the end of a fault."""
+    """Return the time to the next commit after each fault that required one."""
     return [each.heal_us for each in recoveries if each.is_judged and each.heal_us is not None]
 
 
@@ -122,11 +123,11 @@ class _Work:
 
     @property
     def last_us(self) -> int:
-        """Until when anybody waited for a write: after that nothing can be expected."""
+        """The last moment at which a client waited for a write."""
         return self._ends[-1] if self._ends else 0
 
     def wanted_from(self, time_us: int) -> int | None:
-        """From when on, at that time or later, somebody waited for a commit."""
+        """Return the first moment at or after `time_us` at which a client waited for a write."""
         pending = bisect_right(self._starts, time_us) - bisect_right(self._ends, time_us)
         if pending > 0:
             return time_us
@@ -134,7 +135,7 @@ class _Work:
         return self._starts[place] if place < len(self._starts) else None
 
     def next_commit(self, time_us: int, *, of_new: bool = False) -> int | None:
-        """The first commit after that time: of anything, or of what was offered after it too."""
+        """Return the time of the next commit. With `of_new`, ignore writes submitted earlier."""
         for place in range(bisect_right(self.times, time_us), len(self.times)):
             if not of_new or self.commits[place].invoke_us > time_us:
                 return self.times[place]
@@ -142,7 +143,7 @@ class _Work:
 
 
 def _check_period(tally: Tally, case: Case, work: _Work, period: Period) -> Gap | None:
-    """The longest gap of a connected period in which nothing new went wrong."""
+    """Check the gaps between commits in a connected period, and return the longest."""
     end_us = min(period.end_us, work.last_us)
     first, last = bisect_left(work.times, period.start_us), bisect_right(work.times, end_us)
     limit_us = case.header.limits.commit_after_heal_us
@@ -156,7 +157,7 @@ def _check_period(tally: Tally, case: Case, work: _Work, period: Period) -> Gap 
         if longest is None or time_us - wanted_us > longest.length_us:
             longest = Gap(wanted_us, time_us - wanted_us)
         if work.pace.is_late(wanted_us, time_us, limit_us):
-            detail = f"{_seconds(time_us - wanted_us)} from {_seconds(wanted_us)} on"
+            detail = f"no commit for {_seconds(time_us - wanted_us)} after {_seconds(wanted_us)}"
             lines = _around(work, Gap(wanted_us, time_us - wanted_us))
             tally.breach(RunRule.GAP, detail, lines=lines)
     tally.looked[RunRule.GAP] += last - first
@@ -164,7 +165,7 @@ def _check_period(tally: Tally, case: Case, work: _Work, period: Period) -> Gap 
 
 
 def _around(work: _Work, gap: Gap) -> tuple[int, ...]:
-    """The last commit before a gap, who waited in it first, and the first commit after it."""
+    """Return the line numbers of the commits around a gap and of the first write that waited."""
     place = bisect_right(work.times, gap.start_us)
     commits = work.commits[max(0, place - 1) : place + 1]
     waited = min((each for each in work.asked if each.over_us > gap.start_us), default=None)
@@ -192,7 +193,7 @@ def _recovery_from(work: _Work, periods: list[Period], each: Numbered[Fault]) ->
 def _check_heal(
     tally: Tally, case: Case, work: _Work, periods: list[Period], each: Recovery
 ) -> bool:
-    """Whether it could be judged: not where another fault followed, or nobody wanted anything."""
+    """Check that commits resumed. Return False if a fault followed or no client was waiting."""
     limit_us = case.header.limits.commit_after_heal_us
     if each.end_us is None:
         return False
@@ -207,8 +208,8 @@ def _check_heal(
             return False
     tally.looked[RunRule.HEAL] += 1
     if commit_us is None or work.pace.is_late(wanted_us, commit_us, limit_us):
-        found = "none" if each.heal_us is None else f"the next after {_seconds(each.heal_us)}"
-        detail = f"{each.kind} ended at {_seconds(each.end_us)}, and no commit came: {found}"
+        found = "never came" if each.heal_us is None else f"took {_seconds(each.heal_us)}"
+        detail = f"{each.kind} ended at {_seconds(each.end_us)}, and the next commit {found}"
         tally.breach(RunRule.HEAL, detail, lines=(each.line,))
     return True
 
@@ -229,7 +230,7 @@ def _check_failover(
 
 
 def _is_calm(periods: list[Period], time_us: int, length_us: int) -> bool:
-    """Whether a majority was connected and left alone for so long from that time on."""
+    """Return whether a majority was connected and undisturbed for `length_us` from `time_us`."""
     return any(
         each.is_connected
         and each.start_us <= time_us <= each.end_us
@@ -239,11 +240,11 @@ def _is_calm(periods: list[Period], time_us: int, length_us: int) -> bool:
 
 
 def _check_deadlines(tally: Tally, case: Case, faults: list[Fault], pace: Pace) -> None:
-    """A node that runs and can be reached answers in time, whatever it can do."""
+    """Check that a running, reachable node responds in time, even if only with an error."""
     tally.looked[RunRule.ANSWER] += case.timed
     slack_us = case.header.limits.answer_slack_us
     for number, line in case.late:
-        assert line.timeout_us is not None, "only those with a deadline are kept"
+        assert line.timeout_us is not None, "Case.late contains only operations with a deadline"
         limit_us = line.timeout_us + slack_us
         due_us = pace.due_us(line.start_us, limit_us)
         if due_us > case.end_us or was_hindered(line.node, line.start_us, due_us, faults):
@@ -251,7 +252,7 @@ def _check_deadlines(tally: Tally, case: Case, faults: list[Fault], pace: Pace) 
         if line.end_us is not None and not pace.is_late(line.start_us, line.end_us, limit_us):
             continue
         taken = "never" if line.end_us is None else f"after {_seconds(line.end_us - line.start_us)}"
-        detail = f"{line.node} answered {taken}, and was given {_seconds(line.timeout_us)}"
+        detail = f"{line.node} responded {taken} (timeout: {_seconds(line.timeout_us)})"
         tally.breach(RunRule.ANSWER, detail, lines=(number,))
 
 

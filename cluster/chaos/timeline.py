@@ -1,8 +1,6 @@
-"""The picture of a run: what clients did, how long it took, what was broken, who led, over time.
+"""Draws the timeline of a run: throughput, latency, faults and node roles.
 
-What it and the tables of a report need is gathered in one pass over a history. Time is cut into a
-fixed number of slots, so that a long run needs no more memory than a short one but for its
-latencies. Relies on `cluster.drawing`.
+Time is divided into a fixed number of slots, so the operation counts take constant memory.
 """
 
 from __future__ import annotations
@@ -43,11 +41,11 @@ class Figures:
     rates: dict[Outcome, list[int]]
     """Operations that ended in each slot, by outcome."""
     delays: list[array[int]]
-    """Latencies of what was done, in the slot of its end, in microseconds."""
+    """Latencies of successful operations in microseconds, by the slot in which they ended."""
     calm: dict[str, array[int]]
-    """Latencies of what was done while no fault was at work, by kind."""
+    """Latencies of successful operations that overlapped no fault, by operation type."""
     troubled: dict[str, array[int]]
-    """The same for what was done while one was."""
+    """Latencies of successful operations that overlapped a fault, by operation type."""
     faults: list[Fault] = field(default_factory=list)
     observations: list[Observation] = field(default_factory=list)
 
@@ -56,10 +54,7 @@ class Figures:
 
 
 def gather(lines: Iterable[AnyLine]) -> Figures:
-    """Go through a history twice: for its length and its faults, and for everything else.
-
-    Raises HistoryError.
-    """
+    """Collect the report's data in two passes over a history, or raise HistoryError."""
     faults, observations, last_us = [], [], 0
     for line in lines:
         match line:
@@ -88,22 +83,22 @@ def gather(lines: Iterable[AnyLine]) -> Figures:
 
 
 def percentiles(values: array[int]) -> tuple[int, ...]:
-    """The values at `PERCENTILES`, each one that occurs; raises HistoryError for none."""
+    """Return the nearest-rank values at `PERCENTILES`. Raise HistoryError if `values` is empty."""
     if not values:
-        raise HistoryError("there is no percentile of nothing")
+        raise HistoryError("cannot compute percentiles without values")
     ordered = sorted(values)
     last = len(ordered) - 1
     return tuple(ordered[min(last, int(share * len(ordered)))] for share in PERCENTILES)
 
 
 def kind_of(line: Operation) -> str:
-    """What a latency is of: reads of the two kinds differ."""
+    """Return the operation type for latency tables, with the consistency level for reads."""
     tag = str(type(line).__struct_config__.tag)
     return f"{line.consistency} {tag}" if isinstance(line, Read) else tag
 
 
 class _Trouble:
-    """When faults were at work, of those in the order of their starts."""
+    """The intervals in which faults were active. The faults must be sorted by start time."""
 
     def __init__(self, faults: Sequence[Fault], run_us: int) -> None:
         self._starts = [fault.start_us for fault in faults]
@@ -119,7 +114,7 @@ def _count(figures: Figures, line: Operation, trouble: _Trouble) -> None:
     end_us = line.start_us if line.end_us is None else line.end_us
     slot = figures.place(end_us)
     figures.rates[line.outcome][slot] += 1
-    # A stream of events lasts as long as somebody listens.
+    # The duration of an event stream is not a latency.
     if line.outcome is not Outcome.OK or line.end_us is None or kind_of(line) == "events":
         return
     delay_us = end_us - line.start_us
@@ -130,7 +125,7 @@ def _count(figures: Figures, line: Operation, trouble: _Trouble) -> None:
 
 
 def draw_timeline(figures: Figures, nodes: tuple[str, ...]) -> str:
-    """The whole picture, as an `svg` element."""
+    """Return the timeline as an `svg` element."""
     run_s = figures.run_us / 1_000_000
     slot_s = run_s / SLOTS
     chart = Chart(Axis.from_zero(run_s, start=_LEFT, end=WIDTH - 16, count=10))
@@ -142,7 +137,7 @@ def draw_timeline(figures: Figures, nodes: tuple[str, ...]) -> str:
     }
     chart.lines(rates, "{:,g}".format, is_log=False)
     chart.heading(
-        "Latency of what was done",
+        "Latency of successful operations",
         {"median": "median", "refused": "99 %", "longest": "longest"},
     )
     delays: dict[str, list[tuple[float, float]]] = {"median": [], "refused": [], "longest": []}
@@ -151,14 +146,14 @@ def draw_timeline(figures: Figures, nodes: tuple[str, ...]) -> str:
             middle, _, most, _, longest = percentiles(values)
             for points, value in zip(delays.values(), (middle, most, longest), strict=True):
                 points.append((slot * slot_s, max(1, value)))
-    # A line over a time in which nothing was done would say what nobody saw.
+    # Joining the points would draw latencies across intervals without any operation.
     chart.lines(delays, lambda value: length(round(value)), is_joined=False)
     chart.shade(_bar_of(fault, figures.run_us) for fault in figures.faults)
     chart.heading(f"Faults ({len(figures.faults):,})")
     for kind, faults in groupby(sorted(figures.faults, key=_KIND), _KIND):
         chart.lane(kind, [_bar_of(fault, figures.run_us) for fault in faults])
-    looks = {"leader": "leads", "follower": "follows", "other": "neither"}
-    chart.heading("Nodes", {**looks, "silent": "silent", "dead": "down"})
+    looks = {"leader": "leader", "follower": "follower", "other": "other role"}
+    chart.heading("Nodes", {**looks, "silent": "unresponsive", "dead": "down"})
     for node in dict.fromkeys((*nodes, *(one.node for one in figures.observations))):
         seen = [one for one in figures.observations if one.node == node]
         chart.lane(node, _stays(seen, figures.run_us))
@@ -174,7 +169,7 @@ def _bar_of(fault: Fault, run_us: int) -> Bar:
 
 
 def _stays(seen: list[Observation], run_us: int) -> Iterator[Bar]:
-    """Times in which a node was seen the same, to the next observation."""
+    """Yield a bar for each interval in which a node kept the same role and term."""
     seen.sort(key=lambda each: each.at_us)
     ends = [*(each.at_us for each in seen), run_us][1:]
     for (look, term), group in groupby(zip(seen, ends, strict=True), lambda one: _look(one[0])):

@@ -1,10 +1,11 @@
-"""Lines of a history and a verdict in words, for people: in a terminal and in a report."""
+"""Formats history lines and verdicts for the terminal and the HTML report."""
 
 from __future__ import annotations
 
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.chaos.case import rule_title
 from bitnexus.cluster.chaos.history import (
     BlockRead,
     ChainBlock,
@@ -35,7 +36,7 @@ _TEN_S: Final = 10_000_000
 
 
 def when(line: AnyLine) -> str:
-    """From when to when, in seconds of the run; a dash where it never ended."""
+    """Format the start and end time of a line, in seconds since the start of the run."""
     match line:
         case Operation() | Fault():
             end = "never" if line.end_us is None else moment(line.end_us)
@@ -85,10 +86,10 @@ def _asked(line: Operation) -> str:
         case Write():
             words = f"write {short(line.id)} of {line.user}, content {short(line.content)}"
         case Read():
-            newer = "" if line.min_index is None else f", as new as block {line.min_index}"
+            newer = "" if line.min_index is None else f", min_index {line.min_index}"
             words = f"{line.consistency} read of {line.user}, newest {line.limit}{newer}"
         case Receipt():
-            words = f"{line.consistency} question for {short(line.id)}"
+            words = f"{line.consistency} lookup of {short(line.id)}"
         case Head():
             words = "signed head" if line.id is None else f"proof of {short(line.id)}"
         case BlockRead():
@@ -132,7 +133,7 @@ def moment(time_us: int) -> str:
 
 
 def length(time_us: int) -> str:
-    """A length of time, to three digits."""
+    """Format a duration with three significant digits."""
     if time_us < _US_PER_MS:
         return f"{time_us} µs"
     if time_us < _US_PER_S:
@@ -144,16 +145,16 @@ def spread(times_us: list[int]) -> str:
     if not times_us:
         return "none"
     middle = sorted(times_us)[len(times_us) // 2]
-    return f"median {length(middle)}, longest {length(max(times_us))}, of {len(times_us):,}"
+    return f"median {length(middle)}, maximum {length(max(times_us))}, count {len(times_us):,}"
 
 
 def load(found: Load) -> str:
-    """How much of the time the machine kept for others."""
+    """Format the share of the run that its processes spent waiting for a CPU."""
     if found.withheld_us == 0:
-        return "not told"
-    share = f"{100 * found.share:.0f} % of the time some process waited for a processor"
+        return "no CPU wait recorded"
+    share = f"a process waited for a CPU {100 * found.share:.0f} % of the time"
     if found.excused:
-        share += f"; {found.excused:,} times a limit was passed by that alone"
+        share += f"; time limits exceeded only because of this: {found.excused:,}"
     return f"overloaded: {share}" if found.is_overloaded else share
 
 
@@ -162,7 +163,7 @@ def place(where: tuple[int, int]) -> str:
 
 
 def short(text: str) -> str:
-    """An id or a hash by its end, where ids that rise with time differ."""
+    """Abbreviate an id or hash to its end, because time-ordered ids share their beginning."""
     return text if len(text) <= _SHORT else f"…{text[-_SHORT:]}"
 
 
@@ -175,11 +176,11 @@ def _rows(rows: tuple[Row, ...]) -> str:
 
 
 def _as_new(index: int | None) -> str:
-    return "" if index is None else f"; as new as block {index}"
+    return "" if index is None else f"; read index {index}"
 
 
 def _blocks(indexes: list[int]) -> str:
-    """Runs of indexes."""
+    """Format block indexes as ranges."""
     runs = []
     for _, numbered in groupby(enumerate(indexes), lambda each: each[1] - each[0]):
         run = [index for _, index in numbered]
@@ -188,7 +189,7 @@ def _blocks(indexes: list[int]) -> str:
 
 
 def facts_of(verdict: Verdict) -> list[tuple[str, str]]:
-    """What a verdict rests on, by name."""
+    """Return the summary of a verdict as (label, value) pairs."""
     header, availability = verdict.header, verdict.availability
     gap, limits = availability.longest_gap, header.limits
     share = 100 * availability.connected_us / max(1, availability.run_us)
@@ -200,26 +201,30 @@ def facts_of(verdict: Verdict) -> list[tuple[str, str]]:
         ("chain", f"{verdict.blocks:,} blocks, {verdict.transactions:,} transactions"),
         ("connected", f"a majority for {share:.1f} % of {length(availability.run_us)}"),
         ("longest gap", f"{longest} (limit: {length(limits.commit_after_heal_us)})"),
-        ("after a heal", spread(availability.heals)),
+        ("recovery", spread(availability.heals)),
         ("failover", spread(availability.failovers)),
         ("machine", load(availability.load)),
     ]
 
 
 def print_verdict(verdict: Verdict) -> None:
-    """Print the sentence, what it rests on, and the smallest excerpt of each broken rule."""
+    """Print the summary, the rules, the smallest excerpt of each violated rule, and the result."""
     print_fields(facts_of(verdict))
     say("")
     rows = [
-        (each.rule, f"{each.looked_at:,}", f"{each.breaches:,}" if each.breaches else "")
+        (
+            rule_title(each.rule),
+            f"{each.looked_at:,}",
+            f"{each.breaches:,}" if each.breaches else "",
+        )
         for each in verdict.rules
         if each.looked_at or each.breaches
     ]
-    print_table(("rule", "checked", "breaches"), rows, right="checked breaches")
+    print_table(("rule", "checked", "violations"), rows, right="checked violations")
     for rule in verdict.broken:
-        assert rule.excerpt is not None, "a broken rule has one"
+        assert rule.excerpt is not None, "a violated rule has an excerpt"
         say("")
-        say(f"broken: {rule.rule}")
+        say(f"violated: {rule_title(rule.rule)}")
         for line in excerpt_lines(rule.excerpt):
             say(f"  {line}")
     say("")
@@ -229,7 +234,7 @@ def print_verdict(verdict: Verdict) -> None:
 
 
 def excerpt_lines(excerpt: Excerpt) -> list[str]:
-    """What is wrong, the fewest lines that show it, and the faults at work meanwhile."""
+    """Format a violation: its description, the lines that show it, and the active faults."""
     shown = [f"line {one.number:,}: {sentence(one.line)}" for one in excerpt.lines]
     faults = [f"line {one.number:,}: {sentence(one.line)}" for one in excerpt.faults]
-    return [excerpt.detail, *shown, *(["faults at work meanwhile:", *faults] if faults else [])]
+    return [excerpt.detail, *shown, *(["active faults:", *faults] if faults else [])]

@@ -1,1 +1,1 @@
-"""Judges whether what clients saw of a ledger can be true."""
+"""The linearizability checker for client histories."""

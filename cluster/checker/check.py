@@ -1,14 +1,13 @@
-"""Says whether what clients saw of a ledger can be true: pure, fast, the same for any harness.
+"""Checks a client history for linearizability. Both the simulator and chaos runs use it.
 
-A history is what clients asked and heard, with the times at which they asked and heard it. The
-chain of committed transactions is the order in which everything took effect, so nothing must be
-searched for: a history is linearizable exactly if each answer agrees with the chain and the chain
-agrees with the clock (Herlihy and Wing 1990). For each transaction it is known when it was first
-offered and first heard of, and each answer is reduced to how much of its user's history it saw.
-Sorting is the most expensive step.
+A history lists client operations with their invocation and completion times. The committed chain
+gives the order in which writes took effect, so no search is needed: a history is linearizable
+exactly if every response matches the chain and the chain order matches real-time order (Herlihy and
+Wing 1990). The checker finds when each transaction was first submitted and first acknowledged, and
+reduces each read to the length of the user's history that it observed. Sorting dominates the cost.
 
-Its structs are small and without a collector's overhead, for there are millions of them. Ids and
-contents are bytes or text, whichever the harness has: they are only compared. Relies on msgspec.
+The structs opt out of garbage collection because there are millions of them. Ids and contents may
+be bytes or text, because they are only compared.
 """
 
 from __future__ import annotations
@@ -27,16 +26,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
 NEVER_US: Final = 1 << 62
-"""Later than anything: the completion of an operation that nobody heard of again."""
+"""The completion time of an operation that never received a response."""
 MAX_KEPT: Final = 20
-"""Breaches of one rule that are described; more are only counted."""
+"""The number of violations per rule that are kept. Further violations are only counted."""
 
 Id: TypeAlias = bytes | str
 
 
 @unique
 class Rule(StrEnum):
-    """What must be true of every history; the value is the sentence that people read."""
+    """The rules that every history must satisfy. The values identify them in JSON output."""
 
     ACKNOWLEDGED = "acknowledged means present"
     KEPT = "acknowledged stays as it was"
@@ -64,14 +63,14 @@ class Fate(StrEnum):
     ACKNOWLEDGED = "acknowledged"
     CONFLICT = "conflict"
     REFUSED = "refused"
-    """It was not taken: by this call it will never be in the chain."""
+    """The write was rejected, so this call can never add it to the chain."""
     UNKNOWN = "unknown"
 
 
 class Operation(msgspec.Struct, kw_only=True, gc=False):
-    """One call of one client. `complete_us` is `NEVER_US` where no answer came.
+    """One call by one client. `complete_us` is `NEVER_US` if no response arrived.
 
-    `line` is its number in the file it was read from, if it was read from one.
+    `line` is the line number in the history file, or 0 if there is no file.
     """
 
     client: int
@@ -81,7 +80,7 @@ class Operation(msgspec.Struct, kw_only=True, gc=False):
 
 
 class Write(Operation, kw_only=True, gc=False):
-    """A transaction offered once: its id, its content, and what became of it."""
+    """One attempt to submit a transaction, and its outcome."""
 
     user: str
     id: Id
@@ -91,7 +90,7 @@ class Write(Operation, kw_only=True, gc=False):
 
 
 class Row(msgspec.Struct, frozen=True, gc=False):
-    """A transaction in an answer or in the chain; places rise along the chain."""
+    """A transaction in a response or in the chain. `place` is (block index, position)."""
 
     place: tuple[int, int]
     id: Id
@@ -99,11 +98,11 @@ class Row(msgspec.Struct, frozen=True, gc=False):
 
 
 class Read(Operation, kw_only=True, gc=False):
-    """A user's newest transactions, newest first; None where no answer came.
+    """A read of a user's newest transactions, newest first. `rows` is None without a response.
 
-    `limit` is how many were asked for: fewer rows mean that there were no more. `read_index` is the
-    block that the answer says it is as new as, `min_index` the one it was asked to be as new as.
-    A local read may be old, as old as these allow.
+    Fewer rows than `limit` mean that the user has no more. `read_index` is the block that the
+    response claims to include, and `min_index` is the block that the request required. A local read
+    may be stale within these bounds.
     """
 
     user: str
@@ -115,7 +114,7 @@ class Read(Operation, kw_only=True, gc=False):
 
 
 class Lookup(Operation, kw_only=True, gc=False):
-    """An answer to what became of an id: where it stands, or None for "not committed"."""
+    """A receipt lookup by transaction id. `place` is None if the response was "not committed"."""
 
     id: Id
     place: tuple[int, int] | None
@@ -123,7 +122,7 @@ class Lookup(Operation, kw_only=True, gc=False):
 
 
 class Sight(Operation, kw_only=True, gc=False):
-    """Any other answer from which it follows that a block was committed."""
+    """Any other response that shows that block `index` was committed."""
 
     index: int
 
@@ -135,13 +134,13 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Breach:
-    """Something that cannot be true, and the fewest operations that show it."""
+    """A violation of a rule, with the fewest operations that demonstrate it."""
 
     rule: str
     detail: str
     operations: tuple[Operation, ...] = ()
     lines: tuple[int, ...] = ()
-    """Further lines of the file that show it."""
+    """Further line numbers of the history file that demonstrate the violation."""
 
 
 class Tally:
@@ -153,26 +152,23 @@ class Tally:
     def breach(
         self, rule: str, detail: str, *operations: Operation, lines: tuple[int, ...] = ()
     ) -> None:
-        """Count a breach, and keep it where there are not many of its rule."""
+        """Count a violation, and keep it unless its rule already has `MAX_KEPT`."""
         if not self.is_full(rule):
             self.breaches.append(Breach(rule, detail, operations, lines))
         self.found[rule] += 1
 
     def is_full(self, rule: str) -> bool:
-        """Whether another breach of that rule is only counted: what shows it need not be found."""
+        """Return whether further violations of `rule` are only counted, and need no witnesses."""
         return self.found[rule] >= MAX_KEPT
 
 
 def shown(value: Id) -> str:
-    """An id as people write it."""
+    """Format an id for a message."""
     return value if isinstance(value, str) else value.hex()
 
 
 def check_history(operations: Iterable[Operation], chain: Sequence[Entry]) -> list[Breach]:
-    """Return what in `operations` cannot be true if `chain` is what was committed.
-
-    Of many breaches of one rule the first few are described.
-    """
+    """Return the violations in `operations`, at most `MAX_KEPT` per rule, given the final chain."""
     tally = Tally()
     tally_history(tally, operations, chain)
     return tally.breaches
@@ -185,10 +181,10 @@ def tally_history(
     *,
     has_all_writes: bool = True,
 ) -> Ledger:
-    """The same, counted into `tally`; returns the chain with what was found out about it.
+    """Check a history, add the results to `tally`, and return the indexed chain.
 
-    If `has_all_writes` is false, an unrecorded client may have offered any transaction at any time.
-    The rules that depend on a transaction's first offer are then skipped.
+    If `has_all_writes` is false, an unrecorded client may have submitted any transaction at any
+    time. The rules that depend on a transaction's first submission are then skipped.
     """
     every = list(operations)
     writes = [each for each in every if isinstance(each, Write)]
@@ -212,7 +208,7 @@ def tally_history(
 
 
 class Ledger:
-    """The chain by id and by user, and for each entry when it was first offered and first heard."""
+    """The chain indexed by id and user, with each entry's first submission and acknowledgement."""
 
     def __init__(self, chain: Sequence[Entry], tally: Tally) -> None:
         self.chain = chain
@@ -226,11 +222,9 @@ class Ledger:
         for number, entry in enumerate(chain):
             row = entry.row
             if self.order.setdefault(row.id, number) != number:
-                tally.breach(
-                    Rule.UNIQUE, f"{shown(row.id)} stands at {row.place} for a second time"
-                )
+                tally.breach(Rule.UNIQUE, f"{shown(row.id)} appears again at {row.place}")
             if row.place <= last:
-                tally.breach(Rule.RISING, f"{row.place} after {last}")
+                tally.breach(Rule.RISING, f"position {row.place} follows position {last}")
             last = row.place
             rows = self.rows.setdefault(entry.user, [])
             self.ranks.append(len(rows))
@@ -239,12 +233,12 @@ class Ledger:
         tally.looked[Rule.RISING] += len(chain)
 
     def find(self, transaction_id: Id) -> tuple[int, Row] | None:
-        """Where an id stands: its number in the chain, and its row."""
+        """Return the sequence number and the row of a transaction, or None if it is absent."""
         number = self.order.get(transaction_id)
         return None if number is None else (number, self.chain[number].row)
 
     def last_offers(self, user: str) -> list[int]:
-        """For each length of a user's history, when the last offered of its rows was offered."""
+        """Return the latest submission time within each prefix of a user's history."""
         if self._last_offers is None:
             times: dict[str, list[int]] = {}
             for entry, offer in zip(self.chain, self.offers, strict=True):
@@ -278,7 +272,7 @@ def check_writes(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> list[
         elif fate is Fate.CONFLICT:
             conflicts.append((write, number))
             if same:
-                detail = f"{shown(write.id)} is in the chain with this very content"
+                detail = f"{shown(write.id)} is in the chain with the content that was rejected"
                 tally.breach(Rule.CONFLICT, detail, write)
         if same and fate in (Fate.ACKNOWLEDGED, Fate.UNKNOWN):
             offer = ledger.offers[number]
@@ -292,13 +286,13 @@ def check_writes(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> list[
 
 
 def check_order(tally: Tally, ledger: Ledger) -> None:
-    """What was acknowledged before another was offered stands before it."""
+    """Check that a write acknowledged before another was submitted precedes it in the chain."""
     latest: Write | None = None
     for number, offer in enumerate(ledger.offers):
         heard = ledger.acknowledged[number]
         if heard is not None and latest is not None and heard.complete_us < latest.invoke_us:
             before, after = shown(latest.id), shown(heard.id)
-            detail = f"{before} stands before {after}, and was offered when that was acknowledged"
+            detail = f"{before} precedes {after}, but was submitted after {after} was acknowledged"
             tally.breach(Rule.ORDER, detail, heard, latest)
         if offer is not None and (latest is None or offer.invoke_us > latest.invoke_us):
             latest = offer
@@ -307,20 +301,20 @@ def check_order(tally: Tally, ledger: Ledger) -> None:
 
 def _check_receipt(tally: Tally, write: Write, row: Row) -> None:
     if row.place != write.place:
-        detail = f"{shown(write.id)} was acknowledged at {write.place} and stands at {row.place}"
+        detail = f"{shown(write.id)} was acknowledged at {write.place}, but is at {row.place}"
         tally.breach(Rule.KEPT, detail, write)
     elif row.content != write.content:
-        detail = f"{shown(write.id)} has other content than was acknowledged"
+        detail = f"the content of {shown(write.id)} differs from the acknowledged content"
         tally.breach(Rule.KEPT, detail, write)
 
 
 def _check_conflicts(tally: Tally, ledger: Ledger, conflicts: list[tuple[Write, int]]) -> None:
-    """Whoever conflicted with a write that is there had that offered before the answer."""
+    """Check that the write that caused each conflict was submitted before the response."""
     tally.looked[Rule.CONFLICT_FUTURE] += len(conflicts)
     for write, number in conflicts:
         offer = ledger.offers[number]
         if offer is not None and offer.invoke_us > write.complete_us:
-            detail = f"{shown(write.id)} was first offered after the answer"
+            detail = f"the committed {shown(write.id)} was submitted after the conflict response"
             tally.breach(Rule.CONFLICT_FUTURE, detail, write, offer)
 
 
@@ -338,13 +332,13 @@ def _check_offered(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> Non
         if write.id in strangers:
             heard.setdefault(write.id, write)
     for transaction_id, place in strangers.items():
-        detail = f"{shown(transaction_id)} stands at {place}"
+        detail = f"{shown(transaction_id)} is at {place}, but was rejected or never submitted"
         witness = heard.get(transaction_id)
         tally.breach(Rule.OFFERED, detail, *(() if witness is None else (witness,)))
 
 
 class Known(NamedTuple):
-    """From then on somebody knew so much: a length of a history, or an index of the chain."""
+    """A history length or block index that a client observed at `time_us`."""
 
     time_us: int
     amount: int
@@ -352,7 +346,7 @@ class Known(NamedTuple):
 
 
 class Floor:
-    """How much was known to somebody, over time."""
+    """The highest value that any client had observed, as a function of time."""
 
     def __init__(self, known: list[Known]) -> None:
         known.sort(key=attrgetter("time_us"))
@@ -361,18 +355,18 @@ class Floor:
         self._amounts = list(accumulate((each.amount for each in known), max))
 
     def before(self, time_us: int) -> int:
-        """How much was known before that time; -1 for nothing."""
+        """Return the highest value observed before `time_us`, or -1."""
         count = bisect_left(self._times, time_us)
         return self._amounts[count - 1] if count else -1
 
     def witness(self, time_us: int) -> Operation:
-        """The first operation from which it was known; there must be one."""
+        """Return the first operation that observed `before(time_us)`, which must not be -1."""
         amount = self.before(time_us)
         return self._known[bisect_left(self._amounts, amount)].witness
 
 
 class Seen(NamedTuple):
-    """An answered read, and how many rows of its user's history it saw."""
+    """A completed read, and the length of the user's history that it observed."""
 
     read: Read
     length: int
@@ -381,12 +375,12 @@ class Seen(NamedTuple):
 def check_reads(
     tally: Tally, ledger: Ledger, writes: Sequence[Write], reads: Iterable[Read]
 ) -> list[Seen]:
-    """Each read is a prefix of its user's history, neither stale nor from the future."""
+    """Check that each read observed a prefix of its user's history, neither stale nor future."""
     seen: list[Seen] = []
     for read in reads:
         length = _length_seen(ledger, read)
         if length is None:
-            tally.breach(Rule.PIECE, f"the rows of {read.user} stand nowhere like this", read)
+            tally.breach(Rule.PIECE, f"the rows read for {read.user} do not match the chain", read)
         else:
             seen.append(Seen(read, length))
         tally.looked[Rule.PIECE] += 1
@@ -395,7 +389,7 @@ def check_reads(
         if not read.is_local and length < floors[read.user].before(read.invoke_us):
             _tell_stale(tally, floors[read.user], read, length)
         if length and ledger.last_offers(read.user)[length - 1] > read.complete_us:
-            detail = f"a row of {read.user} was offered after the answer"
+            detail = f"a read of {read.user} returned a row that was submitted after the response"
             shows = () if tally.is_full(Rule.FUTURE) else _offered_late(ledger, read, length)
             tally.breach(Rule.FUTURE, detail, *shows)
     tally.looked[Rule.STALE] += sum(1 for read, _ in seen if not read.is_local)
@@ -403,7 +397,7 @@ def check_reads(
 
 
 def check_indexes(tally: Tally, ledger: Ledger, seen: Sequence[Seen], floor: Floor) -> None:
-    """A read shows all through the index it names; that is not stale, and as new as asked for."""
+    """Check that each read is complete up to its read index, and that this index is recent."""
     indexes = {user: [row.place[0] for row in rows] for user, rows in ledger.rows.items()}
     for read, length in seen:
         read_index = read.read_index
@@ -411,29 +405,29 @@ def check_indexes(tally: Tally, ledger: Ledger, seen: Sequence[Seen], floor: Flo
             continue
         due = bisect_right(indexes.get(read.user, ()), read_index)
         if length < due:
-            detail = f"{length} rows of {read.user}, where block {read_index} makes {due}"
+            detail = f"observed {length} rows of {read.user}, expected {due} by block {read_index}"
             tally.breach(Rule.READ_INDEX, detail, read)
         tally.looked[Rule.READ_INDEX] += 1
         if not read.is_local:
             tally.looked[Rule.READ_INDEX_STALE] += 1
             known = floor.before(read.invoke_us)
             if read_index < known:
-                detail = f"read index {read_index}, when block {known} was known"
+                detail = f"read index {read_index}, but block {known} was known to be committed"
                 witness = floor.witness(read.invoke_us)
                 tally.breach(Rule.READ_INDEX_STALE, detail, witness, read)
         if read.min_index is not None:
             tally.looked[Rule.MIN_INDEX] += 1
             if read_index < read.min_index:
-                detail = f"read index {read_index}, asked for {read.min_index}"
+                detail = f"read index {read_index} is below min_index {read.min_index}"
                 tally.breach(Rule.MIN_INDEX, detail, read)
 
 
 def check_sessions(
     tally: Tally, ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]
 ) -> None:
-    """A session that asks for it sees its own writes, and never less than it saw before.
+    """Check read-your-writes and monotonic reads for each session.
 
-    Linearizable reads ask for it always, local ones by a `min_index` that covers it.
+    They apply to every linearizable read, and to a local read whose `min_index` is high enough.
     """
     known: dict[tuple[int, str, Rule], list[Known]] = {}
     for user, each in _known_lengths(ledger, writes, seen):
@@ -450,14 +444,14 @@ def check_sessions(
                 continue
             tally.looked[rule] += 1
             if length < amount:
-                detail = f"client {read.client} sees {length} rows, and knew of {amount}"
+                detail = f"client {read.client} observed {length} rows, but {amount} earlier"
                 tally.breach(rule, detail, floor.witness(read.invoke_us), read)
 
 
 def check_lookups(
     tally: Tally, ledger: Ledger, writes: Iterable[Write], lookups: Sequence[Lookup]
 ) -> None:
-    """What was said of an id is so, and not older than what somebody knew when it was asked."""
+    """Check that each receipt lookup matches the chain and is not stale."""
     tally.looked[Rule.LOOKUP] += len(lookups)
     tally.looked[Rule.LOOKUP_STALE] += sum(1 for each in lookups if not each.is_local)
     known: dict[int, Operation] = {}
@@ -474,7 +468,7 @@ def check_lookups(
         elif found is not None and not lookup.is_local:
             first = known.get(found[0])
             if first is not None and first.complete_us < lookup.invoke_us:
-                detail = f"{shown(lookup.id)} was known to be committed"
+                detail = f"a lookup missed {shown(lookup.id)}, which was known to be committed"
                 tally.breach(Rule.LOOKUP_STALE, detail, first, lookup)
 
 
@@ -484,7 +478,7 @@ def known_indexes(
     lookups: Iterable[Lookup],
     sights: Iterable[Sight],
 ) -> Floor:
-    """Which blocks were known to be committed, over time, from any answer."""
+    """Return the highest block index that any response had shown as committed, over time."""
     known = [
         Known(each.complete_us, each.place[0], each)
         for each in _placed(writes, lookups)
@@ -499,7 +493,7 @@ def known_indexes(
 
 
 def _covers(read: Read, rows: list[Row], length: int) -> bool:
-    """Whether a local read asked for all that the session knew."""
+    """Return whether a local read's `min_index` covers the first `length` rows."""
     if length == 0:
         return True
     return read.min_index is not None and rows[length - 1].place[0] <= read.min_index
@@ -513,18 +507,18 @@ def _placed(writes: Iterable[Write], lookups: Iterable[Lookup]) -> Iterator[Writ
 def _check_place(tally: Tally, ledger: Ledger, lookup: Lookup) -> None:
     found = ledger.find(lookup.id)
     if found is None or found[1].place != lookup.place:
-        where = "nowhere" if found is None else f"at {found[1].place}"
-        detail = f"{shown(lookup.id)} is said to stand at {lookup.place}, and stands {where}"
+        where = "not in the chain" if found is None else f"at {found[1].place}"
+        detail = f"a lookup reported {shown(lookup.id)} at {lookup.place}, but it is {where}"
         tally.breach(Rule.LOOKUP, detail, lookup)
         return
     offer = ledger.offers[found[0]]
     if offer is not None and offer.invoke_us > lookup.complete_us:
-        detail = f"{shown(lookup.id)} was offered after the answer"
+        detail = f"a lookup found {shown(lookup.id)} before it was submitted"
         tally.breach(Rule.LOOKUP, detail, lookup, offer)
 
 
 def _floors(ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]) -> dict[str, Floor]:
-    """For each user, how much of the history was known to somebody, over time."""
+    """Return the longest history of each user that any client had observed, over time."""
     known: dict[str, list[Known]] = {}
     for user, each in _known_lengths(ledger, writes, seen):
         known.setdefault(user, []).append(each)
@@ -534,7 +528,7 @@ def _floors(ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]) -> di
 def _known_lengths(
     ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]
 ) -> Iterator[tuple[str, Known]]:
-    """How much of which user's history each answer told of."""
+    """Yield the user and the history length that each response revealed."""
     for write in writes:
         number = ledger.order.get(write.id) if write.fate is Fate.ACKNOWLEDGED else None
         if number is not None:
@@ -546,7 +540,7 @@ def _known_lengths(
 
 def _tell_stale(tally: Tally, floor: Floor, read: Read, length: int) -> None:
     known = floor.before(read.invoke_us)
-    detail = f"{length} rows of {read.user}, when {known} were known"
+    detail = f"a read observed {length} rows of {read.user}, but {known} were already committed"
     tally.breach(Rule.STALE, detail, floor.witness(read.invoke_us), read)
 
 
@@ -559,8 +553,8 @@ def _offered_late(ledger: Ledger, read: Read, length: int) -> tuple[Operation, .
 
 
 def _length_seen(ledger: Ledger, read: Read) -> int | None:
-    """How much of its user's history a read saw; None where it saw what is not there."""
-    assert read.rows is not None, "only answered reads are checked"
+    """Return the history length that a read observed, or None if its rows contradict the chain."""
+    assert read.rows is not None, "only completed reads are checked"
     if not read.rows:
         return 0
     rows = ledger.rows.get(read.user, [])
