@@ -1,8 +1,7 @@
-"""One client of the ledger, whose every call is one attempt at one node, and is written down.
+"""A ledger client that makes each call as a single attempt at one node, and records it.
 
-The ledger's own client tries again and elsewhere until it has an answer, which hides what a single
-node said. Here each attempt ends with what is known of it: done, refused for certain, or unknown.
-Relies on httpx for HTTP and on `node.client.zmq_link` for the client port.
+`LedgerClient` retries and fails over, which hides the response of an individual node. Here, each
+attempt ends with its own outcome: ok, conflict, refused or unknown.
 """
 
 from __future__ import annotations
@@ -56,10 +55,10 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT_S: Final = 3.0
 DEFAULT_GRACE_S: Final = 5.0
-"""What an answer may take beyond the time the node was given, before the client gives up.
+"""How long a client waits for a response beyond the timeout that it gave the node.
 
-Well above what a run allows a node: of a client that gave up at that moment nobody could tell
-whether the node was late, or the machine kept it for the last milliseconds.
+This is well above the slack that a run allows, so that the checker can distinguish a late node from
+a node that was waiting for a CPU.
 """
 _CONNECT_S: Final = 1.0
 _TRANSACTIONS: Final = "/api/v1/ledger/transactions"
@@ -73,15 +72,15 @@ _PORT_OUTCOMES: Final[Mapping[str, Outcome]] = {
     ProblemKind.UNKNOWN: Outcome.UNKNOWN,
     ProblemKind.INTERNAL: Outcome.UNKNOWN,
 }
-"""All other problems of the client port are refusals."""
+"""The outcomes of client-port errors. Any other error means that the write was refused."""
 
 Shape = TypeVar("Shape")
 NOT_SENT: Final = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
-"""The errors after which the node has heard nothing of the request."""
+"""The errors that guarantee that the node did not receive the request."""
 
 
 def plain_http(timeout: httpx.Timeout, limits: httpx.Limits) -> httpx.AsyncClient:
-    """A client without TLS, so that no certificates are loaded for it."""
+    """Return an HTTP client that skips loading CA certificates, because it never uses TLS."""
     no_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     return httpx.AsyncClient(trust_env=False, timeout=timeout, limits=limits, verify=no_tls)
 
@@ -89,20 +88,21 @@ def plain_http(timeout: httpx.Timeout, limits: httpx.Limits) -> httpx.AsyncClien
 async def send_once(
     http: httpx.AsyncClient, request: httpx.Request, *, is_stream: bool = False
 ) -> httpx.Response:
-    """Send a request, and read the answer unless it is a stream.
+    """Send a request, and read the response body unless `is_stream` is set.
 
-    Raises httpx.RequestError for whatever becomes of the connection.
+    Raise httpx.RequestError for any connection failure.
     """
     try:
         return await http.send(request, stream=is_stream)
     except AttributeError as error:
-        # On uvloop a connection that breaks at once has no socket left when anyio asks its name.
-        raise httpx.ReadError("the connection broke", request=request) from error
+        # On uvloop, a connection that is reset at once has no socket when anyio asks for its
+        # address.
+        raise httpx.ReadError("the connection was reset", request=request) from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """A transaction to record: the same bytes wherever and however often it is offered."""
+    """A transaction to submit. Every attempt sends the same bytes."""
 
     id: UUID
     user: str
@@ -118,11 +118,11 @@ class Offer:
 
 
 Said = dict[str, Any]
-"""What became of one attempt, by the names that lines of a history have for it."""
+"""The result of one attempt, as fields of a history line."""
 
 
 class Caller:
-    """A client with a number. Lives on one loop; does one thing at a time."""
+    """A numbered client session. It runs on one event loop and makes one call at a time."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class Caller:
         timeout_s: float = DEFAULT_TIMEOUT_S,
         grace_s: float = DEFAULT_GRACE_S,
     ) -> None:
-        """Nodes are given `timeout_s` for each call; it waits for `grace_s` longer."""
+        """Give nodes `timeout_s` for each call, and wait `grace_s` longer for the response."""
         self.number = number
         self._site = site
         self.journal = journal
@@ -144,14 +144,13 @@ class Caller:
         self._secret = z85.decode(curve_keypair()[1])
         self._links: dict[str, PortLink] = {}
         self._known_index = 0
-        """The newest block that it has heard of: its local reads ask to be as new as that."""
+        """The highest block index observed, which local reads send as `min_index`."""
 
     def session(self, number: int) -> Caller:
-        """Another client, which ends with this one; over the client port they share connections.
+        """Return another session that shares this client's port connections and closes with it.
 
-        Not over HTTP: each request of a shared httpx client looks at all of its connections, and it
-        keeps no more than twenty. A burst had its answers seconds after the nodes had given them.
-        One connection is enough, and with the proxies each takes three descriptors of this process.
+        Each session has its own HTTP client with one connection. A shared httpx pool scans all of
+        its connections on every request, which delayed the responses of a burst by seconds.
         """
         other = copy(self)
         other.number = number
@@ -190,7 +189,7 @@ class Caller:
         limit: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
     ) -> tuple[Read, list[HistoryItem]]:
-        """A user's newest transactions, as one node has them; local ones by `min_index`."""
+        """Read a user's newest transactions from one node. The caller records the returned line."""
         min_index = self._known_index if consistency is Consistency.LOCAL else None
         newer = {} if min_index is None else {"min_index": str(min_index)}
         start_us = self.journal.now_us
@@ -225,7 +224,7 @@ class Caller:
         return line
 
     async def blocks(self, node: str, first: int, limit: int) -> BlockPage | None:
-        """Blocks from `first` on, as one node has them; None where no answer came."""
+        """Fetch a page of blocks from one node. Return None if the request fails."""
         page, _ = await self._get(
             self._site.nodes[node], _BLOCKS, BlockPage, {"first": str(first), "limit": str(limit)}
         )
@@ -234,10 +233,10 @@ class Caller:
     async def events(
         self, node: str, first: int, *, for_s: float, through: int | None = None
     ) -> Piece:
-        """What one node's stream of blocks tells from `first` on, until it breaks off or so long.
+        """Read one node's event stream from block `first`, for at most `for_s` seconds.
 
-        With `through`, no longer than until that block has come. The indexes are the ids of the
-        events, so that what is told twice or left out shows.
+        Stop early if the stream breaks or block `through` arrives. The indexes come from the event
+        ids, so that duplicates and gaps are visible.
         """
         reader, piece = EventReader(), Piece()
         after = {"last-event-id": str(first - 1)} if first else {}
@@ -261,13 +260,13 @@ class Caller:
                     await response.aclose()
             piece.is_broken = True
         except TimeoutError:
-            pass  # it goes on where it ended, at the same node
+            pass  # the next call resumes the stream at the same node
         except (httpx.RequestError, StreamError, msgspec.DecodeError, ValueError):
             piece.is_broken = True
         return piece
 
     async def proof(self, node: str, transaction_id: str) -> Head:
-        """The proof that a transaction is in the chain, as one node gives it, verified."""
+        """Request a transaction's proof from one node, verify it and record the result."""
         start_us = self.journal.now_us
         path = f"{_PROOFS}/{transaction_id}"
         raw, became = await self._ask(self._site.nodes[node], path, self._timed())
@@ -320,7 +319,7 @@ class Caller:
         if isinstance(answer, Refused):
             outcome = _PORT_OUTCOMES.get(answer.problem, Outcome.REFUSED)
             return _ended(outcome, f"{answer.problem}: {answer.detail}")
-        return _ended(Outcome.UNKNOWN, f"answered with {type(answer).__name__}")
+        return _ended(Outcome.UNKNOWN, f"unexpected response type {type(answer).__name__}")
 
     async def _look_up(self, node: SiteNode, transaction_id: UUID) -> Said:
         path = f"{_RECEIPTS}/{transaction_id}"
@@ -371,9 +370,9 @@ class Caller:
         node: SiteNode,
         method: str,
         path: str,
-        **what: Any,  # noqa: ANN401 - as httpx has it
+        **what: Any,  # noqa: ANN401 - passed on to httpx
     ) -> httpx.Response | Said:
-        """The answer, or what became of a request that has none."""
+        """Send a request. Return the response, or the outcome fields if there is no response."""
         try:
             request = self.http.build_request(method, node.client_url + path, **what)
             return await send_once(self.http, request)

@@ -1,8 +1,7 @@
-"""The context of a fault (site, observer, journal), and the choice of its targets.
+"""The context of a fault (site, observer, journal), and the selection of its targets.
 
-Whom it strikes and which ways it closes is one definition, by name, for real processes and
-simulated ones, so that a scenario means the same to each. Relies on the site and its observer, but
-for that.
+Chaos runs and the simulator share the selection of nodes and links, so a scenario means the same in
+both.
 """
 
 from __future__ import annotations
@@ -38,18 +37,18 @@ class FaultContext:
     observer: Observer
     journal: Journal
     healing: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when all faults are to end."""
+    """Set when all faults must end."""
     changing: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held by whoever changes the membership."""
+    """Held during a membership change."""
 
     async def wait(self, seconds: float) -> bool:
-        """Let time pass; False where the faults were told to end before it was over."""
+        """Sleep for `seconds`. Return False early if healing begins."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self.healing.wait(), max(0.0, seconds))
         return not self.healing.is_set()
 
     async def turns(self, every_s: float, for_s: float) -> AsyncIterator[None]:
-        """Now and every so often, until so much time has passed or the faults are to end."""
+        """Yield now and then every `every_s` seconds, until `for_s` passes or healing begins."""
         yield
         while for_s > every_s and await self.wait(every_s):
             for_s -= every_s
@@ -59,27 +58,27 @@ class FaultContext:
 
 @dataclass(slots=True)
 class Effect:
-    """What a fault does while it lasts: whom it strikes, and what availability may suffer."""
+    """The targets of an active fault, and its effect on availability."""
 
     targets: tuple[str, ...] = ()
     down: tuple[str, ...] = ()
     cuts: tuple[Pair, ...] = ()
     notes: dict[str, object] = field(default_factory=dict)
     during: Callable[[], Awaitable[None]] | None = None
-    """What goes on until the end, instead of waiting for it."""
+    """Work to run while the fault lasts. If None, the fault just waits for its duration."""
 
 
 def choose(context: FaultContext, injection: Injection, random: Random) -> tuple[str, ...]:
-    """The nodes that a fault strikes, by who leads now; raises SkippedError."""
+    """Select a fault's target nodes, given the current leader, or raise SkippedError."""
     return pick(injection.target, context.site.names, context.observer.leader(), random)
 
 
 class SkippedError(Exception):
-    """A fault that cannot strike now; the message says why."""
+    """A fault cannot be injected now. The message gives the reason."""
 
 
 def pick(wanted: str | list[str], names: Names, leader: str | None, random: Random) -> Names:
-    """The nodes that are meant, of those there are now; raises SkippedError."""
+    """Resolve a target to current node names. Raise SkippedError if none matches."""
     if isinstance(wanted, list):
         found = tuple(name for name in wanted if name in names)
     elif wanted in names:
@@ -87,14 +86,14 @@ def pick(wanted: str | list[str], names: Names, leader: str | None, random: Rand
     else:
         found = _group(wanted, names, leader, random)
     if not found:
-        raise SkippedError(f"there is no {wanted} now")
+        raise SkippedError(f"no current member matches the target {wanted}")
     return found
 
 
 def pairs_of(
     injection: Injection, names: Names, targets: Names, random: Random
 ) -> tuple[Pair, ...]:
-    """The ways that a fault of the network closes; raises SkippedError."""
+    """Return the directed links that a network fault affects, or raise SkippedError."""
     match injection.kind:
         case FaultKind.ONE_WAY:
             others = [name for name in names if name not in targets] or list(names)
@@ -156,12 +155,12 @@ def _cut_link(
     if not others:
         others, targets = list(names[1:]), names[:1]
     if not others:
-        raise SkippedError("one node has no links")
+        raise SkippedError("a single-node cluster has no links")
     return both_ways(targets, [random.choice(others)])
 
 
 def _split(names: Names, targets: Names, random: Random) -> tuple[Pair, ...]:
-    """The targets on one side, joined by others until it is as large as a minority can be."""
+    """Partition the targets from the other nodes, filling their side up to the largest minority."""
     smaller = len(names) - majority_of(len(names))
     side = list(targets)[: max(1, len(names) - 1)]
     others = [name for name in names if name not in side]
@@ -172,7 +171,7 @@ def _split(names: Names, targets: Names, random: Random) -> tuple[Pair, ...]:
 
 def _bridge(names: Names, targets: Names, random: Random) -> tuple[Pair, ...]:
     if len(names) < _SMALLEST_BRIDGE:
-        raise SkippedError("a bridge needs two sides and somebody between")
+        raise SkippedError(f"a bridge needs at least {_SMALLEST_BRIDGE} nodes")
     others = [name for name in names if name != targets[0]]
     one = random.sample(others, len(others) // 2)
     return both_ways(one, [name for name in others if name not in one])
@@ -180,7 +179,7 @@ def _bridge(names: Names, targets: Names, random: Random) -> tuple[Pair, ...]:
 
 def _ring(names: Names, random: Random) -> tuple[Pair, ...]:
     if len(names) < _SMALLEST_RING:
-        raise SkippedError(f"in a ring of {len(names)} everybody is a neighbour")
+        raise SkippedError(f"a ring needs at least {_SMALLEST_RING} nodes, not {len(names)}")
     order = random.sample(names, len(names))
     neighbours = {
         pair

@@ -1,10 +1,9 @@
-"""A running cluster that the harness has not started: found by its folder, or by a node's URL.
+"""Runs faults against an existing cluster, given its directory or a node's URL.
 
-Its clients stay at work, so a run has users of its own, and judges those alone. Its processes
-belong to somebody else's supervisor (`bitnexus up`, systemd), which starts again whatever a fault
-has ended; what was paused goes on even where the harness is killed. There are no proxies, for which
-members would have to be moved: nothing can be done to its network. Relies on `Site` for nodes that
-join from here, and on a node's lock file for its process id.
+Other clients may keep writing, so the run uses its own user ids and checks only those. An external
+supervisor (`bitnexus up`, systemd) restarts the nodes that a fault stops. Paused nodes resume even
+if the harness is killed. Network faults are unavailable, because proxies would require changing the
+members' addresses.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
 
 BY_URL: Final = frozenset({FaultKind.TRANSFER})
-"""What can be done to nodes that only answer."""
+"""The faults that need only HTTP access."""
 BY_FOLDER: Final = BY_URL | {
     FaultKind.KILL,
     FaultKind.CRASH_LOOP,
@@ -54,17 +53,17 @@ BY_FOLDER: Final = BY_URL | {
     FaultKind.ROLLING_RESTART,
     FaultKind.MEMBER_CHANGE,
 }
-"""What can be done to processes of this machine."""
+"""The faults that are possible if the nodes run on this machine."""
 _ASK_S: Final = 5.0
 _LOOK_S: Final = 0.05
 _BACK_S: Final = 60.0
-"""Within this time its supervisor has started a node again."""
+"""How long to wait for the external supervisor to restart a node."""
 _GUARD: Final = 'read -r _; kill -s CONT -- "$1"'
-"""Reads until whoever holds the other end lets go, or dies."""
+"""A shell script that sends SIGCONT when its stdin is closed, even if the harness dies."""
 
 
 def is_url(where: str) -> bool:
-    """Whether a cluster is named by a node's address, and not by its folder."""
+    """Return whether the `--join` argument is a URL rather than a directory."""
     return where.startswith(("http://", "https://"))
 
 
@@ -73,22 +72,22 @@ def faults_at(where: str) -> frozenset[FaultKind]:
 
 
 class OthersProcess:
-    """A node's process that somebody else has started, and starts again."""
+    """A node process that an external supervisor starts and restarts."""
 
     def __init__(self, name: str, lock: Path | None) -> None:
-        """`lock` is the node's lock file; None where its folder is not known."""
+        """`lock` is the node's lock file, or None if its data directory is unknown."""
         self._name = name
         self._lock = lock
         self._ended: int | None = None
 
     @property
     def pid(self) -> int | None:
-        """The process that holds the folder; None where there is none, or nobody can tell."""
+        """The id of the process that holds the lock file, or None if absent or unknown."""
         if self._lock is None:
             return None
         with contextlib.suppress(OSError, ValueError):
             pid = int(self._lock.read_text(encoding="ascii"))
-            # The file keeps the number of a process that has ended.
+            # The file may contain the id of a process that has exited.
             if any(_is_file(f"/proc/{pid}/fd/{fd}", self._lock) for fd in _files_of(pid)):
                 return pid
         return None
@@ -97,7 +96,7 @@ class OthersProcess:
         self._send(signal.SIGKILL)
 
     async def stop(self, *, deadline_s: float) -> None:
-        """SIGTERM, unless a fault has ended it already; returns when that process is gone."""
+        """Send SIGTERM unless already signalled, wait for the exit, and kill at the deadline."""
         if self._ended is None:
             self._send(signal.SIGTERM)
         with contextlib.suppress(TimeoutError):
@@ -107,12 +106,12 @@ class OthersProcess:
         self._send(signal.SIGKILL)
 
     async def start(self) -> None:
-        """Its supervisor does that: wait for it. Raises ClusterError where it does not."""
+        """Wait for the supervisor to restart the node. Raise ClusterError on timeout."""
         try:
             async with asyncio.timeout(_BACK_S):
                 await _until(lambda: self.pid not in {None, self._ended})
         except TimeoutError:
-            detail = f"{self._name} was ended, and nobody has started it again in {_BACK_S:g} s"
+            detail = f"{self._name} was stopped, but no supervisor restarted it in {_BACK_S:g} s"
             raise ClusterError(detail, ExitCode.FAILED) from None
         self._ended = None
 
@@ -124,17 +123,17 @@ class OthersProcess:
 
 @dataclass(slots=True, kw_only=True)
 class OthersNode(SiteNode):
-    """A node that was there before: its addresses are its own."""
+    """A node of the existing cluster. It has no proxies."""
 
     guards: list[subprocess.Popen[bytes]] = field(default_factory=list)
-    """While it is paused: who wakes it should the harness die."""
+    """The helper processes that resume the node if the harness dies while it is paused."""
 
 
 class JoinedSite(Site):
-    """Somebody's cluster, as the faults and the clients of a run see it."""
+    """An existing cluster, presented as a `Site` to the faults and clients of a run."""
 
     def __init__(self, where: str, options: SiteOptions, *, report: Callable[[str], None]) -> None:
-        """Ask nobody yet: see `start`. What the harness adds lies in the folder of `options`."""
+        """Prepare to join `where`. Nodes that the run adds are stored in `options.data_dir`."""
         super().__init__(options, report=report)
         self.realm = f"chaos-{secrets.token_hex(4)}-"
         self.is_shared = True
@@ -143,16 +142,16 @@ class JoinedSite(Site):
 
     @property
     def genesis(self) -> Genesis:
-        assert self._genesis is not None, "the site was started"
+        assert self._genesis is not None, "the site must be started first"
         return self._genesis
 
     async def start(self) -> None:
-        """Find its voters; raises ClusterError."""
+        """Discover the cluster's voters, or raise ClusterError."""
         self.options.data_dir.mkdir(parents=True, exist_ok=True)
         folder = None if is_url(self._where) else Path(self._where)
         urls = [self._where] if folder is None else _urls_in(folder)
         if any(url.startswith("https:") for url in urls):
-            detail = "speaks TLS, and the clients of a run do not: try it on a cluster without"
+            detail = "uses TLS, which chaos runs do not support. Use a cluster with plain HTTP"
             raise ClusterError(f"{self._where} {detail}", ExitCode.INPUT)
         try:
             cluster, first = await asyncio.to_thread(call, urls, _ask, timeout_s=_ASK_S)
@@ -160,7 +159,7 @@ class JoinedSite(Site):
         except CommandError as error:
             raise ClusterError(str(error), error.exit_code) from error
         except (InvalidBlockError, GenesisError) as error:
-            detail = f"{self._where} tells no genesis: {error}"
+            detail = f"{self._where} returned an invalid genesis block: {error}"
             raise ClusterError(detail, ExitCode.VERIFY_FAILED) from error
         self.first_index = cluster.commit_index + 1
         for member in cluster.members:
@@ -169,11 +168,14 @@ class JoinedSite(Site):
         self.has_ports = all(node.client_bind for node in self.nodes.values())
         unseen = [name for name, node in self.nodes.items() if node.process.pid is None]
         if folder is not None and unseen:
-            detail = f"{', '.join(unseen)}: no process of yours holds its folder in {folder}; "
-            raise ClusterError(f"{detail}a node's URL leaves processes alone", ExitCode.INPUT)
+            detail = (
+                f"{', '.join(unseen)}: no process of the current user runs from {folder}. "
+                "Join by a node's URL to run without process faults"
+            )
+            raise ClusterError(detail, ExitCode.INPUT)
 
     async def stop_nodes(self) -> None:
-        """End what the harness has added; everybody else goes on."""
+        """Stop the nodes that the run added. The cluster's own nodes keep running."""
         with self._own_alone():
             await super().stop_nodes()
 
@@ -183,7 +185,7 @@ class JoinedSite(Site):
 
     @contextlib.contextmanager
     def _own_alone(self) -> Iterator[None]:
-        """As if the others' nodes were not there, once all of them are awake."""
+        """Resume the cluster's own nodes, and hide them from `nodes` within the block."""
         others = self._others()
         for name in others:
             self._signal(name, signal.SIGCONT)
@@ -198,13 +200,13 @@ class JoinedSite(Site):
         return {name: node for name, node in self.nodes.items() if isinstance(node, OthersNode)}
 
     def _signal(self, name: str, number: signal.Signals) -> None:
-        """As for a node of one's own; who is paused has a guard that wakes it in any case."""
+        """Signal a node. Before pausing an external node, start a guard that will resume it."""
         node, pid = self.nodes.get(name), self.pid(name)
         if not isinstance(node, OthersNode):
             super()._signal(name, number)
             return
         if pid is not None:
-            with contextlib.suppress(ProcessLookupError):  # it ended just now
+            with contextlib.suppress(ProcessLookupError):  # it has just exited
                 if number is signal.SIGSTOP:
                     node.guards.append(_guard(pid))
                 os.kill(_group_of(pid), number)
@@ -214,17 +216,17 @@ class JoinedSite(Site):
 
 
 async def _until(is_so: Callable[[], bool]) -> None:
-    """Look again and again: nobody is told of the end of a process that is no child."""
-    while not is_so():  # noqa: ASYNC110 - as said
+    """Poll until the condition holds. Only a parent is notified when a process exits."""
+    while not is_so():  # noqa: ASYNC110 - there is no event to wait for
         await asyncio.sleep(_LOOK_S)
 
 
 def _files_of(pid: int) -> list[str]:
-    return os.listdir(f"/proc/{pid}/fd")  # noqa: PTH208 - names alone, and fast
+    return os.listdir(f"/proc/{pid}/fd")  # noqa: PTH208 - faster, and only names are needed
 
 
 def _is_file(opened: str, file: Path) -> bool:
-    """Whether a descriptor is of that file; one that was closed meanwhile is not."""
+    """Return whether a /proc descriptor path is still open and refers to `file`."""
     try:
         return file.samefile(opened)
     except OSError:
@@ -232,7 +234,7 @@ def _is_file(opened: str, file: Path) -> bool:
 
 
 def _group_of(pid: int) -> int:
-    """As `kill` takes it: the node with what it has started, where it leads a group of its own."""
+    """Return the `kill` target: the process group if `pid` leads one, otherwise `pid`."""
     return -pid if os.getpgid(pid) == pid else pid
 
 
@@ -250,10 +252,10 @@ async def _ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail]:
 
 
 def _urls_in(folder: Path) -> list[str]:
-    """Where the nodes answer whose folders are in this one; raises ClusterError."""
+    """Return the URLs of the nodes in a cluster directory, or raise ClusterError."""
     files = sorted(folder.glob(f"*/{NODE_FILE}"))
     if not files:
-        detail = f"{folder} holds no nodes: name the folder of `bitnexus up`, or a node's URL"
+        detail = f"{folder} contains no nodes. Pass the directory of `bitnexus up` or a node's URL"
         raise ClusterError(detail, ExitCode.INPUT)
     try:
         configs = [load_config(file) for file in files]
@@ -269,7 +271,7 @@ def _urls_in(folder: Path) -> list[str]:
 
 
 def _node(member: MemberState, folder: Path | None) -> OthersNode:
-    """A member as it is; its process and its client port are known where its folder is."""
+    """Describe an existing member. Its process and client port require its data directory."""
     data_dir = None if folder is None else folder / member.name
     is_here = data_dir is not None and (data_dir / NODE_FILE).exists()
     config = load_config(data_dir / NODE_FILE) if data_dir is not None and is_here else None

@@ -1,7 +1,6 @@
-"""Faults of the network: each puts its condition on links, and takes it away in the end.
+"""Network faults. Each fault applies a condition to some links, and removes it at the end.
 
-A fault takes only its own conditions away: a link that two have cut is cut until both have let go.
-Relies on `cluster.chaos.proxy`.
+A fault removes only its own conditions, so a link that two faults cut stays cut until both end.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ if TYPE_CHECKING:
 
 _CUT: Final = Condition(cut=True)
 _MOST_LINES: Final = 0.5
-"""Of a swizzle's time, what cutting off takes; coming back takes the rest."""
+"""The share of a swizzle's duration spent disconnecting nodes. Reconnecting takes the rest."""
 
 
 @asynccontextmanager
 async def hinder_links(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Some links are cut, swallow everything or are slow, all at once and until the end."""
+    """Cut, black-hole or slow the selected links for the duration of the fault."""
     random, links = injection.random, context.site.links
     targets = choose(context, injection, random)
     pairs = pairs_of(injection, context.site.names, targets, random)
@@ -55,7 +54,7 @@ def _condition_of(injection: Injection) -> Condition:
 
 @asynccontextmanager
 async def reset_links(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Connections are reset, and those that took their place, again and again."""
+    """Reset the connections on the selected links every `every_s` seconds."""
     targets = choose(context, injection, injection.random)
     pairs = pairs_of(injection, context.site.names, targets, injection.random)
 
@@ -68,7 +67,7 @@ async def reset_links(context: FaultContext, injection: Injection) -> AsyncItera
 
 @asynccontextmanager
 async def flap(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Off and on, in turns of `every_s`."""
+    """Alternate between isolating and reconnecting the targets every `every_s` seconds."""
     targets = choose(context, injection, injection.random)
     pairs = both_ways(targets, context.site.names)
     links = context.site.links
@@ -90,7 +89,7 @@ async def flap(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
 
 @asynccontextmanager
 async def swizzle(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """FoundationDB's "swizzle-clogging": cut off one by one, back one by one in another order."""
+    """Isolate nodes one by one, then reconnect them in random order (FoundationDB's swizzle)."""
     random = injection.random
     targets = choose(context, injection, random)
     names, links = context.site.names, context.site.links

@@ -1,7 +1,7 @@
-"""Changes of the membership, lost data folders, and strangers that claim to be somebody.
+"""Membership faults: adding and removing members, wiping a node, and impersonating a node.
 
-Whoever changes members goes on until it is done, as a person would: a change whose fate is unknown
-is looked up in the list of members. Relies on the ledger's own client and on `node init --join`.
+A membership change is retried until it completes, as an operator would retry it. If its outcome is
+unknown, the leader's member list decides.
 """
 
 from __future__ import annotations
@@ -49,21 +49,20 @@ if TYPE_CHECKING:
     from bitnexus.node.cli.init import Introduction
 
 ADMINISTRATOR: Final = 900_000
-"""The number of the client that changes the cluster."""
+"""The client number under which administrative requests are recorded."""
 _CHANGE_S: Final = 3.0
 _ALL_S: Final = 60.0
-"""Within this time, as far as the machine left it to the run, a change is made, whatever else
-happens; otherwise something is wrong."""
+"""The effective time (see `Observer.had_s`) within which a membership change must complete."""
 _ASK_S: Final = 2.0
 _PAUSE_S: Final = 0.2
 _REFUSAL_S: Final = 120.0
-"""Starting to refuse takes a second, and many where the machine is busy."""
+"""How long a wiped node may take to exit. It takes about a second on an idle machine."""
 _SMALLEST: Final = 3
 
 
 @asynccontextmanager
 async def transfer(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """The leader is asked to hand over; that it cannot now is an answer, too."""
+    """Request a leadership transfer. A rejection is recorded and is not an error."""
     (target, *_) = choose(context, injection, injection.random)
     named = isinstance(injection.target, list) or injection.target in context.site.names
     await _change(
@@ -93,10 +92,10 @@ async def member_change(context: FaultContext, _: Injection) -> AsyncIterator[Ef
 
 @asynccontextmanager
 async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """A data folder is lost: its node must not run again as it was, and joins as a new member."""
+    """Delete a node's data, check that it refuses to start, and rejoin it as a new member."""
     (target, *_) = choose(context, injection, injection.random)
     if len(context.site.names) < _SMALLEST:
-        raise SkippedError("without one of two nobody could remove it")
+        raise SkippedError(f"removing a wiped node needs at least {_SMALLEST} nodes")
     await _begin_change(context)
     site = context.site
     try:
@@ -119,20 +118,20 @@ async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
 
 @asynccontextmanager
 async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """A node with the target's keys and a genesis of another time calls all the others."""
+    """Run a node with the target's key and a different genesis block, which dials the members."""
     (target, *_) = choose(context, injection, injection.random)
     folder = _stranger_folder(context, target, injection)
     genesis = context.site.genesis
     if context.site.nodes[target].public_key not in {one.public_key for one in genesis.members}:
-        raise SkippedError(f"{target} was no member at first")
+        raise SkippedError(f"{target} is not in the genesis block")
     folder.mkdir(mode=0o700)
     try:
         shutil.copy(context.site.nodes[target].data_dir / IDENTITY_FILE, folder / IDENTITY_FILE)
     except OSError as error:
-        raise SkippedError(f"{target} has no key now: {error}") from error
+        raise SkippedError(f"cannot copy the key of {target}: {error}") from error
     other = msgspec.structs.replace(genesis, created_us=genesis.created_us + 1)
     write_whole(folder / GENESIS_FILE, dump_genesis(other))
-    # A key that has been used without a chain would not even be started with.
+    # Mark the key as unused, because a node refuses to start with a used key and no chain.
     unused = unused_text(context.site.nodes[target].public_key)
     unused_file(folder / IDENTITY_FILE).write_bytes(unused)
     async with _stranger(context, target, folder):
@@ -141,10 +140,10 @@ async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIte
 
 @asynccontextmanager
 async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """A copy of the target's folder, as a cloned machine has it, runs beside it."""
+    """Run a copy of the target's data directory alongside it, as a cloned machine would."""
     (target, *_) = choose(context, injection, injection.random)
     if len(context.site.names) < _SMALLEST:
-        raise SkippedError("a majority of one could be had twice")
+        raise SkippedError(f"with fewer than {_SMALLEST} nodes, a clone could cause split brain")
     folder = _stranger_folder(context, target, injection)
     context.site.pause(target)
     try:
@@ -156,7 +155,7 @@ async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterato
         )
     except (shutil.Error, OSError) as error:
         shutil.rmtree(folder, ignore_errors=True)
-        raise SkippedError(f"the folder of {target} goes away just now: {error}") from error
+        raise SkippedError(f"cannot copy the data directory of {target}: {error}") from error
     finally:
         context.site.resume(target)
     async with _stranger(context, target, folder):
@@ -164,28 +163,28 @@ async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterato
 
 
 async def _begin_change(context: FaultContext) -> str:
-    """Take the lock of all changes; the name of a node that there is not yet.
+    """Acquire the membership lock, and return an unused node name.
 
-    On somebody else's cluster it begins as the run's users do: there may be members, learners
-    among them, that the run knows nothing of.
+    On a joined cluster the name has the run's prefix, because the cluster may have members, such as
+    learners, that the run does not track.
     """
     if context.changing.locked():
-        raise SkippedError("another change of the members is under way")
+        raise SkippedError("another membership change is in progress")
     await context.changing.acquire()
     realm, taken = context.site.realm, set(context.site.names)
     return next(name for number in range(1, 100) if (name := f"{realm}node{number}") not in taken)
 
 
 async def _new_node(context: FaultContext, name: str, *, keeps: str | None) -> Member:
-    """Make the folder of a new node as a person would, and start it.
+    """Create a new node's data directory, as `node init --join` does, and start the node.
 
-    `keeps` is the name of a node that a fault holds down: it is not started here.
+    If `keeps` names a node that a fault keeps down, the new node is not started.
     """
     site = context.site
     deadline_s = context.observer.had_s + _ALL_S
     while True:
         peer, http = site.new_addresses(name)
-        # Where it is not loopback, it is a network that nobody else is in.
+        # Plain HTTP is safe, because the address is on loopback or in a private namespace.
         new = NewNode(data_dir=site.path(name), name=name, peer=peer, http=http, insecure_http=True)
         try:
             cluster = await asyncio.to_thread(_introduce, context, name)
@@ -193,7 +192,7 @@ async def _new_node(context: FaultContext, name: str, *, keeps: str | None) -> M
             node = await site.place(member)
         except (CommandError, ClusterError, OSError) as error:
             shutil.rmtree(new.data_dir, ignore_errors=True)
-            await _again(context, deadline_s, f"{name} cannot be introduced: {error}")
+            await _again(context, deadline_s, f"cannot initialize {name}: {error}")
             continue
         if keeps is None:
             await node.process.start()
@@ -247,7 +246,7 @@ async def _until(
     target: str,
     work: Callable[[LedgerClient], Awaitable[object]],
 ) -> None:
-    """Make a change again and again until the leader's list of members shows it."""
+    """Retry a membership change until the leader's member list reflects it."""
     deadline_s = context.observer.had_s + _ALL_S
     while not context.site.is_stopping:
         members = _members(context)
@@ -255,19 +254,19 @@ async def _until(
             return
         if members is not None:
             await _change(context, what, target, work)
-        await _again(context, deadline_s, f"{what} {target}: still not done")
+        await _again(context, deadline_s, f"{what} {target}: not completed")
         await context.observer.look()
 
 
 def _members(context: FaultContext) -> dict[str, str] | None:
-    """Roles by name, as the leader says; None where nobody leads."""
+    """Return the members' roles by name, as the leader reports them, or None without a leader."""
     leader = context.observer.leader()
     seen = None if leader is None else context.observer.latest.get(leader)
     return None if seen is None else {one.name: one.role for one in seen.members}
 
 
 async def _again(context: FaultContext, deadline_s: float, what: str) -> None:
-    """A pause before the next attempt; after too many the harness tells of it and goes on."""
+    """Sleep before a retry. After the deadline, record a violation and raise SkippedError."""
     if context.observer.had_s >= deadline_s:
         context.journal.breach(f"{what} after {_ALL_S:g} s")
         raise SkippedError(what)
@@ -277,7 +276,7 @@ async def _again(context: FaultContext, deadline_s: float, what: str) -> None:
 async def _change(
     context: FaultContext, what: str, target: str, work: Callable[[LedgerClient], Awaitable[object]]
 ) -> None:
-    """One request of the administrator, past all proxies, and a line on what became of it."""
+    """Send one administrative request, bypassing the proxies, and record its outcome."""
     journal = context.journal
     start_us = journal.now_us
     leader = context.observer.leader()
@@ -305,19 +304,19 @@ async def _change(
 
 
 async def _start_in_vain(context: FaultContext, target: str) -> int | None:
-    """Start a node whose chain is gone: it must refuse to run. Its exit code."""
+    """Start a node whose chain was deleted, check that it refuses to run, and return its code."""
     process = context.site.nodes[target].process
-    assert isinstance(process, SupervisedProcess), "others' data is never wiped"
+    assert isinstance(process, SupervisedProcess), "nodes of a joined cluster are never wiped"
     await process.start()
     try:
         async with asyncio.timeout(_REFUSAL_S):
             await process.wait_dead()
     except TimeoutError:
-        context.journal.breach(f"{target} runs under an identity whose chain is lost")
+        context.journal.breach(f"{target} kept running although its chain was deleted")
     await process.stop(deadline_s=_CHANGE_S)
     code = process.exit_code
     if code != ExitCode.LOST_CHAIN:
-        context.journal.breach(f"{target} ended with {code} where its chain is lost")
+        context.journal.breach(f"{target} lost its chain, but exited with unexpected code {code}")
     return code
 
 
@@ -327,7 +326,7 @@ def _stranger_folder(context: FaultContext, target: str, injection: Injection) -
 
 @asynccontextmanager
 async def _stranger(context: FaultContext, target: str, folder: Path) -> AsyncIterator[None]:
-    """A process runs from the folder, at addresses of its own, while the block does."""
+    """Run a non-member node from the directory, on its own ports, within the block."""
     peer, http = context.site.two_ports()
     document = {"name": target, "http_port": http, "peer_bind": f"{LOOPBACK}:{peer}"}
     write_whole(folder / NODE_FILE, dump_toml(document))

@@ -1,7 +1,6 @@
-"""Carries out a plan: begins each fault at its time, ends it, and writes down what it did.
+"""Executes a fault plan: starts each fault on schedule, heals it and records it.
 
-Faults overlap; each knows only what it did itself. What goes wrong in one that the harness did not
-foresee ends the run. Relies on one context manager for each kind of fault.
+Faults may overlap. An unexpected exception in a fault ends the run.
 """
 
 from __future__ import annotations
@@ -62,10 +61,10 @@ class Nemesis:
         self._context = context
         self._tasks: set[asyncio.Task[None]] = set()
         self.active: dict[int, Injection] = {}
-        """The faults at work, by number."""
+        """The active faults by number."""
 
     async def carry_out(self, plan: Iterable[Injection]) -> None:
-        """Begin each fault at its time, counted from now; returns when the last has begun."""
+        """Start each fault at its offset from now. Return once the last fault has started."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         for injection in plan:
@@ -76,18 +75,19 @@ class Nemesis:
     def begin(
         self, injection: Injection, *, begun: asyncio.Future[Effect] | None = None
     ) -> asyncio.Task[None]:
-        """Begin one fault now; the task ends when it is healed.
+        """Start one fault now, and return a task that finishes when the fault is healed.
 
-        `begun` is told what it does as soon as it is at work, or that it cannot strike.
+        `begun` receives the fault's effect once it is active, or SkippedError.
         """
         task = asyncio.create_task(self._strike(injection, begun), name=f"fault {injection.kind}")
         self._tasks.add(task)
         return task
 
     async def heal(self) -> None:
-        """End every fault, and return when all is healed; raises what went wrong in one.
+        """End all faults and wait until they are healed. Re-raise a fault's exception.
 
-        Cancelling the call, as Ctrl-C does, interrupts no heal half-way: it may be called again.
+        Cancelling this call, as Ctrl-C does, does not interrupt the healing. It can be called
+        again.
         """
         self._context.healing.set()
         if self._tasks:
@@ -95,13 +95,13 @@ class Nemesis:
         self.raise_failure()
 
     def give_up(self) -> None:
-        """End every fault without repairing what takes long: the site is going down."""
+        """Cancel all faults without waiting for repairs, because the site is shutting down."""
         self._context.healing.set()
         for task in self._tasks:
             task.cancel()
 
     def raise_failure(self) -> None:
-        """Raise what the harness did not foresee in a fault."""
+        """Re-raise the unexpected exception of any finished fault."""
         for task in self._tasks:
             if task.done() and not task.cancelled():
                 task.result()
@@ -127,11 +127,11 @@ class Nemesis:
             if begun is not None:
                 begun.set_exception(reason)
             context.journal.skipped[injection.kind] += 1
-            context.journal.say(f"{injection.kind} left out: {reason}")
+            context.journal.say(f"{injection.kind} skipped: {reason}")
         finally:
             del self.active[injection.number]
             if effect is not None:
-                # Where the site goes down nobody comes back: the run has ended before the fault.
+                # During shutdown no node is restarted, so the fault has no end time.
                 end_us = None if context.site.is_stopping else context.journal.now_us
                 context.journal.add(_line(injection, effect, start_us, end_us, leader))
 

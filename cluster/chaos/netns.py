@@ -1,12 +1,11 @@
-"""Nodes in network namespaces, with addresses of their own, and links that nft closes.
+"""Runs each node in its own network namespace, and cuts links with nftables.
 
-The harness itself moves into a new namespace, where nobody else is: there is its bridge, and behind
-each cable a namespace with one node. None of them has a name, so all of it is gone with the last
-process in it, however that ends, and nothing of the machine's own network is touched.
+The harness moves into a new namespace that contains a bridge, with one veth pair to each node's
+namespace. The namespaces are anonymous, so they disappear with their last process, and the host's
+network is never modified.
 
-A way that is cut loses every packet, as broken networks do; TCP finds out for itself. Packets are
-not delayed: not every kernel can, and the proxies of the other network do that. Relies on root, on
-Linux, and on `ip`, `nft`, `nsenter` and `unshare`.
+A cut link drops every packet, and TCP has to detect the failure. Delays require the proxy network,
+because not every kernel supports them. Requires Linux, root, `ip`, `nft`, `nsenter` and `unshare`.
 """
 
 from __future__ import annotations
@@ -48,13 +47,13 @@ IMPOSSIBLE: Final = frozenset(
         FaultKind.DUPLICATE,
     }
 )
-"""What only the proxies can do, and strangers, who would need a place of their own."""
+"""The faults that need proxies, or an extra namespace for a non-member node."""
 PROGRAMS: Final = ("ip", "nft", "nsenter", "unshare")
 _CLONE_NEWNET: Final = 0x40000000
 _NODES: Final = "10.77.0"
-"""Where nodes and clients meet."""
+"""The subnet for traffic between nodes and clients."""
 _WATCH: Final = "10.77.1"
-"""Where the harness looks at nodes, past all cuts."""
+"""The subnet for the observer, which faults never cut."""
 _HUB: Final = 254
 _RULES: Final = """
 table inet chaos {
@@ -63,18 +62,18 @@ table inet chaos {
 }
 """
 _HOLDER: Final = "echo; read -r _"
-"""Keeps a namespace until the other end of its pipe is let go of."""
+"""A shell script that keeps a namespace alive until its stdin is closed."""
 _PORT: Final = 7001
-"""Of a node that joins; each has an address of its own, so the port may be the same."""
+"""The first port of a joining node. Each node has its own address, so ports can repeat."""
 _SETTINGS: Final[dict[str, object]] = {
-    "http_host": "0.0.0.0",  # noqa: S104 - of a network where nobody else is
+    "http_host": "0.0.0.0",  # noqa: S104 - inside a private namespace
     "insecure_http": True,
     "insecure_clients": True,
 }
 
 
 def missing() -> str | None:
-    """Why there can be no namespaces here; None where there can."""
+    """Return why network namespaces are unavailable, or None if they are available."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "network namespaces need Linux and root"
     absent = [name for name in PROGRAMS if shutil.which(name) is None]
@@ -82,31 +81,31 @@ def missing() -> str | None:
 
 
 def enter() -> None:
-    """Move this process into a network of its own, for good; threads that it has stay outside.
+    """Move this process permanently into a new network namespace, or raise CommandError.
 
-    Raises CommandError where that cannot be.
+    Threads that already exist stay in the old namespace.
     """
-    obstacle = missing()
-    if obstacle is not None:
-        raise CommandError(obstacle, ExitCode.USAGE)
+    reason = missing()
+    if reason is not None:
+        raise CommandError(reason, ExitCode.USAGE)
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(_CLONE_NEWNET) != 0:
         cause = os.strerror(ctypes.get_errno())
-        raise CommandError(f"no network namespace can be made: {cause}", ExitCode.FAILED)
+        raise CommandError(f"cannot create a network namespace: {cause}", ExitCode.FAILED)
     _run("ip", "link", "set", "lo", "up")
     _run("ip", "link", "add", "hub", "type", "bridge")
     _bring_up("hub", _HUB)
 
 
 class Cables:
-    """The namespaces of nodes, and which ways between them are cut."""
+    """The nodes' network namespaces, and the links that are cut between them."""
 
     def __init__(self) -> None:
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
         self._cuts: dict[Pair, set[int]] = {}
 
     def plug(self, name: str) -> None:
-        """Make a place for a node; harmless where it has one. Raises ClusterError."""
+        """Create a node's namespace unless it exists, or raise ClusterError."""
         if name in self._holders:
             return
         holder = subprocess.Popen(
@@ -115,8 +114,8 @@ class Cables:
             stdout=subprocess.PIPE,
             start_new_session=True,
         )
-        assert holder.stdout is not None, "it has a pipe"
-        holder.stdout.readline()  # it is in there
+        assert holder.stdout is not None, "stdout is a pipe"
+        holder.stdout.readline()  # wait until the namespace exists
         self._holders[name] = holder
         number, inside = len(self._holders), self.inside(name)
         cable = f"cable{number}"
@@ -141,24 +140,24 @@ class Cables:
     def watched_host(self, name: str) -> str:
         return self.host(name, _WATCH)
 
-    # As `site.Ways`
+    # The `site.Ways` protocol
 
     def put(self, fault: int, pairs: Iterable[Pair], condition: Condition) -> None:
-        """Cut these ways; whatever is swallowed is lost all the same."""
-        assert condition.cut or condition.swallow, "other faults were refused"
+        """Cut these links. A black hole is also implemented as a cut."""
+        assert condition.cut or condition.swallow, "namespaces support only cutting links"
         self._change({pair: self._cuts.get(pair, set()) | {fault} for pair in pairs})
 
     def lift(self, fault: int, pairs: Iterable[Pair] | None = None) -> None:
-        """Take a fault's cuts away, from these ways or from all."""
+        """Remove a fault's cuts from these links, or from all links."""
         chosen = tuple(self._cuts) if pairs is None else tuple(pairs)
         self._change({pair: self._cuts.get(pair, set()) - {fault} for pair in chosen})
 
     def reset(self, pairs: Iterable[Pair]) -> None:
-        """Only the proxies can."""
-        raise AssertionError(f"refused before: {pairs}")
+        """Fail, because only proxies can reset connections."""
+        raise AssertionError(f"namespaces cannot reset connections: {pairs}")
 
     def _change(self, wanted: dict[Pair, set[int]]) -> None:
-        """Tell whoever receives by a way that opens or closes."""
+        """Update the nftables set at the receiving end of each link that opens or closes."""
         orders: dict[str, list[str]] = {}
         for pair, faults in wanted.items():
             was_cut = bool(self._cuts.get(pair))
@@ -182,7 +181,7 @@ def _bring_up(device: str, number: int, inside: tuple[str, ...] = ()) -> None:
 
 
 def _run(*command: str, text: str = "") -> None:
-    """Run a command that takes some milliseconds; raises ClusterError with its words."""
+    """Run a short command. Raise ClusterError with its stderr if it fails."""
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         detail = f"{' '.join(command)}: {done.stderr.strip() or done.returncode}"
@@ -190,7 +189,7 @@ def _run(*command: str, text: str = "") -> None:
 
 
 class NetnsSite(Site):
-    """As `Site`, without a proxy anywhere: each node has a network namespace."""
+    """A `Site` that gives each node a network namespace instead of proxies."""
 
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
         super().__init__(replace(options, settings=_SETTINGS | options.settings), report=report)
@@ -201,13 +200,13 @@ class NetnsSite(Site):
         self.links.unplug_all()
 
     def new_addresses(self, name: str) -> tuple[str, str]:
-        """At an address of its own."""
+        """Create a namespace for a joining node, and return its peer and HTTP addresses."""
         self.links.plug(name)
         host = self.links.host(name)
         return join_address(host, _PORT), join_address(host, _PORT + 1)
 
     async def place(self, member: Member) -> SiteNode:
-        """As ever; the harness looks at it where nothing is cut."""
+        """Set up a node, and point the observer at its address on the uncut subnet."""
         node = await super().place(member)
         _, port = split_address(member.http)
         node.watched = join_address(self.links.watched_host(member.name), port)

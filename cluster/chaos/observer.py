@@ -1,7 +1,7 @@
-"""Looks at every node a few times a second, past all proxies: role, term, leader, memory.
+"""Polls every node's role, term, leader and memory a few times a second, bypassing the proxies.
 
-What it sees goes into the history and tells faults who leads. A node that does not answer at once
-is seen as such; nobody waits for it. Relies on httpx and on /proc.
+The observations are recorded in the history, and faults use them to find the leader. A node that
+does not respond quickly is recorded as unresponsive.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ _SEEN: Final = ("role", "term", "leader", "commit_index", "applied_index")
 
 
 class Observer:
-    """The nodes as they were seen last."""
+    """Polls the nodes and keeps their latest status."""
 
     def __init__(self, site: Site, journal: Journal) -> None:
         self._site = site
         self._journal = journal
         self.latest: dict[str, Cluster | None] = {}
         self.highest_commit = 0
-        """The last block that any node has ever told to be committed."""
+        """The highest commit index that any node has reported."""
         self._voters: tuple[str, ...] = ()
         self._waited_ns: dict[int, int] = {}
         self._machine = Machine(at_us=0, withheld_us=0)
         self.news = asyncio.Condition()
-        """Told after each look around."""
-        # The library's own timeout: one from outside leaves a connection in the pool each time.
+        """Notified after each round of polling."""
+        # Use httpx's own timeout, because cancelling a request leaks a pooled connection.
         timeout = httpx.Timeout(_ASK_TIMEOUT_S)
         self._http = plain_http(timeout, httpx.Limits(max_connections=None))
 
@@ -68,7 +68,7 @@ class Observer:
             self.news.notify_all()
 
     def leader(self) -> str | None:
-        """Who leads, as the node with the latest term that claims it was last seen."""
+        """Return the node that claimed leadership with the highest term in the last poll."""
         claims = [
             (seen.term, name)
             for name, seen in self.latest.items()
@@ -77,7 +77,7 @@ class Observer:
         return max(claims)[1] if claims else None
 
     def seen(self) -> Cluster | None:
-        """What the leader said last, or else the node that has come furthest."""
+        """Return the leader's latest status or, without a leader, the most advanced node's."""
         leader = self.leader()
         known = [seen for seen in self.latest.values() if seen is not None]
         if leader is not None:
@@ -86,18 +86,18 @@ class Observer:
 
     @property
     def had_s(self) -> float:
-        """How much time the machine has left to the run so far: what timeouts are counted in."""
+        """The effective time of the run: elapsed seconds minus the time waiting for a CPU."""
         return (self._machine.at_us - self._machine.withheld_us) / 1_000_000
 
     async def wait_for_leader(self, timeout_s: float) -> str:
-        """Who leads, as soon as anybody does; raises TimeoutError."""
+        """Wait for a leader and return its name, or raise TimeoutError."""
         async with asyncio.timeout(timeout_s), self.news:
             while (leader := self.leader()) is None:
                 await self.news.wait()
             return leader
 
     def _note_voters(self) -> None:
-        """Who votes is a line of the history whenever the leader says it anew."""
+        """Record a `Members` line if the leader reports a different set of voters."""
         leader = self.leader()
         seen = None if leader is None else self.latest[leader]
         if seen is None:
@@ -108,13 +108,13 @@ class Observer:
         self._voters = voters
 
     def _note_machine(self) -> None:
-        """Of the time since the last look the machine kept what the longest of all waits took."""
+        """Record the longest time that any process has waited for a CPU since the last poll."""
         pids = [os.getpid(), *(node.process.pid for node in self._site.nodes.values())]
         before, now_us = self._waited_ns, self._journal.now_us
         found = {pid: waited_of(pid) for pid in pids if pid is not None}
         self._waited_ns = {pid: waited for pid, waited in found.items() if waited is not None}
         waits_ns = [ns - before.get(pid, 0) for pid, ns in self._waited_ns.items()]
-        longest_ns = max(waits_ns, default=0)  # none where the kernel does not tell
+        longest_ns = max(waits_ns, default=0)  # empty if the kernel has no scheduler statistics
         withheld_us = min(longest_ns // 1_000, now_us - self._machine.at_us)
         self._machine = Machine(at_us=now_us, withheld_us=self._machine.withheld_us + withheld_us)
         self._journal.add(self._machine)

@@ -1,8 +1,6 @@
-"""Faults of processes: killed, paused, stopped, under a wrong clock or on a full disk.
+"""Process faults for nodes and PostgreSQL: kills, pauses, stops, clock steps and full disks.
 
-Relies on `cluster.chaos.site`, which counts who holds a node down, so that faults may overlap.
-Those of PostgreSQL are here too: the ledger never waits for it, and copies afterwards what it
-missed.
+Faults may overlap, because `Site` counts the faults that keep each node down.
 """
 
 from __future__ import annotations
@@ -28,9 +26,9 @@ if TYPE_CHECKING:
 
 _CAUGHT_UP_S: Final = 10.0
 _SERVING_S: Final = 30.0
-"""A node that does not answer for so long is no matter of this fault."""
+"""How long a fault waits for a restarted node to respond before it counts as healed anyway."""
 _ROOMS_BYTES: Final = (0, 8 << 20, 64 << 20)
-"""What is free on a full disk: nothing; enough for a term and a vote; not enough for blocks."""
+"""The free space on a full disk: none, enough for a term and vote, or too little for blocks."""
 _SHORTEST_LIFE_S: Final = 0.05
 _NAME: Final = "postgres"
 _AGAIN_S: Final = 0.2
@@ -40,7 +38,7 @@ _LOCK: Final = "LOCK TABLE bitnexus.checkpoint, bitnexus.blocks, bitnexus.transa
 
 @asynccontextmanager
 async def kill(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """SIGKILL for all targets in one moment; they are down until the end."""
+    """Kill all targets at once with SIGKILL, and keep them down until the fault ends."""
     targets = choose(context, injection, injection.random)
     context.site.kill(targets)
     try:
@@ -76,7 +74,7 @@ async def pause(context: FaultContext, injection: Injection) -> AsyncIterator[Ef
 
 @asynccontextmanager
 async def crash_loop(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """SIGKILL again and again, each some moments after its supervisor has started it."""
+    """Kill the targets repeatedly, each time shortly after the supervisor restarts them."""
     random = injection.random
     targets = choose(context, injection, random)
     times = round(injection.numbers["times"])
@@ -96,7 +94,7 @@ async def crash_loop(context: FaultContext, injection: Injection) -> AsyncIterat
 
 @asynccontextmanager
 async def rolling_restart(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Each node stops and starts in turn; the next one when the one before has caught up."""
+    """Restart the targets one at a time, waiting for each to catch up."""
     targets = choose(context, injection, injection.random)
 
     async def during() -> None:
@@ -128,7 +126,7 @@ async def rolling_restart(context: FaultContext, injection: Injection) -> AsyncI
 
 @asynccontextmanager
 async def clock_step(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """The wall clock of each target is off by so many seconds until the end."""
+    """Offset each target's wall clock by `step_s` seconds until the fault ends."""
     targets = choose(context, injection, injection.random)
     worlds = [world for name in targets if (world := context.site.nodes[name].world)]
     for world in worlds:
@@ -161,14 +159,15 @@ async def _release(context: FaultContext, names: Sequence[str]) -> None:
 
 
 async def _serve(context: FaultContext, names: Sequence[str]) -> None:
-    """Wait until nodes answer, unless another fault holds them: only then is this one healed.
+    """Wait until the nodes respond, except for nodes that another fault keeps down.
 
-    On a busy machine a start takes seconds, and who else dies meanwhile takes the majority along.
+    A start can take seconds on a busy machine. The fault must count as active until then, because
+    losing another node in that time can cost the majority.
     """
     site, observer = context.site, context.observer
     if site.is_stopping:
         return
-    await observer.look()  # what was seen before they were down does not count
+    await observer.look()  # observations from before the restart are stale
     until_s = observer.had_s + _SERVING_S
 
     def is_over() -> bool:
@@ -181,7 +180,7 @@ async def _serve(context: FaultContext, names: Sequence[str]) -> None:
 
 
 async def _caught_up(context: FaultContext, name: str) -> None:
-    """Wait until a node has applied what the leader had committed, or for long enough."""
+    """Wait, with a timeout, until a node has applied the leader's current commit index."""
     wanted = context.observer.seen()
     index = 0 if wanted is None else wanted.commit_index
 
@@ -199,10 +198,10 @@ async def _caught_up(context: FaultContext, name: str) -> None:
 
 @asynccontextmanager
 async def stop_postgres(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """SIGQUIT, and again for each start until the end; then it recovers from its log."""
+    """Send SIGQUIT to PostgreSQL repeatedly until the fault ends, forcing crash recovery."""
     database = context.site.database
     if database is None:
-        raise SkippedError("there is no PostgreSQL")
+        raise SkippedError("this run does not use PostgreSQL")
 
     async def during() -> None:
         async for _ in context.turns(_AGAIN_S, injection.for_s):
@@ -213,10 +212,10 @@ async def stop_postgres(context: FaultContext, injection: Injection) -> AsyncIte
 
 @asynccontextmanager
 async def pause_postgres(context: FaultContext, _: Injection) -> AsyncIterator[Effect]:
-    """SIGSTOP for every process of the server, SIGCONT at the end."""
+    """Suspend all PostgreSQL processes with SIGSTOP until the fault ends."""
     database = context.site.database
     if database is None or database.pid is None:
-        raise SkippedError("PostgreSQL does not run")
+        raise SkippedError("PostgreSQL is not running")
     pids = with_children([database.pid])
     for pid in pids:
         send_signal(pid, signal.SIGSTOP)
@@ -229,9 +228,9 @@ async def pause_postgres(context: FaultContext, _: Injection) -> AsyncIterator[E
 
 @asynccontextmanager
 async def lock_postgres(context: FaultContext, _: Injection) -> AsyncIterator[Effect]:
-    """A transaction holds the tables in ACCESS EXCLUSIVE mode until the end."""
+    """Lock the checkpoint tables in ACCESS EXCLUSIVE mode until the fault ends."""
     if context.site.dsn is None:
-        raise SkippedError("there is no PostgreSQL")
+        raise SkippedError("this run does not use PostgreSQL")
     try:
         connection = await psycopg.AsyncConnection.connect(
             context.site.dsn, connect_timeout=_CONNECT_S, options=f"-c lock_timeout={_CONNECT_S}s"
@@ -245,5 +244,5 @@ async def lock_postgres(context: FaultContext, _: Injection) -> AsyncIterator[Ef
             raise SkippedError(f"the tables cannot be locked: {error}") from error
         yield Effect((_NAME,))
     finally:
-        with contextlib.suppress(psycopg.Error):  # it may be stopped meanwhile
+        with contextlib.suppress(psycopg.Error):  # another fault may have stopped the server
             await connection.close()

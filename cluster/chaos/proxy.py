@@ -1,17 +1,16 @@
-"""Links between nodes, and between clients and nodes, that can be cut, slowed and reset.
+"""TCP proxies that can cut, slow and reset the links between nodes, and to clients.
 
-A proxy listens where others look for a node, and carries bytes to where that node really listens.
-CURVE goes through untouched: it knows keys, not addresses. Who connects is read from the kernel's
-table of connections (`cluster.chaos.sockets`), so one proxy in front of each node serves an ordered
-pair for each other node, and the nodes know nothing of it.
+A proxy listens on a node's advertised address and forwards to the address that the node binds.
+CURVE passes through unchanged, because it authenticates keys and not addresses. The kernel
+identifies the connecting process (see `sockets`), so one proxy per node serves all incoming links.
 
-Messages between nodes are one-way: what travels back on a connection that A opened to B are
-handshakes and pongs, without which A's messages do not travel either. So all of that connection is
-the link A to B. On a client's connection requests are one link and answers the other.
+Peer messages are one-way: a connection from A to B carries only handshakes and pongs back, and A
+cannot send without them. The whole connection therefore belongs to the link from A to B. On a
+client connection, requests and responses use separate links.
 
-A link that is cut behaves as a network that loses every packet: established connections stand
-still, also at their end, and go on where they stopped; new ones are not made before it heals.
-Relies on asyncio's transports, whose flow control bounds what is held for anyone.
+A cut link behaves like a network that drops every packet. Established connections stall, even when
+closing, and resume after healing. New connections are not forwarded until then. asyncio's flow
+control bounds the buffered data.
 """
 
 from __future__ import annotations
@@ -33,35 +32,35 @@ if TYPE_CHECKING:
     from random import Random
 
 _HELD_BYTES: Final = 256 * 1024
-"""What a slow or cut direction holds before the sender has to wait."""
+"""The bytes that a slow or cut flow buffers before it stops reading from the sender."""
 _PIECE_BYTES: Final = 16 * 1024
 _PROBE_S: Final = 0.05
 _BACKLOG: Final = 512
 _TURNS: Final = 5
-"""Of the loop: in so many a socket is closed to its end."""
+"""The number of event-loop iterations needed to close a socket completely."""
 _ESTABLISHED: Final = 1
-"""The state of a connection in TCP_INFO: neither side has closed it."""
+"""The TCP_INFO state of a connection that neither side has closed."""
 _RESET: Final = struct.pack("ii", 1, 0)
-"""SO_LINGER on, for no time: closing sends a reset."""
+"""SO_LINGER with a zero timeout, which makes close() send a reset."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Condition:
-    """What one fault does to a link; times in seconds."""
+    """The effect of one fault on a link."""
 
     cut: bool = False
     swallow: bool = False
-    """Bytes are taken and thrown away; whoever connects finds somebody who never speaks."""
+    """True to discard all bytes. New connections are accepted but never receive data."""
     delay_s: float = 0.0
     jitter_s: float = 0.0
     bytes_per_s: float | None = None
 
 
 class Link:
-    """The way from one to another. Faults put their conditions on it, each under a number."""
+    """A directed link, with the conditions of the active faults, keyed by fault number."""
 
     def __init__(self, random: Random) -> None:
-        """Jitter is drawn from `random`."""
+        """Use `random` to draw jitter."""
         self._random = random
         self._conditions: dict[int, Condition] = {}
         self._flows: set[_Flow] = set()
@@ -71,17 +70,17 @@ class Link:
         self.bytes_per_s: float | None = None
 
     def put(self, fault: int, condition: Condition) -> None:
-        """Put a fault's condition on it, in place of the one it had there before."""
+        """Set or replace a fault's condition on this link."""
         self._conditions[fault] = condition
         self._settle()
 
     def lift(self, fault: int) -> None:
-        """Take that fault's condition away; harmless where there is none."""
+        """Remove a fault's condition, if it has one."""
         if self._conditions.pop(fault, None) is not None:
             self._settle()
 
     def reset(self) -> None:
-        """Break every connection that uses this link, at once and with a reset."""
+        """Reset every connection that uses this link."""
         for flow in tuple(self._flows):
             flow.reset()
 
@@ -95,7 +94,7 @@ class Link:
         self._flows.discard(flow)
 
     def _settle(self) -> None:
-        """All conditions together: delays add up, the narrowest counts."""
+        """Combine all conditions: delays add up, and the lowest bandwidth applies."""
         conditions = self._conditions.values()
         swallowed = self.swallows
         self.is_cut = any(one.cut for one in conditions)
@@ -105,21 +104,21 @@ class Link:
         rates = [one.bytes_per_s for one in conditions if one.bytes_per_s is not None]
         self.bytes_per_s = min(rates, default=None)
         if swallowed != self.swallows:
-            # Bytes were lost in the midst of a stream, or would be: nothing sane can follow.
+            # A TCP stream cannot continue correctly once bytes in it are discarded.
             self.reset()
         for flow in tuple(self._flows):
             flow.changed()
 
 
 class Links:
-    """All links of a cluster, made when they are first used."""
+    """All links of a cluster, created on first use."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
         self._links: dict[tuple[str, str], Link] = {}
 
     def link(self, source: str, target: str) -> Link:
-        """The way from `source` to `target`: names of nodes, or `history.CLIENTS`."""
+        """Return the link from `source` to `target`, each a node name or `history.CLIENTS`."""
         if (source, target) not in self._links:
             self._links[source, target] = Link(self._random)
         return self._links[source, target]
@@ -138,7 +137,7 @@ class Links:
 
 
 class _Flow:
-    """One direction of one connection: bytes from one socket, in order, to the other, in time."""
+    """One direction of a connection. It forwards bytes in order, under its link's conditions."""
 
     def __init__(self, connection: _Connection, link: Link) -> None:
         self.connection = connection
@@ -150,7 +149,7 @@ class _Flow:
         self._last_due = 0.0
         self._is_ended = False
         self.is_finished = False
-        """Whether everything has been passed on, the end included."""
+        """True once all data and the EOF have been forwarded."""
         self._is_sink_full = False
         self._is_paused = False
         self._timer: asyncio.TimerHandle | None = None
@@ -167,7 +166,7 @@ class _Flow:
         self.move()
 
     def end(self) -> None:
-        """The source has nothing more to send; what is held still goes its way first."""
+        """Handle EOF from the source. Buffered data is forwarded first."""
         self._is_ended = True
         self.move()
 
@@ -189,7 +188,7 @@ class _Flow:
         self.link.leave(self)
 
     def move(self) -> None:
-        """Pass on what is due, and see to it that the source waits where too much is held."""
+        """Forward the data that is due, and pause the source if too much is buffered."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -198,7 +197,7 @@ class _Flow:
         self._pace_source()
 
     def _pass_on(self, sink: asyncio.Transport) -> None:
-        # A closing sink has nobody behind it: its own loss ends the connection.
+        # Do not write to a closing sink. Its `connection_lost` ends the connection.
         while self._held and not self._is_sink_full and not sink.is_closing():
             due, data = self._held[0]
             wait_s = due - self._loop.time()
@@ -223,7 +222,7 @@ class _Flow:
             self.connection.finish(sink)
 
     def _pace_source(self) -> None:
-        """Reading stops while the link is cut too: so its end is not heard of either."""
+        """Pause or resume reading. A cut link pauses too, so that it hides the source's EOF."""
         source = self.source
         if source is None or source.is_closing():
             return
@@ -238,7 +237,7 @@ class _Flow:
 
 
 class _End(asyncio.Protocol):
-    """One socket of a connection: feeds one flow and drains the other."""
+    """One socket of a proxied connection. It feeds one flow and drains the other."""
 
     def __init__(self, connection: _Connection, *, feeds: _Flow, drains: _Flow) -> None:
         self._connection = connection
@@ -246,7 +245,7 @@ class _End(asyncio.Protocol):
         self._drains = drains
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast("asyncio.Transport", transport)  # uvloop's are none by type
+        transport = cast("asyncio.Transport", transport)  # uvloop transports are not subclasses
         made = transport.get_extra_info("socket")
         with contextlib.suppress(OSError):  # it may be reset by now
             made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -274,7 +273,7 @@ class _End(asyncio.Protocol):
 
 
 class _Connection:
-    """An accepted connection and the one made for it to where the node listens."""
+    """An accepted connection, paired with the proxy's own connection to the node."""
 
     def __init__(self, proxy: Proxy, forward: Link, backward: Link) -> None:
         self.transports: list[asyncio.Transport] = []
@@ -288,7 +287,7 @@ class _Connection:
         return _End(self, feeds=self._forward, drains=self._backward)
 
     def try_open(self) -> None:
-        """Connect to the node, once, as soon as neither direction is cut or a black hole."""
+        """Connect to the node once, as soon as neither direction is cut or black-holed."""
         if self._opening is not None or self._is_over:
             return
         if any(flow.link.is_cut or flow.link.swallows for flow in (self._forward, self._backward)):
@@ -296,11 +295,11 @@ class _Connection:
         if not self._is_wanted():
             self.reset()
             return
-        self._opening = asyncio.create_task(self._open(), name="open the far side of a link")
+        self._opening = asyncio.create_task(self._open(), name="connect the proxy to its node")
         self._proxy.keep(self._opening)
 
     def _is_wanted(self) -> bool:
-        """Whether who connected is still there: while a link is cut nobody hears of an end."""
+        """Return whether the initiator is still connected. A cut link does not read its EOF."""
         (near,) = self.transports
         try:
             info = near.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
@@ -321,15 +320,15 @@ class _Connection:
             self.reset()
 
     def finish(self, sink: asyncio.Transport) -> None:
-        """One direction has come to its end: say so to whoever reads it; after both close."""
+        """Forward the EOF of one direction. Close the connection once both have finished."""
         if self._forward.is_finished and self._backward.is_finished:
             self.close()
         elif not sink.is_closing():
-            with contextlib.suppress(OSError):  # it was reset just now, and its loss ends all
+            with contextlib.suppress(OSError):  # just reset; `connection_lost` cleans up
                 sink.write_eof()
 
     def lost(self, *, is_reset: bool) -> None:
-        """A socket is gone: so is the other, unless the network could not tell it."""
+        """Close or reset both sockets after one of them is lost."""
         if self._is_over:
             return
         if is_reset:
@@ -338,7 +337,7 @@ class _Connection:
             self.close()
 
     def reset(self) -> None:
-        """End both sides with a reset."""
+        """Reset both sockets."""
         for transport in self.transports:
             with contextlib.suppress(OSError, ValueError):  # it is closed already
                 transport.get_extra_info("socket").setsockopt(
@@ -347,7 +346,7 @@ class _Connection:
         self._end(lambda transport: transport.abort())
 
     def close(self) -> None:
-        """End both sides once what was written is sent."""
+        """Close both sockets after flushing their buffers."""
         self._end(lambda transport: transport.close())
 
     def _end(self, how: Callable[[asyncio.Transport], None]) -> None:
@@ -360,7 +359,7 @@ class _Connection:
 
 
 class Proxy:
-    """Listens at `address` and carries what comes to `target`, both `host:port`."""
+    """Listens on `address` and forwards connections to `target`. Both are `host:port`."""
 
     def __init__(
         self,
@@ -368,7 +367,7 @@ class Proxy:
         target: str,
         links: Callable[[tuple[str, int]], tuple[Link, Link] | None],
     ) -> None:
-        """`links` says by which links the connection from a source address goes; None: refused."""
+        """`links` maps a source address to its (forward, backward) links, or None to reject it."""
         self.address = address
         self.target = target
         self._links = links
@@ -376,11 +375,11 @@ class Proxy:
         self._tasks: set[asyncio.Task[None]] = set()
         self._acceptor: Acceptor | None = None
         self._place = socket.socket()
-        """Keeps the address, also while nobody listens there."""
+        """A bound socket that reserves the address while the proxy is not listening."""
         self._is_closed = False
 
     async def start(self) -> None:
-        """Listen; port 0 takes a free one, which `address` then has. Raises OSError."""
+        """Start listening, or raise OSError. For port 0, `address` is set to the chosen port."""
         host, _, port = self.address.rpartition(":")
         self._place.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self._place.bind((host, int(port)))
@@ -399,9 +398,9 @@ class Proxy:
             await asyncio.sleep(0)
 
     async def refused(self) -> None:
-        """Nobody listens at the target: nobody does here, either, until somebody does there.
+        """Stop listening until the target accepts connections again.
 
-        Whoever is let in and then sent away tries again much sooner than who is refused.
+        Peers must observe a refused connection, because they retry much sooner after a reset.
         """
         if self._acceptor is not None and not self._is_closed:
             self._stop_listening()
@@ -430,13 +429,13 @@ class Proxy:
         self._acceptor = Acceptor(listener, partial(_Arrival, self))
 
     def _stop_listening(self) -> None:
-        """Whoever is not accepted yet is refused."""
+        """Close the listener, which refuses the connections that are not yet accepted."""
         if self._acceptor is not None:
             self._acceptor.close()
             self._acceptor = None
 
     def accept(self, source: tuple[str, int]) -> _Connection | None:
-        """A connection from `source`, or None where nobody knows whose it is."""
+        """Create a connection for `source`. Return None if its owner is unknown."""
         links = None if self._is_closed else self._links(source)
         if links is None:
             return None
@@ -453,14 +452,14 @@ class Proxy:
 
 
 class _Arrival(asyncio.Protocol):
-    """An accepted socket before it is known whose it is: that takes its first moment only."""
+    """A temporary protocol that identifies an accepted socket and hands it to its connection."""
 
     def __init__(self, proxy: Proxy, source: tuple[str, int]) -> None:
         self._proxy = proxy
         self._source = source
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast("asyncio.Transport", transport)  # uvloop's are none by type
+        transport = cast("asyncio.Transport", transport)  # uvloop transports are not subclasses
         connection = self._proxy.accept(self._source)
         if connection is None:
             transport.abort()

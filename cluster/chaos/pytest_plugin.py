@@ -1,4 +1,4 @@
-"""Fault tests of one's own: the fixtures `ledger_cluster`, `nemesis` and `history` for pytest.
+"""A pytest plugin for fault tests, with the fixtures `ledger_cluster`, `nemesis` and `history`.
 
     async def test_orders_survive_the_leader(ledger_cluster, nemesis):
         async with ledger_cluster.client() as ledger:
@@ -6,10 +6,9 @@
             await nemesis.kill("leader")
             await ledger.record_transaction(user_id="ada", kind="order", payload={"item": 2})
 
-When the test is over everything is healed, the nodes stop, and the history is held against their
-chains: what breaks a rule fails the test, with the fewest lines that show it. Installed with the
-ledger, and loaded by pytest through its entry point; what it needs is imported by the first test
-that asks for a fixture. Relies on pytest, which only who tests has.
+After each test, all faults are healed, the nodes stop, and the history is checked against their
+chains. A violation fails the test. pytest loads this plugin through its entry point in every
+project, so the harness is imported only when a test uses a fixture.
 """
 
 from __future__ import annotations
@@ -30,27 +29,27 @@ if TYPE_CHECKING:
 
 CLUSTER: pytest.StashKey[LedgerCluster] = pytest.StashKey()
 """Set by our fixture only. An application may have its own fixture named `ledger_cluster`."""
-MARKER = "ledger(nodes, postgres, seed, settings): the cluster that this test is given"
+MARKER = "ledger(nodes, postgres, seed, settings): configure the cluster for this test"
 REPORT_FILE = "report.html"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    group = parser.getgroup("bitnexus ledger", "fault tests on a ledger of real processes")
+    group = parser.getgroup("bitnexus ledger", "fault tests against a real ledger cluster")
     group.addoption(
-        "--ledger-nodes", type=int, default=3, metavar="N", help="nodes of a cluster, 1 to 9 (3)"
+        "--ledger-nodes", type=int, default=3, metavar="N", help="cluster size, 1 to 9 (default: 3)"
     )
     group.addoption(
         "--ledger-postgres",
         action="store_true",
-        help="clusters copy to a PostgreSQL, which may be broken as well",
+        help="start PostgreSQL with each cluster, for checkpoints and PostgreSQL faults",
     )
     group.addoption(
-        "--ledger-seed", type=int, default=0, metavar="SEED", help="what chance is drawn from (0)"
+        "--ledger-seed", type=int, default=0, metavar="SEED", help="random seed (default: 0)"
     )
     group.addoption(
         "--ledger-keep",
         metavar="DIR",
-        help="keep each test's history there, and a report to look at",
+        help="save each test's history and HTML report in DIR",
     )
 
 
@@ -67,7 +66,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LedgerCluster]:
-    """A cluster of real processes for this test alone."""
+    """Start a cluster of real node processes for this test."""
     from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
 
     wanted = {
@@ -91,19 +90,19 @@ def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[L
 
 @pytest.fixture
 def nemesis(ledger_cluster: LedgerCluster) -> ClusterNemesis:
-    """Whoever breaks the cluster of this test."""
+    """Return the fault injector for this test's cluster."""
     return ledger_cluster.nemesis
 
 
 @pytest.fixture
 def history(ledger_cluster: LedgerCluster) -> ClusterHistory:
-    """What was asked, heard and done in this test."""
+    """Return the history of this test's client operations and faults."""
     return ledger_cluster.history
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
-    """A test that has passed so far fails where its history breaks a rule."""
+    """Fail an otherwise passing test if its history violates a rule."""
     result = yield
     cluster = item.stash.get(CLUSTER, None)
     if cluster is not None:

@@ -1,8 +1,4 @@
-"""The ledger's own client, which also writes into a history what it asked for and heard.
-
-An application under test uses it as it would use `LedgerClient`; what it was told is then held
-against the chain. Relies on `node.client.ledger`, and on `history` for what lines look like.
-"""
+"""Ledger clients that record their calls in a history, for applications under test."""
 
 from __future__ import annotations
 
@@ -38,16 +34,16 @@ if TYPE_CHECKING:
     from bitnexus.node.input.identifiers import IdLike
 
 ANYBODY: Final = "any"
-"""Who was asked: the client goes on to another node by itself."""
+"""The node name in recorded lines, because the client fails over between nodes automatically."""
 ATTEMPT_TIMEOUT_S: Final = 1.0
-"""A node that says nothing is left soon, so that the client is no slower than the cluster."""
+"""A short timeout per attempt, so that the client fails over as quickly as the cluster."""
 
 
 class RecordingClient(LedgerClient):
-    """A client with a number, whose calls are lines of a history.
+    """A `LedgerClient` that records its calls as history lines.
 
-    Recorded are transactions singly and in batches, newest-first histories from their beginning,
-    and look-ups of receipts. Use it for one thing at a time: it is one session.
+    It records single and batch writes, the first page of newest-first history reads, and receipt
+    lookups. It is one session, so make only one call at a time.
     """
 
     def __init__(
@@ -59,7 +55,7 @@ class RecordingClient(LedgerClient):
         now_us: Callable[[], int],
         timeout_s: float,
     ) -> None:
-        """Lines go to `add`; `now_us` is the history's clock."""
+        """Pass each history line to `add`, with timestamps from `now_us`."""
         super().__init__(urls, timeout_s=timeout_s, attempt_timeout_s=ATTEMPT_TIMEOUT_S)
         self._number = number
         self._add = add
@@ -127,9 +123,9 @@ class RecordingClient(LedgerClient):
         order: Order = "desc",
         consistency: Wanted = "linearizable",
         min_index: int | None = None,
-        **selected: Any,  # noqa: ANN401 - each as `LedgerClient.history_page` has it
+        **selected: Any,  # noqa: ANN401 - passed on to `LedgerClient.history_page`
     ) -> HistoryPage:
-        """As `LedgerClient.history_page`; a page of some dates or one kind is not written down."""
+        """Read a page of history. Record it only if it is an unfiltered, newest-first page."""
         start_us = self._now_us()
         page = await super().history_page(
             user_id,
@@ -170,7 +166,7 @@ class RecordingClient(LedgerClient):
         return found
 
     def _call(self, start_us: int) -> dict[str, Any]:
-        """What every line says of a call that was answered now."""
+        """Return the common history fields of a call that has just completed."""
         return {
             "client": self._number,
             "node": ANYBODY,
@@ -185,7 +181,7 @@ class RecordingClient(LedgerClient):
         start_us: int,
         outcome: Receipt | BaseException | None,
     ) -> Write:
-        """What became of one transaction; None: the caller gave up."""
+        """Build the history line of one write. `outcome` is None if the caller gave up."""
         receipt = outcome if isinstance(outcome, Receipt) else None
         is_known = receipt is not None or isinstance(outcome, LedgerClientError)
         return Write(

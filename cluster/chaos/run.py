@@ -1,12 +1,11 @@
-"""One run of a scenario, from an empty folder to a history that can be judged.
+"""Runs one scenario against real processes and records its history.
 
-    load    clients work, faults come and go, until the scenario's time is over
-    heal    every fault is ended, everybody is up and connected
-    quiet   clients go on until something is recorded, or it is certain that a promise was broken
-    ending  clients stop, nodes come to one height and stop, chains and tables are read
+    load    clients and faults run for the scenario's duration
+    heal    all faults end, so that every node is up and connected
+    quiet   clients continue until a write commits or the recovery limit has passed
+    ending  clients stop, nodes converge and stop, and the chains and PostgreSQL are read
 
-Whatever happens, every process that was started is ended. Relies on its neighbours, and on nothing
-of the checkers: a history is judged by itself.
+Every started process is stopped, even after an error. The history is checked separately.
 """
 
 from __future__ import annotations
@@ -55,10 +54,9 @@ LOG_FILE: Final = "events.log"
 _FIRST_LEADER_S: Final = 30.0
 _LOOK_S: Final = 0.2
 _HEAL_S: Final = 600.0
-"""Longer than whatever is waited for in it, on any machine."""
+"""A backstop timeout for healing, longer than any wait within it."""
 _COMMIT_S: Final = Limits().commit_after_heal_us / 1_000_000 + 1.0
-"""Clients that ask for so long after a heal show that no commit follows it: the limit, and what
-passes until the first of them asks."""
+"""How long clients keep writing after healing: the recovery limit plus time to start a write."""
 
 
 @unique
@@ -74,33 +72,33 @@ class Stage(StrEnum):
 @unique
 class Network(StrEnum):
     PROXIES = "proxies"
-    """By proxies in front of the nodes: without root, and with delays."""
+    """A proxy in front of each node. It needs no root and supports delays."""
     NETNS = "netns"
-    """By nft between network namespaces, which this process has entered: see `netns.enter`."""
+    """Network namespaces with nftables. The process must call `netns.enter` first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
-    """What to run and where to; `command` starts a node from its folder and its world's file."""
+    """The settings of a run. `command` builds a node's command line (see `launch_command`)."""
 
     scenario: Scenario
     out: Path
     again: str = ""
-    """The command line that runs it again."""
+    """The command line that repeats the run."""
     settle_timeout_s: float = 20.0
-    """Within this time after the load all nodes, and PostgreSQL, come to one height."""
+    """How long the nodes and PostgreSQL may take to reach the same height after the load."""
     settings: dict[str, object] = field(default_factory=dict)
     join: str | None = None
-    """A running cluster to work on, by its folder or a node's URL, instead of starting one."""
+    """The directory or URL of an existing cluster to use instead of starting one."""
     network: Network = Network.PROXIES
-    """What is between nodes that are started here."""
+    """The network between the nodes that the run starts."""
     work: Callable[[FaultContext], Awaitable[None]] | None = None
-    """What goes on once there is a leader, instead of the scenario's clients and faults."""
+    """Work to run once there is a leader, instead of the scenario's clients and faults."""
     command: Callable[[Path, Path], Sequence[str]] = launch_command
 
 
 class Run:
-    """A run under way. `execute` does it all; the rest is for who watches."""
+    """One run of a scenario. `execute` performs it, and the attributes expose its progress."""
 
     def __init__(self, options: RunOptions) -> None:
         self.options = options
@@ -133,11 +131,9 @@ class Run:
         self.site.kill_now()
 
     async def execute(self) -> tuple[str, ...]:
-        """Run it; what the harness itself saw that must not be, beside what the history shows.
+        """Run the scenario, and return the errors that the harness itself detected.
 
-        Raises:
-            ClusterError: the cluster did not start.
-            HistoryError: the history cannot be written.
+        Raise ClusterError if the cluster does not start, or HistoryError if recording fails.
         """
         self.options.out.mkdir(parents=True, exist_ok=True)
         try:
@@ -156,7 +152,7 @@ class Run:
         self.observer = context.observer
         self.nemesis = Nemesis(context)
         client_group = ClientGroup(self.options.scenario, self.site, context.journal)
-        watching = asyncio.create_task(context.observer.run(), name="look at the nodes")
+        watching = asyncio.create_task(context.observer.run(), name="poll the nodes")
         try:
             await self._while_sound(self.nemesis, client_group, _first_leader(context.observer))
             if not self.asked_to_stop.is_set():
@@ -178,7 +174,7 @@ class Run:
         await prove_sample(context)
 
     async def _load(self, nemesis: Nemesis, client_group: ClientGroup) -> None:
-        """The load and its faults, the heal, and the quiet time after it."""
+        """Run the load, heal and quiet stages."""
         scenario = self.options.scenario
         client_group.start()
         try:
@@ -195,7 +191,7 @@ class Run:
             self.stage = Stage.QUIET
             await self._while_sound(nemesis, client_group, self._quiet())
         finally:
-            if self.site.is_shared:  # whose it is gets it back as it was
+            if self.site.is_shared:  # always leave a joined cluster healed
                 await _in_time(nemesis.heal())
             elif self.asked_to_stop.is_set():
                 self.site.is_stopping = True
@@ -203,13 +199,14 @@ class Run:
             await client_group.stop()
 
     async def _quiet(self) -> None:
-        """The scenario's quiet time, and more of it while nothing was recorded since the heal.
+        """Wait for the quiet time, and longer if nothing has committed since healing.
 
-        Of clients that stop too soon no rule could tell that the cluster takes nothing any more.
+        If the clients stopped too early, the checker could not detect a cluster that never
+        recovers.
         """
         journal, observer = self.journal, self.observer
-        assert journal is not None, "a history is written"
-        assert observer is not None, "somebody looks at the nodes"
+        assert journal is not None, "the run must have a journal"
+        assert observer is not None, "the run must have an observer"
         healed_us, until_s = journal.now_us, observer.had_s + _COMMIT_S
 
         def is_over() -> bool:
@@ -223,7 +220,7 @@ class Run:
     async def _while_sound(
         self, nemesis: Nemesis, client_group: ClientGroup, work: Coroutine[None, None, None]
     ) -> None:
-        """Let work go on to its end, or until a person or a fault of the harness ends it."""
+        """Run `work` until it finishes, the user stops the run, or a fault or client raises."""
         task = asyncio.create_task(work, name=f"stage: {self.stage}")
         try:
             while not task.done() and not self.asked_to_stop.is_set():
@@ -236,11 +233,11 @@ class Run:
             task.cancel()
 
     async def _end(self, context: FaultContext) -> None:
-        """Stop the nodes and write down what they have on their disks; others' go on."""
+        """Stop the nodes and record their chains. The nodes of a joined cluster keep running."""
         self.stage = Stage.ENDING
         await self.site.stop_nodes()
         for crash, times in self.site.crashes.items():
-            context.journal.breach(f"{crash}, which no fault explains (times: {times})")
+            context.journal.breach(f"{crash}, not caused by any fault (count: {times})")
         if self.site.is_shared:
             unreachable = await dump_served(context, timeout_s=self.options.settle_timeout_s)
         else:
@@ -264,7 +261,7 @@ class Run:
         )
 
     def _report(self, text: str) -> None:
-        """What supervisors say goes into a file beside the history."""
+        """Append a supervisor message to the run's event log."""
         stamp = datetime.now(UTC).isoformat(timespec="milliseconds")
         with (self.options.out / LOG_FILE).open("a", encoding="utf-8") as stream:
             stream.write(f"{stamp} {text}\n")
@@ -294,7 +291,7 @@ async def _first_leader(observer: Observer) -> None:
 
 
 def _settings(options: RunOptions) -> dict[str, object]:
-    """What nodes that are started here are told; among others' they are as any."""
+    """Return the node settings. The scenario's settings do not apply to a joined cluster."""
     asked = {} if options.join is not None else options.scenario.node_settings
     return asked | options.settings
 
@@ -304,8 +301,8 @@ async def _both(work: Coroutine[None, None, None], seconds: float) -> None:
 
 
 async def _while_watched(watching: asyncio.Task[None], work: Coroutine[None, None, None]) -> None:
-    """Work that waits for what is seen of the nodes; raises why nobody looks at them any more."""
-    task = asyncio.create_task(work, name="see what came of it")
+    """Run `work`, which depends on the observer. Re-raise the observer's error if it fails."""
+    task = asyncio.create_task(work, name="collect the results")
     try:
         await asyncio.wait({watching, task}, return_when=asyncio.FIRST_COMPLETED)
         await (task if task.done() else watching)
@@ -314,6 +311,6 @@ async def _while_watched(watching: asyncio.Task[None], work: Coroutine[None, Non
 
 
 async def _in_time(work: Coroutine[None, None, None]) -> None:
-    """Work that must end: raises TimeoutError, a fault of the harness, where it does not."""
+    """Await `work`. Raise TimeoutError, which indicates a harness bug, if it does not finish."""
     async with asyncio.timeout(_HEAL_S):
         await work

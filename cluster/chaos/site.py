@@ -1,10 +1,8 @@
-"""The cluster under test: real processes, with a proxy in front of each of their sockets.
+"""The cluster under test: real node processes, with a proxy in front of each socket.
 
-A node's addresses in the chain are those of its proxies; where it listens itself is a key of its
-own `node.toml` (`peer_bind`). Faults hold a node down, or pause it, each by itself: it is back when
-the last of them has let go. Relies on `cluster.local.folder` and `cluster.local.process` for
-folders and processes, on `cluster.local.postgres` for PostgreSQL, and on `cluster.chaos.proxy` for
-the links.
+The chain lists each node's proxy as its peer address, and `peer_bind` in `node.toml` sets the
+address that the node binds. Kills and pauses are reference-counted: a node comes back when the last
+fault releases it.
 """
 
 from __future__ import annotations
@@ -50,8 +48,7 @@ _STOP_S: Final = 5.0
 _LAWFUL_ENDS: Final = frozenset(
     {-signal.SIGKILL, ExitCode.PORT_IN_USE, ExitCode.FOLDER_IN_USE, ExitCode.LOST_CHAIN}
 )
-"""By which a node ends for what the harness or the machine has done: a fault kills it, or wipes its
-folder, and what it had started may hold ports and folder for a moment longer."""
+"""Expected exit codes: a fault killed or wiped the node, or its children still hold a resource."""
 _ENDS_OF_FULL_DISKS: Final = frozenset({ExitCode.DISK_FAILED, ExitCode.FOLDER_UNWRITABLE})
 
 
@@ -64,14 +61,14 @@ def launch_command(data_dir: Path, world: Path) -> Sequence[str]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SiteOptions:
-    """What to run. `command` makes the command line from a data folder and a world's file."""
+    """The cluster's settings. `command` builds a node's command line (see `launch_command`)."""
 
     data_dir: Path
     nodes: int = 3
     postgres: bool = True
     seed: int = 0
     settings: dict[str, object] = field(default_factory=dict)
-    """Keys of `node.toml` beyond addresses, the same for all nodes."""
+    """Additional `node.toml` settings for all nodes."""
     command: Callable[[Path, Path], Sequence[str]] = launch_command
 
 
@@ -81,20 +78,20 @@ class SiteNode:
     public_key: bytes
     data_dir: Path
     peer: str
-    """Where others look for it: its proxy."""
+    """The advertised peer address, on which the node's proxy listens."""
     peer_bind: str
     http: str
     client_bind: str
     world: World | None
-    """What it believes of its clock and its disk; None where that cannot be told."""
+    """The control of the node's clock and free disk space, or None for an external node."""
     process: Process
     proxies: tuple[Proxy, ...] = ()
     watched: str | None = None
-    """Where its HTTP answers whatever is cut; None: at `http`."""
+    """An HTTP address that faults never cut. If None, `http` is used."""
 
     @property
     def url(self) -> str:
-        """Its HTTP, past every fault of the network: for who runs the cluster."""
+        """The node's HTTP URL that bypasses all network faults, for administration."""
         return url_of(self.watched or self.http)
 
     @property
@@ -108,24 +105,24 @@ class SiteNode:
 
 
 class Process(Protocol):
-    """What is asked of a node's process, whoever has started it."""
+    """The interface of a node process, whether the harness or an external supervisor owns it."""
 
     @property
     def pid(self) -> int | None:
         """The process id while it runs."""
 
     async def start(self) -> None:
-        """Have it run from now on."""
+        """Start the process and keep it running."""
 
     async def stop(self, *, deadline_s: float) -> None:
-        """Have it end in order, or at the deadline in any case; returns when it is gone."""
+        """Stop the process gracefully, kill it at the deadline, and wait for it to exit."""
 
     def kill_now(self) -> None:
-        """Kill it without waiting."""
+        """Kill the process without waiting."""
 
 
 class Ways(Protocol):
-    """What faults do to the ways between nodes, be these proxies or cables."""
+    """The link operations that network faults use, implemented by proxies or namespaces."""
 
     def put(self, fault: int, pairs: Iterable[tuple[str, str]], condition: Condition) -> None: ...
     def lift(self, fault: int, pairs: Iterable[tuple[str, str]] | None = None) -> None: ...
@@ -133,27 +130,27 @@ class Ways(Protocol):
 
 
 class Site:
-    """Starts, breaks and stops the processes of one data folder."""
+    """Starts and stops the processes of one cluster, and applies process faults to them."""
 
     realm = ""
-    """What the names of this run's users and new nodes begin with, where others are too."""
+    """The prefix of this run's user ids and new node names on a joined cluster."""
     first_index = 0
-    """The first block that may hold anything of this run."""
+    """The first block that can contain transactions of this run."""
     is_shared = False
-    """Whether it was there before the run, and goes on after it."""
+    """True if the cluster existed before the run and keeps running after it."""
     has_ports = True
-    """Whether clients may ask the nodes' client ports."""
+    """True if clients can use the nodes' client ports."""
 
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
-        """Say what happens to the processes, one line each, to `report`."""
+        """Send one line to `report` for each process event."""
         self.options = options
         self.links: Ways = Links(Random(f"{options.seed}/links"))
         self.nodes: dict[str, SiteNode] = {}
         self.strangers: dict[str, SupervisedProcess] = {}
-        """Processes that are no members and run beside them for a while."""
+        """Temporary processes that are not members of the cluster."""
         self.is_stopping = False
         self.crashes: Counter[str] = Counter()
-        """How often each node has ended by itself, and how; ends by faults are none."""
+        """Counts of the exits that no fault caused, keyed by a description with the node's name."""
         self._report = report
         self._folder: ClusterFolder | None = None
         self.database: KeptDatabase | None = None
@@ -163,7 +160,7 @@ class Site:
 
     @property
     def genesis(self) -> Genesis:
-        assert self._folder is not None, "the site was started"
+        assert self._folder is not None, "the site must be started first"
         return self._folder.genesis
 
     @property
@@ -177,10 +174,10 @@ class Site:
     def path(self, *names: str) -> Path:
         return self.options.data_dir.joinpath(*names)
 
-    # Life
+    # Lifecycle
 
     async def start(self) -> None:
-        """Start the database, the proxies and the nodes; raises ClusterError."""
+        """Start the database, the proxies and the nodes, or raise ClusterError."""
         self._folder = self._open_folder()
         try:
             await self._start_database()
@@ -193,7 +190,7 @@ class Site:
             raise
 
     async def stop(self) -> None:
-        """End every process and close every proxy. Harmless when repeated."""
+        """Stop every process and close every proxy. Repeated calls are safe."""
         await self.stop_nodes()
         for node in self.nodes.values():
             for proxy in node.proxies:
@@ -204,7 +201,7 @@ class Site:
             self._folder.close()
 
     async def stop_nodes(self) -> None:
-        """End the nodes and whoever else runs beside them; the database stays."""
+        """Stop the nodes and non-member processes, but not the database."""
         self.is_stopping = True
         for name in self.nodes:
             self._signal(name, signal.SIGCONT)
@@ -220,10 +217,10 @@ class Site:
         if self.database is not None:
             self.database.kill_now()
 
-    # Faults of processes
+    # Process faults
 
     def kill(self, names: Iterable[str]) -> None:
-        """SIGKILL, all of them in one moment; each stays down until `release` was called."""
+        """Kill the nodes at once with SIGKILL. Each stays down until `release` is called."""
         for name in names:
             pid = self.pid(name)
             self._down[name] += 1
@@ -239,9 +236,9 @@ class Site:
                 _wake_orphans(pid)
 
     async def release(self, name: str) -> None:
-        """One fault lets go of a node that is down: it starts unless another one holds it."""
+        """Release one fault's hold on a node, and start the node if no other hold remains."""
         self._down[name] -= 1
-        assert self._down[name] >= 0, "let go of once for each hold"
+        assert self._down[name] >= 0, "each release must match an earlier hold"
         async with self._lock(name):
             node = self.nodes.get(name)
             if node is not None and self._down[name] == 0 and not self.is_stopping:
@@ -252,18 +249,18 @@ class Site:
         self._signal(name, signal.SIGKILL)
 
     def pause(self, name: str) -> None:
-        """SIGSTOP for the node and what it has started."""
+        """Send SIGSTOP to a node's process group."""
         self._paused[name] += 1
         self._signal(name, signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
-        """One fault lets a paused node go on, unless another one pauses it."""
+        """Release one fault's pause of a node, and resume the node if no other pause remains."""
         self._paused[name] -= 1
         if self._paused[name] == 0:
             self._signal(name, signal.SIGCONT)
 
     def is_down(self, name: str) -> bool:
-        """Whether a fault holds it down, or it is paused."""
+        """Return whether a fault keeps the node stopped or paused."""
         return self._down[name] > 0 or self._paused[name] > 0
 
     def pid(self, name: str) -> int | None:
@@ -273,12 +270,12 @@ class Site:
     # Members
 
     def new_addresses(self, _: str) -> tuple[str, str]:
-        """Where a node that joins may be looked for by its peers, and asked over HTTP."""
+        """Return free peer and HTTP addresses for a joining node."""
         peer, http = self.two_ports()
         return f"{LOOPBACK}:{peer}", f"{LOOPBACK}:{http}"
 
     async def place(self, member: Member) -> SiteNode:
-        """Set up what surrounds a node whose folder is there: proxies, `node.toml`, its world."""
+        """Set up the proxies, `node.toml` and `World` file for an initialized node."""
         bind, client = self._binds(member)
         data_dir = self.path(member.name)
         world = World(self.path(f"{member.name}.world"))
@@ -299,7 +296,7 @@ class Site:
         return node
 
     async def forget(self, name: str) -> None:
-        """A node is gone for good: its process ends, nothing listens for it any more."""
+        """Remove a node permanently: stop its process and close its proxies."""
         node = self.nodes[name]
         async with self._lock(name):
             await node.process.stop(deadline_s=_STOP_S)
@@ -308,7 +305,7 @@ class Site:
             await proxy.close()
 
     def two_ports(self, *new: Member) -> list[int]:
-        """Free ones that are no node's, nor one of `new`, though nothing may listen there now."""
+        """Return two free ports that are not assigned to any node, even a stopped or `new` one."""
         addresses = [
             address for one in (*self.genesis.members, *new) for address in (one.peer, one.http)
         ]
@@ -318,7 +315,7 @@ class Site:
         return free_ports(LOOPBACK, 2, taken=taken)
 
     async def run_stranger(self, name: str, data_dir: Path) -> SupervisedProcess:
-        """Run a process that is no member, from a folder of its own, until it is stopped."""
+        """Start a non-member node process from its own data directory."""
         world = World(self.path(f"{name}.world"))
         world.close()
         process = self._process(name, data_dir, world)
@@ -330,11 +327,11 @@ class Site:
         await self.strangers.pop(name).stop(deadline_s=_STOP_S)
 
     def _open_folder(self) -> ClusterFolder:
-        """The folder of a new cluster, which takes free addresses; raises ClusterError."""
+        """Create a cluster directory with free ports, or raise ClusterError."""
         return open_folder(self.options.data_dir, Shape(nodes=self.options.nodes, http_port=0))
 
     def _binds(self, member: Member) -> tuple[str, str]:
-        """Where a node itself listens for peers and for clients of its port."""
+        """Return the addresses that a node binds for peers and for its client port."""
         peer, client = self.two_ports(member)
         return f"{LOOPBACK}:{peer}", f"{LOOPBACK}:{client}"
 
@@ -353,7 +350,7 @@ class Site:
         )
 
     def _note_end(self, name: str, code: int) -> None:
-        """Keep an end that no fault explains; strangers may end as they like."""
+        """Count a member's exit if no fault explains it. Exits of non-members are ignored."""
         node = self.nodes.get(name)
         if node is None or code in _LAWFUL_ENDS:
             return
@@ -380,7 +377,7 @@ class Site:
         load_config(file)
 
     async def _proxies(self, node: SiteNode) -> tuple[Proxy, ...]:
-        assert isinstance(self.links, Links), "there are proxies in this network"
+        assert isinstance(self.links, Links), "this site must use the proxy network"
         name, peer, links = node.name, split_address(node.peer), self.links
         clients = (links.link(CLIENTS, name), links.link(name, CLIENTS))
 
@@ -401,16 +398,16 @@ class Site:
         return proxies
 
     def _pids(self) -> dict[int, str]:
-        """Whose process is whose; strangers have names of their own."""
+        """Return the names of all running nodes and non-members by process id."""
         processes = {name: node.process for name, node in self.nodes.items()} | self.strangers
         return {one.pid: name for name, one in processes.items() if one.pid is not None}
 
     def _signal(self, name: str, number: signal.Signals) -> None:
-        """Send a signal to a node; one that stops or continues, to what it has started too."""
+        """Signal a node's process group, except that SIGKILL goes only to the node itself."""
         send_signal(self.pid(name), number, to_group=number is not signal.SIGKILL)
 
     def _lock(self, name: str) -> asyncio.Lock:
-        """Starts and stops of one node come one after the other."""
+        """Return the lock that serializes the starts and stops of one node."""
         return self._changing.setdefault(name, asyncio.Lock())
 
     async def _start_database(self) -> None:
@@ -426,10 +423,10 @@ class Site:
 
 
 def _wake_orphans(pid: int | None) -> None:
-    """What a node had started ends by itself once its node is gone, unless it is paused."""
+    """Resume a dead node's paused child processes, so that they notice its death and exit."""
     send_signal(pid, signal.SIGCONT, to_group=True)
 
 
 def _backoff() -> Backoff:
-    """A quick supervisor: how soon a node is back is not what is to be found out."""
+    """Return a short restart backoff, because runs do not test the supervisor's delays."""
     return Backoff(first_s=0.1, limit_s=1.0, healthy_s=2.0)

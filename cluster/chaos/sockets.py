@@ -1,8 +1,7 @@
-"""Which process has opened a TCP connection on this machine, as the kernel knows it.
+"""Reads process information from Linux: connection owners, memory, descriptors and CPU wait.
 
-So a proxy knows who connects without the nodes' help. Relies on Linux: sock_diag(7) tells the inode
-of a socket, for one connection and not by a table that grows with each, and /proc/PID/fd who holds
-it. IPv4 alone.
+A proxy uses it to identify the connecting node without the node's help. sock_diag(7) returns the
+inode of a single IPv4 socket without scanning all connections, and /proc/PID/fd shows its owner.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ _MESSAGE: Final = struct.Struct("=IHHII")
 """`struct nlmsghdr`: length, type, flags, sequence, port."""
 _INODE: Final = struct.Struct("=I")
 _INODE_OFFSET: Final = _MESSAGE.size + 4 + 48 + 16
-"""In `struct inet_diag_msg`: after four bytes, the names of both ends, and four numbers."""
+"""The inode's offset in `struct inet_diag_msg`: after 4 bytes, the socket id and 4 integers."""
 _ANSWER_BYTES: Final = 1 << 16
 
 
 def owner_of(
     source: tuple[str, int], target: tuple[str, int], pids: Mapping[int, str]
 ) -> str | None:
-    """The name among `pids` whose process connected from `source` to `target`; None: nobody's."""
+    """Return the name in `pids` of the process that connected `source` to `target`, or None."""
     inode = _inode_of(source, target)
     if inode is None:
         return None
@@ -43,17 +42,17 @@ def owner_of(
 
 
 def descriptors_of(pid: int) -> int | None:
-    """How many descriptors a process has open; None where there is no such process."""
+    """Return the number of a process's open file descriptors, or None if it does not exist."""
     try:
-        return len(os.listdir(f"/proc/{pid}/fd"))  # noqa: PTH208 - names alone, and fast
+        return len(os.listdir(f"/proc/{pid}/fd"))  # noqa: PTH208 - faster, and needs only names
     except OSError:
         return None
 
 
 def memory_of(pid: int) -> int | None:
-    """The anonymous memory of a process in bytes; None where there is no such process.
+    """Return a process's anonymous memory in bytes, or None if it does not exist.
 
-    What is mapped from files, as LMDB's are, belongs to the kernel's cache.
+    File mappings such as LMDB's are excluded, because they belong to the page cache.
     """
     try:
         words = Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()
@@ -64,10 +63,9 @@ def memory_of(pid: int) -> int | None:
 
 
 def waited_of(pid: int) -> int | None:
-    """How long a process has waited for a processor while it had work, in nanoseconds.
+    """Return the nanoseconds that a process's main thread has spent waiting for a CPU.
 
-    Of its first thread, which is that of a node's loop. None where there is no such process, or the
-    kernel does not tell.
+    Return None if the process does not exist or the kernel has no scheduler statistics.
     """
     try:
         words = Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()
@@ -77,20 +75,20 @@ def waited_of(pid: int) -> int | None:
 
 
 def _inode_of(source: tuple[str, int], target: tuple[str, int]) -> int | None:
-    """The inode of the socket at the source's end of a connection, asked of the kernel by name."""
+    """Query the kernel for the inode of the socket at the source end of a connection."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as kernel:
         kernel.bind((0, 0))
         kernel.send(_question(source, target))
         answer = kernel.recv(_ANSWER_BYTES)
     kind = _MESSAGE.unpack_from(answer)[1]
     if kind != _SOCK_DIAG_BY_FAMILY:
-        return None  # it is gone
+        return None  # the connection is closed
     inode: int = _INODE.unpack_from(answer, _INODE_OFFSET)[0]
     return inode or None
 
 
 def _question(source: tuple[str, int], target: tuple[str, int]) -> bytes:
-    """A request for one connection: `struct inet_diag_req_v2` after `struct nlmsghdr`."""
+    """Build a query for one connection: `struct nlmsghdr`, then `struct inet_diag_req_v2`."""
     ports = struct.pack("!HH", source[1], target[1])
     hosts = b"".join(socket.inet_aton(host) + bytes(12) for host, _ in (source, target))
     any_interface_and_cookie = struct.pack("=III", 0, _ANY, _ANY)
@@ -103,7 +101,7 @@ def _question(source: tuple[str, int], target: tuple[str, int]) -> bytes:
 def _holds(pid: int, wanted: str) -> bool:
     folder = f"/proc/{pid}/fd"
     try:
-        for name in os.listdir(folder):  # noqa: PTH208 - names alone, and fast
+        for name in os.listdir(folder):  # noqa: PTH208 - faster, and needs only names
             try:
                 if os.readlink(f"{folder}/{name}") == wanted:  # noqa: PTH115 - no path is needed
                     return True

@@ -1,8 +1,7 @@
-"""The objects that a fault test uses: the cluster, its nemesis and its history.
+"""The objects behind the pytest fixtures: the cluster, its nemesis and its history.
 
-Every fault is begun by a call that may be awaited (it then lasts `for_s` seconds, or until it is
-healed), entered with `async with` or `with` (it lasts as long as the block), or begun with `.now()`
-where nothing is awaited. Relies on `run` for the life of a run, and on `nemesis` for single faults.
+A test can await a fault, which then lasts for `for_s` seconds or until it is healed. A fault used
+in `async with` or `with` lasts for the block. `.now()` starts a fault from synchronous code.
 """
 
 from __future__ import annotations
@@ -40,21 +39,21 @@ if TYPE_CHECKING:
 _Result = TypeVar("_Result")
 
 _LONGEST_S: Final = 1_000_000.0
-"""A fault without an end of its own lasts until somebody ends it."""
+"""The duration of a fault without `for_s`, which in effect lasts until it is healed."""
 _START_S: Final = 60.0
 _FINISH_S: Final = 180.0
 _BEGIN_S: Final = 60.0
 _END_S: Final = 120.0
 DEFAULT_TIMEOUT_S: Final = 15.0
-"""Of a client's call, unless it is given another."""
+"""The default timeout of a client call."""
 
 Target = str | list[str]
-"""`leader`, `follower`, `random`, `minority`, `majority`, `all`, or nodes by name."""
+"""`leader`, `follower`, `random`, `minority`, `majority`, `all`, a node name or a list of names."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionOptions:
-    """What to start, and where its history and data go; `title` says what it is for."""
+    """The settings of a test's cluster. Its data and history are written to `out`."""
 
     out: Path
     title: str
@@ -72,7 +71,7 @@ class Strike:
 
 
 class Trouble:
-    """A fault that may be begun, once, in the way that suits the test."""
+    """A handle that starts a fault once: with `await`, `async with`, `with` or `now()`."""
 
     def __init__(self, cluster: LedgerCluster, fault: Fault) -> None:
         self._cluster = cluster
@@ -80,16 +79,16 @@ class Trouble:
         self._strike: Strike | None = None
 
     def now(self) -> tuple[str, ...]:
-        """Begin it without an event loop; whom it struck."""
+        """Start the fault from synchronous code, and return the names of its targets."""
         return self._keep(self._cluster.begin(self._fault).result(_BEGIN_S))
 
     def end(self) -> None:
-        """End it, and return when all that it broke is repaired."""
+        """End the fault, and wait until it is healed."""
         if self._strike is not None:
             self._cluster.end(self._strike).result(_END_S)
 
     def __await__(self) -> Generator[Any, None, tuple[str, ...]]:
-        """Begin it; whom it struck."""
+        """Start the fault, and return the names of its targets."""
         return self._begin().__await__()
 
     async def __aenter__(self) -> tuple[str, ...]:
@@ -114,7 +113,7 @@ class Trouble:
 
 
 def _begin(kind: FaultKind, target: Target = "leader", **defaults: float) -> Callable[..., Trouble]:
-    """A call of `ClusterNemesis`: it takes a target, `for_s`, and the numbers of the kind."""
+    """Build a `ClusterNemesis` method that takes a target, `for_s` and the kind's parameters."""
 
     def begin(
         self: ClusterNemesis,
@@ -129,38 +128,38 @@ def _begin(kind: FaultKind, target: Target = "leader", **defaults: float) -> Cal
 
 
 class ClusterNemesis:
-    """Breaks the cluster: `await nemesis.kill("leader")`, `async with nemesis.cut("leader"):`."""
+    """Injects faults: `await nemesis.kill("leader")`, `async with nemesis.cut("leader"):`."""
 
     def __init__(self, cluster: LedgerCluster) -> None:
         self._cluster = cluster
 
     kill = _begin(FaultKind.KILL)
-    """SIGKILL; the node is down until the end."""
+    """Kill the target with SIGKILL, and keep it down until the fault ends."""
     stop = _begin(FaultKind.STOP)
-    """SIGTERM; the node is down until the end."""
+    """Stop the target with SIGTERM, and keep it down until the fault ends."""
     pause = _begin(FaultKind.PAUSE)
-    """SIGSTOP; the node is there and does nothing until the end."""
+    """Suspend the target with SIGSTOP until the fault ends."""
     cut = _begin(FaultKind.ISOLATE)
-    """The target reaches no other node, and no other node reaches it."""
+    """Block all traffic between the target and the other nodes."""
     split = _begin(FaultKind.SPLIT, "minority")
-    """Two sides that do not reach each other; the target is in the smaller one."""
+    """Partition the cluster in two, with the target on the smaller side."""
     cut_one_way = _begin(FaultKind.ONE_WAY)
-    """What the target sends to nodes does not arrive, or (`direction="in"`) what it is sent."""
+    """Block the target's outgoing peer traffic, or its incoming traffic with `direction="in"`."""
     slow = _begin(FaultKind.SLOW_LINKS, "all", delay_ms=50.0, jitter_ms=50.0)
-    """What the target sends to nodes and is sent by them comes late."""
+    """Delay the target's peer traffic in both directions."""
     cut_clients = _begin(FaultKind.CUT_CLIENTS)
     lose_answers = _begin(FaultKind.LOST_ANSWERS)
-    """Clients reach the target, and its answers do not reach them."""
+    """Deliver client requests to the target, but drop its responses."""
     step_clock = _begin(FaultKind.CLOCK_STEP)
-    """The target's wall clock is off by `step_s` seconds."""
+    """Offset the target's wall clock by `step_s` seconds."""
     fill_disk = _begin(FaultKind.DISK_FULL)
     rolling_restart = _begin(FaultKind.ROLLING_RESTART, "all")
-    """Each node is stopped and started in turn; it ends by itself."""
+    """Restart the nodes one at a time. The fault ends after the last restart."""
     transfer = _begin(FaultKind.TRANSFER, "random")
-    """The leader is asked to hand over, to the target where that is a node by name."""
+    """Transfer leadership, to the target if the target is a node name."""
 
     def cut_between(self, *nodes: str, for_s: float | None = None) -> Trouble:
-        """Of these nodes, by name, no one reaches another."""
+        """Cut every link between the named nodes."""
         return self.fault(FaultKind.CUT_LINK, list(nodes), for_s=for_s)
 
     def fault(
@@ -169,9 +168,9 @@ class ClusterNemesis:
         target: Target | None = None,
         *,
         for_s: float | None = None,
-        **numbers: Any,  # noqa: ANN401 - each kind has numbers of its own, checked by `Scenario`
+        **numbers: Any,  # noqa: ANN401 - the parameters depend on the kind; `Scenario` checks them
     ) -> Trouble:
-        """Any kind that scenarios know, with its numbers; raises ValueError where begun."""
+        """Return a fault of any scenario kind. Starting it raises ValueError if it is invalid."""
         fault = Fault(kind=FaultKind(kind), at_s=0.0, for_s=for_s, target=target, **numbers)
         return Trouble(self._cluster, fault)
 
@@ -179,12 +178,12 @@ class ClusterNemesis:
         await asyncio.wrap_future(self._cluster.heal())
 
     def heal_now(self) -> None:
-        """The same without an event loop."""
+        """Heal all faults from synchronous code."""
         self._cluster.heal().result(_END_S)
 
 
 class ClusterHistory:
-    """What was asked, heard and done; judged when the test is over."""
+    """The history of a test's operations and faults, which is checked after the test."""
 
     def __init__(self, cluster: LedgerCluster) -> None:
         self._cluster = cluster
@@ -192,7 +191,7 @@ class ClusterHistory:
 
     @property
     def path(self) -> Path:
-        """The file, in the format `bitnexus-history/1`."""
+        """The path of the history file, in the format `bitnexus-history/1`."""
         return self._cluster.options.out / HISTORY_FILE
 
     @property
@@ -204,11 +203,11 @@ class ClusterHistory:
         return self._cluster.context.journal.operations
 
     def add(self, line: AnyLine) -> None:
-        """Write a line: an operation of an application that does not use `client`."""
+        """Record a line, such as an operation that did not use a recording client."""
         self._cluster.add(line)
 
     def client(self, urls: list[str], *, timeout_s: float = DEFAULT_TIMEOUT_S) -> RecordingClient:
-        """A `LedgerClient` whose calls are written down; use it with `async with`."""
+        """Return a `LedgerClient` that records its calls. Use it with `async with`."""
         return self._factory(urls, timeout_s)()
 
     def blocking_client(
@@ -230,17 +229,17 @@ class ClusterHistory:
 
 
 class LedgerCluster:
-    """A real cluster of node processes, behind a network that can be broken.
+    """A cluster of real node processes, on a network into which tests can inject faults.
 
     Code that has the cluster's URLs can write without being recorded. So reading `urls`,
     `port_urls` or `url` turns off the rules that need a record of every write.
 
-    It lives on a thread of its own, with the proxies that stand for the network: what blocks the
-    owner's loop does not freeze it. Everything public here may be called from any thread.
+    The cluster and its proxies run on their own thread, so a test may block its own event loop. All
+    public members may be used from any thread.
     """
 
     def __init__(self, options: SessionOptions) -> None:
-        """Nothing runs before `start`."""
+        """Prepare the cluster. No process runs until `start` is called."""
         self.nemesis = ClusterNemesis(self)
         self.history = ClusterHistory(self)
         self.options = options
@@ -266,18 +265,18 @@ class LedgerCluster:
 
     @property
     def context(self) -> FaultContext:
-        """The cluster, for whoever only looks."""
-        assert self._context is not None, "the session was started"
+        """The run's site, observer and journal, for inspection only."""
+        assert self._context is not None, "the cluster must be started first"
         return self._context
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The nodes, `node1` and so on."""
+        """The node names: `node1`, `node2` and so on."""
         return self.context.site.names
 
     @property
     def urls(self) -> list[str]:
-        """HTTP of the nodes, as clients reach it: through the network that can be broken."""
+        """The nodes' HTTP URLs for clients. Network faults apply to them."""
         return [self.url(name) for name in self.names]
 
     @property
@@ -290,16 +289,16 @@ class LedgerCluster:
         return self.context.site.dsn
 
     def url(self, name: str) -> str:
-        """HTTP of one node; raises KeyError."""
+        """Return one node's HTTP URL. Raise KeyError for an unknown name."""
         self._has_unrecorded_clients[0] = True
         return self.context.site.nodes[name].client_url
 
     def leader(self) -> str | None:
-        """Who leads, as it was seen last, a few times a second; None if nobody was."""
+        """Return the leader's name, or None. The nodes are polled a few times a second."""
         return self.context.observer.leader()
 
     def client(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> RecordingClient:
-        """A `LedgerClient` for all nodes whose calls are written down."""
+        """Return a `LedgerClient` for all nodes that records its calls."""
         return self.history.client(self._client_urls(), timeout_s=timeout_s)
 
     def blocking_client(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> RecordingLedger:
@@ -310,20 +309,20 @@ class LedgerCluster:
         return [self.context.site.nodes[name].client_url for name in self.names]
 
     def start(self) -> Self:
-        """Start it and wait for its first leader; raises ClusterError."""
+        """Start the cluster and wait for its first leader, or raise ClusterError."""
         self._life = self._thread.submit(lambda: asyncio.run(self._main()))
         self._life.add_done_callback(lambda _: self._began.set())
         if not self._began.wait(_START_S):
-            raise TimeoutError(f"the cluster has not begun to work within {_START_S:g} s")
+            raise TimeoutError(f"the cluster did not start within {_START_S:g} s")
         if self._life.done():
             self._life.result()
         return self
 
     def begin(self, fault: Fault) -> Future[Strike]:
-        """Begin a fault; done once it is at work.
+        """Start a fault, and return a future that completes once the fault is active.
 
-        Raises ValueError at once for a fault that makes no sense; the future, SkippedError where it
-        cannot strike now.
+        An invalid fault raises ValueError. The future raises SkippedError if injection is
+        impossible.
         """
         return self.call(self._begin(self._injection(fault)))
 
@@ -334,21 +333,21 @@ class LedgerCluster:
         return self.call(self._heal())
 
     def add(self, line: AnyLine) -> None:
-        assert self._loop is not None, "the session was started"
+        assert self._loop is not None, "the cluster must be started first"
         if os.getpid() == self._pid:
             self._loop.call_soon_threadsafe(self.context.journal.add, line)
         else:  # the thread that writes the history does not exist in a forked process
             self._has_unrecorded_clients[0] = True
 
     def finish(self) -> tuple[str, ...]:
-        """Heal, stop the nodes and read their chains; what the harness itself saw that must not be.
+        """Heal all faults, stop the nodes, read their chains, and return the harness's errors.
 
-        Harmless when repeated. Raises whatever ended the session before its time.
+        Repeated calls are safe. If the run ended early, re-raise its exception.
         """
         if self._life is None:
             return ()
         if self._loop is not None:
-            with contextlib.suppress(RuntimeError):  # it has ended by itself
+            with contextlib.suppress(RuntimeError):  # the loop has already closed
                 self._loop.call_soon_threadsafe(self._finished.set)
         try:
             return self._life.result(_FINISH_S)
@@ -364,10 +363,10 @@ class LedgerCluster:
         return judge(HistoryReader(self.history.path))
 
     def call(self, work: Coroutine[None, None, _Result]) -> Future[_Result]:
-        assert self._loop is not None, "the session was started"
+        assert self._loop is not None, "the cluster must be started first"
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
-    # On the thread of the cluster
+    # These methods run on the cluster's thread.
 
     async def _main(self) -> tuple[str, ...]:
         self._loop = asyncio.get_running_loop()
@@ -393,10 +392,10 @@ class LedgerCluster:
         self._numbers += 1
         defaults = FAULT_DEFAULTS[fault.kind]
         for_s = fault.for_s
-        if for_s is None:  # what is over in a moment does not wait to be ended
+        if for_s is None:  # instantaneous faults end without being healed
             for_s = _LONGEST_S if any(defaults.for_s) else 0.0
         fault = msgspec.structs.replace(fault, at_s=0.0, for_s=for_s)
-        # A scenario refuses what makes no sense.
+        # Building a scenario validates the fault.
         msgspec.structs.replace(self._scenario, duration_s=_LONGEST_S, fault=[fault])
         return injection(fault, number=self._numbers, seed=self.options.seed, last_s=_LONGEST_S)
 

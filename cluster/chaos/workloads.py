@@ -1,8 +1,7 @@
-"""What clients do while the cluster is broken: one class for each kind of work.
+"""The client workloads of a chaos run, with one class per workload.
 
-Each client goes through a round of calls, one after the other, through any node, until it is told
-to stop; a round leaves nothing half done that a checker would miss. Relies on
-`cluster.chaos.caller` for single calls, and on the scenario for how many there are and how fast.
+Each client repeats a round of sequential calls to random nodes until it is stopped. A client always
+finishes its current round, so that the history is complete.
 """
 
 from __future__ import annotations
@@ -39,26 +38,26 @@ _ACCOUNTS: Final = 6
 _OPENING: Final = 100
 _BANK: Final = "bank"
 _MOST_TRANSFERS: Final = 900
-"""A page holds 1,000 rows, and the bank must be read whole."""
+"""A bank's history must fit in one page of 1,000 rows."""
 _PAGE_ROWS: Final = 1_000
 _BLOCKS_AT_ONCE: Final = 100
 _BY_PAGES: Final = 0.1
 _STREAM_S: Final = 2.0
-"""How long one turn follows the stream; the next one goes on after its last block."""
+"""How long one round reads the event stream. The next round resumes after its last block."""
 TRANSFER_KIND: Final = "transfer"
 FIRST_OF_BURST: Final = 1_000
-"""The sessions of a burst have numbers of their own, far from those of the clients."""
+"""The base of the client numbers for burst sessions, far above the other clients' numbers."""
 FIRST_PULSE: Final = 800_000
 _PULSES_PER_S: Final = 10.0
 _PULSE_TIMEOUT_S: Final = 1.0
 _PULSE_GRACE_S: Final = 1.0
-"""Whether a node answers at all is for the other clients to find out: a pulse must be back soon."""
+"""A short grace time, so that a pulse client retries soon. Other clients check deadlines."""
 _PAUSE_S: Final = 0.05
 _REFUSED_PAUSE_S: Final = 0.2
 
 
 class _Worker:
-    """What all clients have: a number, a seeded source of chance, and somebody who calls."""
+    """The base class of workload clients. `turn` performs one round of calls."""
 
     def __init__(self, caller: Caller, site: Site, random: Random, *, by_port: bool) -> None:
         self.caller = caller
@@ -73,21 +72,21 @@ class _Worker:
         return self.random.choice(self.site.names)
 
     def new_id(self) -> UUID:
-        """An id of this run's seed."""
+        """Return a UUID derived from the run's seed."""
         return UUID(bytes=self.random.randbytes(_ID_BYTES), version=4)
 
     def offer(self, user: str, payload: object, kind: str = "chaos") -> Offer:
         return Offer(id=self.new_id(), user=f"{self.site.realm}{user}", kind=kind, payload=payload)
 
     async def write(self, offer: Offer) -> Write:
-        """Offer it once, at any node. Who is refused waits a little, as clients do."""
+        """Submit a transaction once to a random node, and back off briefly if it is refused."""
         write = await self.caller.write(self.node(), offer, by_port=self.by_port)
         if write.outcome is Outcome.REFUSED:
             await asyncio.sleep(_REFUSED_PAUSE_S)
         return write
 
     async def settle(self, offer: Offer) -> Write:
-        """Offer it again, at other nodes, until its fate is known or enough was tried."""
+        """Retry a write at random nodes until its outcome is known or the attempts run out."""
         write = await self.write(offer)
         for _ in range(_ATTEMPTS):
             if write.outcome in {Outcome.OK, Outcome.CONFLICT}:
@@ -99,7 +98,7 @@ class _Worker:
     async def read(
         self, user: str, *, limit: int = _READ_ROWS, consistency: Consistency | None = None
     ) -> list[HistoryItem]:
-        """A user's newest transactions, at any node; one in five asks that node alone."""
+        """Read a user's newest transactions from a random node. By default, 1 in 5 is local."""
         if consistency is None:
             is_local = self.random.random() < _LOCAL_READS
             consistency = Consistency.LOCAL if is_local else Consistency.LINEARIZABLE
@@ -111,7 +110,7 @@ class _Worker:
 
 
 class Registers(_Worker):
-    """Appends to a history of its own and reads it, and at times another's."""
+    """Appends to its own user's history and reads it, or sometimes another client's."""
 
     async def turn(self) -> None:
         number = self.caller.number
@@ -141,10 +140,10 @@ class Large(_Worker):
 
 
 class Retries(_Worker):
-    """Each transaction is offered several times, through several nodes, and its fate looked up."""
+    """Submits each transaction several times through different nodes, then looks it up."""
 
     async def turn(self) -> None:
-        """One transaction: offered twice at once and again until it is known, then looked up."""
+        """Submit until the outcome is known, resubmit, look up, and sometimes cause a conflict."""
         user = f"retries-{self.caller.number}"
         offer = self.offer(user, self.random.getrandbits(48))
         await self.settle(offer)
@@ -157,7 +156,7 @@ class Retries(_Worker):
 
 
 class Bursts(_Worker):
-    """Many clients at once, and then nobody: the queue fills and empties."""
+    """Sends bursts of concurrent writes, so that a node's queue fills and drains."""
 
     def __init__(self, caller: Caller, site: Site, random: Random, *, by_port: bool) -> None:
         super().__init__(caller, site, random, by_port=by_port)
@@ -173,7 +172,7 @@ class Bursts(_Worker):
 
 
 class _Banks:
-    """The bank that all clients use now: the next one opens before a page cannot hold it."""
+    """Tracks the current bank, and starts a new bank before its history exceeds one page."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -187,7 +186,7 @@ class _Banks:
 
 
 class Bank(_Worker):
-    """Moves money between accounts; whatever moves, all of it together stays the same."""
+    """Transfers money between accounts, whose total must stay constant."""
 
     def __init__(
         self, caller: Caller, site: Site, random: Random, *, by_port: bool, banks: _Banks
@@ -196,7 +195,7 @@ class Bank(_Worker):
         self._banks = banks
 
     async def turn(self) -> None:
-        """Open the accounts once; then a transfer, or a look at all accounts."""
+        """Open the accounts of a new bank. Otherwise make a transfer or read all balances."""
         bank = f"{self.site.realm}{_BANK}-{self._banks.number}"
         is_first = self._banks.transfers == 0
         accounts = [f"{bank}/{number}" for number in range(_ACCOUNTS)]
@@ -204,7 +203,7 @@ class Bank(_Worker):
             self._banks.count()
             for account in accounts:
                 await self.settle(self._transfer(bank, Transfer("", account, _OPENING)))
-        elif self.random.random() < 0.7:  # noqa: PLR2004 - more transfers than looks
+        elif self.random.random() < 0.7:  # noqa: PLR2004 - more transfers than reads
             self._banks.count()
             source, target = self.random.sample(accounts, 2)
             transfer = Transfer(source, target, self.random.randint(1, 10))
@@ -229,10 +228,7 @@ class Bank(_Worker):
 
 
 class Follower(_Worker):
-    """Consumes the chain block by block: at any node, each block once, none left out.
-
-    Mostly by the stream of events, and at times by pages, which must tell the same.
-    """
+    """Consumes every block exactly once, from the event stream or sometimes from block pages."""
 
     def __init__(self, caller: Caller, site: Site, random: Random, *, by_port: bool) -> None:
         super().__init__(caller, site, random, by_port=by_port)
@@ -240,11 +236,11 @@ class Follower(_Worker):
         self._node: str | None = None
 
     async def turn(self) -> None:
-        """What there is beyond the last block; after a failure at another node."""
+        """Read the blocks after the last one received. Switch nodes after a failure."""
         if self._node not in self.site.names:
             self._node = self.node()
         node, start_us = self._node, self.caller.journal.now_us
-        assert node is not None, "it was chosen above"
+        assert node is not None, "a node was chosen above"
         if self.random.random() < _BY_PAGES:
             page = await self.caller.blocks(node, self._next, _BLOCKS_AT_ONCE)
             blocks = () if page is None else tuple((one.index, one.hash) for one in page.blocks)
@@ -271,10 +267,10 @@ class Follower(_Worker):
 
 
 class Pulse(_Worker):
-    """Asks one node and no other, in short turns, so that there is always somebody to hear of it.
+    """Writes to one fixed node with a short timeout, to measure that node's availability.
 
-    Clients that ask any node soon all wait for the one that cannot answer, and then nobody could
-    tell whether the others can.
+    Clients that choose random nodes soon all block on an unresponsive node, and would hide whether
+    the other nodes still commit.
     """
 
     def __init__(self, caller: Caller, site: Site, random: Random, *, node: str) -> None:
@@ -288,7 +284,7 @@ class Pulse(_Worker):
 
 
 class ClientGroup:
-    """All clients of a scenario, at work between `start` and `stop`."""
+    """All clients of a scenario. They run between `start` and `stop`."""
 
     def __init__(self, scenario: Scenario, site: Site, journal: Journal) -> None:
         self._scenario = scenario
@@ -304,7 +300,7 @@ class ClientGroup:
             self._tasks.append(asyncio.create_task(work, name=type(client).__name__))
 
     async def stop(self) -> None:
-        """Let each end what it is at, and close its connections; raises what ended one early."""
+        """Let each client finish its round, and close its connections. Re-raise client errors."""
         self._stopped.set()
         try:
             if self._tasks:
@@ -316,7 +312,7 @@ class ClientGroup:
                 await caller.close()
 
     def raise_failure(self) -> None:
-        """Raise what has ended a client before its time: a fault of the harness."""
+        """Re-raise the exception of any client that ended early, which indicates a harness bug."""
         for task in self._tasks:
             if task.done() and not task.cancelled():
                 task.result()
@@ -344,7 +340,7 @@ class ClientGroup:
             yield Pulse(caller, self._site, random, node=node), _PULSES_PER_S
 
     def _random(self, whose: str) -> Random:
-        """The same for the same seed; where others write too, ids must be new each time."""
+        """Return a seeded generator. On a joined cluster, the run's prefix makes the ids unique."""
         return Random(f"{self._site.realm}{self._scenario.seed}/{whose}")
 
     def _clients(self) -> Iterator[tuple[_Worker, float]]:
@@ -372,19 +368,19 @@ _KINDS: Final[dict[str, Callable[..., _Worker]]] = {
 
 
 def transfer_of(kind: str, payload: object) -> Transfer | None:
-    """The transfer that a transaction records, if it is one of the bank's."""
+    """Return the transfer in a transaction, or None if it is not a bank transfer."""
     if kind != TRANSFER_KIND:
         return None
     try:
         return msgspec.convert(payload, Transfer)
     except msgspec.ValidationError:
-        return None  # somebody else's, who uses the same word
+        return None  # another application uses the same kind
 
 
 def _balances(items: Sequence[HistoryItem]) -> dict[str, int]:
     balances: dict[str, int] = {}
     for item in items:
         transfer = transfer_of(item.kind, item.payload)
-        assert transfer is not None, "a bank holds transfers alone"
+        assert transfer is not None, "a bank's history contains only transfers"
         transfer.move(balances)
     return balances

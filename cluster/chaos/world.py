@@ -1,12 +1,11 @@
 """Fakes the wall clock and free disk space of a node under test, through a shared mapped file.
 
-A process of its own would take these from the kernel, which tells all processes the same. `World`
-is the harness's side; `obey` the node's, called here before anything else of the node runs:
+The harness writes the file with `World`. This module starts a node that reads it:
 
     python -m bitnexus.cluster.chaos.world --world FILE --data-dir DIR
 
-Everything else is `python -m bitnexus.node`. `bitnexus node run` knows nothing of this. Relies on
-mmap, and on a machine that writes aligned 64-bit numbers in one piece.
+It patches `time.time_ns` and `os.statvfs`, then runs `python -m bitnexus.node`, so the node needs
+no test hooks. It assumes that aligned 64-bit writes are atomic.
 """
 
 from __future__ import annotations
@@ -20,19 +19,19 @@ from pathlib import Path
 from typing import Final, Self
 
 _NUMBERS: Final = struct.Struct("=qq")
-"""By how much the wall clock is off, in nanoseconds; how many bytes are free, -1 for the truth."""
+"""The wall clock offset in nanoseconds, and the free bytes to report (-1: the real value)."""
 _TRUTH: Final = -1
 _OPTION: Final = "--world"
 
 
 class World:
-    """The harness's side of one node's file."""
+    """The harness's handle for setting one node's clock offset and free disk space."""
 
     def __init__(self, file: Path) -> None:
-        """Make the file: the clock is right, and the disk as free as it is."""
+        """Create the file, with no clock offset and no disk limit."""
         self.file = file
         self.was_full = False
-        """Whether the disk has ever had less room than it has."""
+        """True if the free disk space has ever been limited."""
         file.write_bytes(_NUMBERS.pack(0, _TRUTH))
         self._map = _mapped(file)
 
@@ -40,7 +39,7 @@ class World:
         self._map[0:8] = struct.pack("=q", round(offset_s * 1_000_000_000))
 
     def limit_free(self, free_bytes: int | None) -> None:
-        """From now on the disk has so much room as far as the node knows; None: as it is."""
+        """Limit the free disk space that the node observes. None removes the limit."""
         self.was_full |= free_bytes is not None
         self._map[8:16] = struct.pack("=q", _TRUTH if free_bytes is None else free_bytes)
 
@@ -55,7 +54,7 @@ class World:
 
 
 def obey(file: Path) -> None:
-    """Have this process believe what the file says, from now on and for ever."""
+    """Patch this process's wall clock and `os.statvfs` to follow the values in `file`."""
     told = _mapped(file)
     true_time_ns, true_statvfs = time.time_ns, os.statvfs
 
@@ -72,7 +71,7 @@ def obey(file: Path) -> None:
         return os.statvfs_result(numbers)
 
     time.time_ns = time_ns
-    os.statvfs = statvfs  # type: ignore[assignment]  # the same for every path this program asks for
+    os.statvfs = statvfs  # type: ignore[assignment]  # covers the argument types that nodes use
 
 
 def _mapped(file: Path) -> mmap.mmap:
@@ -81,7 +80,7 @@ def _mapped(file: Path) -> mmap.mmap:
 
 
 def main() -> int:
-    """Run the node of the remaining arguments and return its exit code."""
+    """Run a node with the remaining arguments, and return its exit code."""
     if sys.argv[1:2] != [_OPTION]:
         sys.stderr.write(
             f"usage: python -m bitnexus.cluster.chaos.world {_OPTION} FILE --data-dir DIR\n"
@@ -89,7 +88,7 @@ def main() -> int:
         return 2
     obey(Path(sys.argv[2]))
     del sys.argv[1:3]
-    # After it, so that nothing keeps the true clock under a name of its own.
+    # Import after patching, so that no module binds the real clock function.
     from bitnexus.node.__main__ import main as run  # noqa: PLC0415 - after the clock is set
 
     return run()

@@ -1,8 +1,7 @@
-"""A whole cluster in one thread, in virtual time, from one seed: the shipped code under faults.
+"""A deterministic simulator that runs the production code under faults, in virtual time.
 
-What runs is the shipped core, replica, codec and memory chain. Replaced are the sockets
-(`network`), the clocks (`events`), the processor's moods (`machine`), the disk and the index on it
-with the process that writes it (`disk`). `world` puts them together, `nemesis` and `script`
-break them, `clients` use them, `watch` looks at everything after every event, and `campaign` runs
-many seeds. The same seed gives the same run, to the last byte of its trace.
+The Raft core, replica, driver, codec and in-memory chain are the production code. The sockets
+(`network`), clocks (`events`), event loop (`machine`), and disk and indexer (`disk`) are simulated.
+`world` assembles a cluster, `nemesis` injects faults, `clients` generates load, `watch` checks the
+invariants after every event, and `campaign` runs many seeds. A seed always produces the same trace.
 """

@@ -1,11 +1,9 @@
-"""A simulated operator, who adds, removes, moves and replaces the members of a cluster.
+"""A simulated operator that adds, removes, moves and replaces the members of a cluster.
 
-It knows which machines are to be members and looks again and again at what the leader says: asks
-that one to remove what is dead or not wanted, to add what is missing, and to move what has another
-address. What is refused, or lost with its leader, is simply found undone by a later look. A wiped
-machine gets a new key, an empty chain and the present members to ask, and is added as a new member;
-never are so many disks given up that a quorum is lost for good. A script of changes, step by step,
-would meet fewer of the states that people make. Relies on `Replica`'s own calls.
+It runs a reconciliation loop: it compares the leader's membership with the desired membership and
+requests one missing change. A later pass retries a rejected or lost change. A wiped machine rejoins
+with a new key and an empty chain. The operator never discards so many disks that the quorum is lost
+permanently. This loop reaches more states than a fixed script of changes would.
 """
 
 from __future__ import annotations
@@ -29,21 +27,21 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.changes import Membership
 
 LOOK_S: Final = 0.6
-"""How long after one look the next is taken, on average; much sooner once all faults are over."""
+"""The mean interval between two reconciliation passes while faults are being injected."""
 TIDY_LOOK_US: Final = 60_000
 LEADERLESS_US: Final = 2 * MICROS_PER_SECOND
-"""After this long without a leader something must be done about it."""
+"""After this long without a leader, the operator ignores the committed member addresses."""
 LINGER_S: Final = 3.0
-"""How long a removed node still runs, on average."""
+"""The mean time that a removed node keeps running."""
 SET_UP_S: Final = 1.5
-"""How long it takes until a new data folder is made, on average."""
+"""The mean time until a wiped machine gets a new data directory."""
 
 
 @dataclass(slots=True)
 class Site:
     machine: Machine
     member: Member
-    """As it is to be in the cluster."""
+    """The desired member entry for this machine."""
     is_wanted: bool
     generation: int = 0
     switch_off_us: int | None = None
@@ -62,7 +60,7 @@ class Administrator:
         self._queue.after(0, self._look)
 
     def finish(self) -> None:
-        """All faults are over: make good what is broken, and quickly."""
+        """Repair the cluster quickly, now that all faults have ended."""
         self._is_over = True
         for site in self.sites:
             if site.is_wanted:
@@ -71,7 +69,7 @@ class Administrator:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the members are those that are wanted, all of them vote, and the others know."""
+        """True if exactly the desired members are voters, and removed nodes were notified."""
         present = self._watch.members.present
         members = (site.member for site in self.sites if site.is_wanted)
         wanted = tuple(sorted(members, key=attrgetter("name")))
@@ -89,15 +87,15 @@ class Administrator:
             and self._reaches_member(site.machine)
         )
 
-    # What is wanted
+    # The desired membership
 
     @property
     def spare_sites(self) -> list[Site]:
         return [site for site in self.sites if not site.is_wanted and not site.machine.in_service]
 
     def wipe(self, site: Site) -> None:
-        """A disk is gone; some time later its machine gets a new one."""
-        self._give_up(site, "its disk is wiped")
+        """Erase a machine's disk, and schedule a new data directory for it."""
+        self._give_up(site, "disk wiped")
         delay_us = self._delay_us(SET_UP_S)
         self._queue.after(delay_us, partial(self._set_up, site))
 
@@ -109,20 +107,20 @@ class Administrator:
         site.is_wanted = False
 
     def move(self, site: Site, *, restarts: bool) -> None:
-        """A member gets another address for clients, and where it then restarts for peers too."""
+        """Give a member a new HTTP address and, if `restarts` is set, a new peer address."""
         site.generation += 1
         peer = _address(site, 7000) if restarts else site.member.peer
         old = site.member
         site.member = Member(old.name, old.public_key, peer, _address(site, 8000))
 
     def elected(self, machine: Machine) -> None:
-        """Somebody leads: sometimes the person asks at once, before anything is committed."""
+        """Sometimes request a change right after an election, before the leader has committed."""
         if self._random.random() < 0.5:  # noqa: PLR2004 - half of the time
             delay_us = self._random.randrange(3_000)
             self._queue.after(delay_us, partial(machine.call, self._ask))
 
     def is_at_rest(self, site: Site) -> bool:
-        """Whether a site is a member as it is wanted, and listens where the others look for it."""
+        """Return whether a site is a member as desired and listens on its advertised address."""
         machine = site.machine
         return (
             site.is_wanted
@@ -130,7 +128,7 @@ class Administrator:
             and machine.listens_at == machine.bind == site.member.peer
         )
 
-    # Looking and asking
+    # Reconciliation
 
     def _look(self) -> None:
         self._switch_off_removed()
@@ -138,7 +136,7 @@ class Administrator:
         self._follow_moves()
         up = [site.machine for site in self.sites if site.machine.replica is not None]
         leaders = [machine for machine in up if machine.running.raft.role is Role.LEADER]
-        if up and self._random.random() < 0.1:  # noqa: PLR2004 - sometimes the wrong one is asked
+        if up and self._random.random() < 0.1:  # noqa: PLR2004 - sometimes ask a follower
             leaders = up
         if leaders:
             self._random.choice(leaders).call(self._ask)
@@ -146,7 +144,7 @@ class Administrator:
         self._queue.after(delay_us, self._look)
 
     def _ask(self, machine: Machine) -> None:
-        """Ask a node, which should lead, for one of the changes that are due by its own word."""
+        """Request one of the changes that are still missing from this node's membership."""
         due = self._due(machine.running.raft.log.roster.latest)
         if not due:
             return
@@ -164,10 +162,9 @@ class Administrator:
         self.on_change(machine, change.member.public_key)
 
     def _transfer_leadership(self, leader: Machine) -> None:
-        """A leader is moved only once it leads no longer.
+        """Transfer leadership away from a leader that must move, or cancel the move if impossible.
 
-        Else those that have not got the block that moves it would answer it where it was; where
-        nobody else can lead, it stays there.
+        If a leader moved itself, followers without the new block would reply to its old address.
         """
         try:
             leader.running.raft.transfer_leadership(None)
@@ -179,11 +176,11 @@ class Administrator:
                         site.member = leader.running.raft.log.roster.latest.named(site.member.name)
 
     def _settled(self, is_committed: bool) -> None:  # noqa: FBT001 - as `OpenChanges` calls it
-        fate = "committed" if is_committed else "lost"
-        self._trace.coverage[f"changes heard to be {fate}"] += 1
+        outcome = "committed" if is_committed else "lost"
+        self._trace.coverage[f"changes reported as {outcome}"] += 1
 
     def _due(self, membership: Membership) -> list[Change]:
-        """All changes that would bring the members nearer to what is wanted."""
+        """Return the safe changes that bring `membership` closer to the desired membership."""
         due = []
         wanted = {site.member.public_key: site.member for site in self.sites if site.is_wanted}
         dead = self._watch.members.dead
@@ -203,7 +200,7 @@ class Administrator:
         return [change for change in due if self._leaves_majority(membership, change)]
 
     def _leaves_majority(self, membership: Membership, change: Change) -> bool:
-        """Nobody removes a member where the disks of too many others are gone."""
+        """Return whether a majority of the voters would still have their disks after the change."""
         if change.kind is not ChangeKind.REMOVE:
             return True
         gone = self._watch.members.dead
@@ -222,7 +219,7 @@ class Administrator:
         site.switch_off_us = None
 
     def _set_up(self, site: Site) -> None:
-        """A new data folder, with a new key: the old one has lost its durable state."""
+        """Give a machine a new data directory and key, because its old key lost its state."""
         machine = site.machine
         if machine.in_service or not site.is_wanted:
             return
@@ -235,7 +232,7 @@ class Administrator:
         site.member = Member(name, bytes(key.verify_key), peer, http)
         index = self._watch.committed[-1].index
         machine.set_up(key, seeds=self._invitation(), seeds_index=index, bind=peer)
-        self._trace.line(self._queue.now_us, f"{machine.name} gets a new data folder, as {name}")
+        self._trace.line(self._queue.now_us, f"{machine.name} is reinitialized as {name}")
         delay_us = 0 if self._is_over else self._random.randrange(MICROS_PER_SECOND)
         self._queue.after(delay_us, partial(_start, machine))
 
@@ -251,7 +248,7 @@ class Administrator:
         )
 
     def _switch_off_removed(self) -> None:
-        """A node whose removal is committed runs on for a while, and is then taken away."""
+        """Shut down each removed node a while after its removal has committed."""
         present = self._watch.members.present
         for site in self.sites:
             machine, now_us = site.machine, self._queue.now_us
@@ -260,10 +257,10 @@ class Administrator:
             if site.switch_off_us is None:
                 site.switch_off_us = now_us + self._delay_us(LINGER_S)
             elif now_us >= site.switch_off_us and not self._is_over:
-                self._give_up(site, "it is switched off")
+                self._give_up(site, "decommissioned")
 
     def _invite_lost(self) -> None:
-        """A node that reaches nobody who is a member still is told who is, or made anew."""
+        """Give new seed addresses to a node that reaches no current member, or reinitialize it."""
         present = self._watch.members.present
         for site in self.sites:
             machine = site.machine
@@ -271,23 +268,22 @@ class Administrator:
                 continue
             if len(present.keys) == 1 or self._reaches_member(machine):
                 continue
-            self._trace.coverage["nodes that could reach no member any more"] += 1
+            self._trace.coverage["nodes that could not reach any member"] += 1
             invitation = self._invitation()
             index = self._watch.committed[-1].index
             if machine.seeds != invitation or machine.seeds_index < index:
                 machine.invite(invitation, index)
                 self._restart(machine)
             elif self._watch.members.is_survivable({machine.member}):
-                self._give_up(site, "it is given up")
+                self._give_up(site, "replaced by the operator")
                 self._set_up(site)
 
     def _follow_moves(self) -> None:
-        """A node whom the others look for elsewhere is restarted there.
+        """Restart each moved node on the address that its peers use for it.
 
-        What is committed counts, and beyond that, of the others, the one with the longest log: what
-        it says will be so, or is undone by a later leader. The node's own log does not count:
-        nobody else may have heard of its move, and where nobody leads, its vote may be needed by
-        those that have not.
+        That address comes from the committed chain or, if later, from the peer with the most recent
+        log. The node's own log is ignored: no peer may have received its move, and without a leader
+        those peers may need its vote.
         """
         present, tip = self._watch.members.present, self._watch.committed[-1]
         up = [site.machine for site in self.sites if site.machine.replica is not None]
@@ -308,7 +304,7 @@ class Administrator:
                 self._restart(machine)
 
     def _restart(self, machine: Machine) -> None:
-        machine.crash("it is restarted")
+        machine.crash("restarted by the operator")
         _start(machine)
 
     def _delay_us(self, mean_s: float) -> int:
@@ -321,12 +317,12 @@ def _start(machine: Machine) -> None:
 
 
 def _address(site: Site, base: int) -> str:
-    """An address that no member ever had."""
+    """Return an address that no member has used before."""
     return f"127.0.0.1:{base + site.machine.number + 1 + 2_000 * site.generation}"
 
 
 def _listed(machine: Machine, others: list[Machine]) -> list[tuple[int, int, str]]:
-    """Where those that know a machine look for it, each with how far its log reaches."""
+    """Return (last term, last index, address of `machine`) for each peer that knows it."""
     found = []
     for other in others:
         address = other.peers.get(machine.member)

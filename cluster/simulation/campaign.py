@@ -1,7 +1,6 @@
-"""Many seeds on all cores: runs them, adds up what they saw, and makes a failing run small.
+"""Runs many seeds in parallel, sums their statistics, and shrinks a failing run.
 
-A worker gets a scenario and gives a result; nothing is shared, so how the work is spread changes
-nothing in what is found. Relies on `multiprocessing` with fresh interpreters.
+Workers share no state, so the results do not depend on how the seeds are distributed.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.faults import Fault
 
 MAX_RUNS: Final = 100
-"""How many runs a shrink may cost."""
+"""The maximum number of runs spent on shrinking one failure."""
 MIN_NODES: Final = 3
 """The smallest cluster that survives a crash."""
 MIN_SECONDS: Final = 0.06
 DECIMALS: Final = 3
-"""Of a run's seconds: few enough to be given again on a command line without a loss."""
+"""The precision of a shrunk duration, low enough to be passed exactly on a command line."""
 _MARGIN_S: Final = 0.01
 
 
@@ -45,7 +44,7 @@ class Summary:
 
     @property
     def speed(self) -> float:
-        """Simulated seconds for each second of one core."""
+        """Simulated seconds per CPU second."""
         return self.simulated_s / self.cpu_s if self.cpu_s else 0.0
 
     def add(self, result: Result, cpu_s: float) -> None:
@@ -64,7 +63,7 @@ class Summary:
 def run_campaign(
     scenarios: Iterable[Scenario], *, workers: int | None, on_run: Callable[[int], None]
 ) -> Summary:
-    """Run every scenario; `on_run` hears how many are done. Failures are in order of seeds."""
+    """Run every scenario, passing the completed count to `on_run`. Sort failures by seed."""
     summary = Summary()
     for result, cpu_s in _results(list(scenarios), workers or os.cpu_count() or 1):
         summary.add(result, cpu_s)
@@ -82,20 +81,19 @@ def _results(scenarios: list[Scenario], workers: int) -> Iterator[tuple[Result, 
 
 
 def _timed(scenario: Scenario) -> tuple[Result, float]:
-    """A result, and the processor time it cost in seconds."""
+    """Run a scenario, and return its result and the CPU seconds that it took."""
     start_s = time.process_time()
     result = simulate(scenario)
     return result, time.process_time() - start_s
 
 
 def shrink(failed: Result) -> Result:
-    """Return the smallest failing run that was found; `failed` itself where none is smaller.
+    """Return the smallest failing run found, which may be `failed` itself.
 
-    It has a shorter time, fewer kinds of faults, fewer clients, fewer nodes. Each step is kept if
-    the run still fails, with whatever violation: a smaller run that breaks another rule is as good
-    a beginning. Kinds of faults draw from streams of their own, so leaving one out does not disturb
-    the others; they are left out by halves, quarters and so on ("delta debugging", Zeller and
-    Hildebrandt 2002).
+    The search reduces the duration, the fault kinds, the clients and the nodes. A step is kept if
+    the run still fails with any violation. Each fault kind has its own random stream, so removing
+    one does not affect the others. Kinds are removed by halves, quarters and so on ("delta
+    debugging", Zeller and Hildebrandt 2002).
     """
     search = _Search(failed)
     while search.narrow() and search.has_runs:
@@ -104,7 +102,7 @@ def shrink(failed: Result) -> Result:
 
 
 class _Search:
-    """The smallest failing run so far, and how many runs it has cost."""
+    """The state of shrinking: the smallest failing run so far, and the number of runs used."""
 
     def __init__(self, failed: Result) -> None:
         self.best = failed
@@ -115,7 +113,7 @@ class _Search:
         return self._runs < MAX_RUNS
 
     def narrow(self) -> bool:
-        """Try to make it smaller in every way once; whether anything helped."""
+        """Try each reduction once, and return whether any succeeded."""
         before = self.best
         self._shorten()
         self._leave_out([kind for kind in self._kinds() if not self.best.faults.get(kind)])
@@ -134,7 +132,7 @@ class _Search:
         return [kind for kind, rate in self._scenario.rates().items() if rate > 0.0]
 
     def _shorten(self) -> None:
-        """End right after the violation; or at half time, where it came after all was healed."""
+        """End the run just after the violation, or halve it if the violation followed healing."""
         seconds = self.best.violation_us / MICROS_PER_SECOND + _MARGIN_S
         if seconds >= self._scenario.seconds:
             seconds = self._scenario.seconds / 2
@@ -155,11 +153,11 @@ class _Search:
             self._fails(without=(*self._scenario.without, *kinds))
 
     def _fails(self, **smaller: object) -> bool:
-        """Run the best scenario with that changed; where it fails, it is the best."""
+        """Run the best scenario with these fields changed. Keep it and return True if it fails."""
         if not self.has_runs:
             return False
         self._runs += 1
-        result = simulate(replace(self._scenario, **smaller))  # type: ignore[arg-type]  # its fields
+        result = simulate(replace(self._scenario, **smaller))  # type: ignore[arg-type]  # by field
         if result.violation is None:
             return False
         self.best = result

@@ -1,8 +1,7 @@
-"""Clients that submit and read at any node, time out, try elsewhere, and reuse their ids.
+"""Simulated clients that write and read at random nodes, time out, retry and reuse ids.
 
-Each does one thing after another and writes down when it asked and what it heard, for
-`cluster.checker.check`. Answers are also shown to the watch at the moment the node makes them.
-Relies on the shipped `Submission` and on a machine's read barrier.
+Each client makes one call at a time and records it for `cluster.checker.check`. `Watch` also checks
+each response at the moment that the node produces it.
 """
 
 from __future__ import annotations
@@ -31,20 +30,20 @@ USERS: Final = ("ada", "bob", "eve")
 THINK_S: Final = 0.7
 BURST_THINK_S: Final = 0.04
 BURST_US: Final = 1_200_000
+"""How long clients stay busy after a fault, when bugs are most likely to show."""
 CURIOSITY: Final = 0.3
-"""How often who heard of a commit looks at once whether another node knows of it."""
-"""Clients are busy while something has just gone wrong: that is when it can be seen."""
+"""The probability that a client reads from a random node right after its write completes."""
 TRAVEL_US: Final = 300
 MAX_TRIES: Final = 4
 PROBE_AGAIN_US: Final = 100_000
 MAX_BATCH: Final = 6
 REMEMBERED: Final = 40
-"""A reused id is one of the latest so many."""
+"""The number of recent ids from which a reused id is drawn."""
 PAGES: Final = (3, 1_000_000)
 FURTHER: Final = 0.5
-"""How often a reader goes on with another page, and asks after an id."""
+"""The probability that a read also fetches another page and looks up an id."""
 LOCAL: Final = 0.3
-"""How often it first reads what the node has, however far behind that is."""
+"""The probability that a read is preceded by a local read, which may be stale."""
 
 
 class Clients:
@@ -53,9 +52,9 @@ class Clients:
         self.history: list[Operation] = []
         self.probes_open = 0
         self.unreachable: Counter[int] = Counter()
-        """Machines whom no call reaches, by how many faults."""
+        """The number of active faults that drop requests, by machine."""
         self.unheard: Counter[int] = Counter()
-        """Machines whose answers reach nobody."""
+        """The number of active faults that drop responses, by machine."""
         self.queue, self._trace, self._watch = world.queue, world.trace, world.watch
         self._network, self._machines = world.network, world.machines
         self.random = scenario.stream("clients")
@@ -68,11 +67,11 @@ class Clients:
             self._think(client)
 
     def burst(self) -> None:
-        """Something went wrong: those who are thinking act soon, and all are quick for a while."""
+        """Shorten the clients' think time for a while, because a fault has just been injected."""
         self._burst_until_us = self.queue.now_us + BURST_US
 
     def stop(self) -> None:
-        """Nobody begins anything new; what is under way goes on, and no answer is lost."""
+        """Start no new operations and end client faults. Operations in flight continue."""
         self._stopped = True
         self._lost_answers = 0.0
         self.unreachable.clear()
@@ -85,7 +84,7 @@ class Clients:
         else:
             machine.call(action)
 
-    # What a client does next
+    # Choosing the next operation
 
     def _think(self, client: int) -> None:
         think_s = BURST_THINK_S if self.queue.now_us < self._burst_until_us else THINK_S
@@ -108,7 +107,7 @@ class Clients:
             self._write(client, machine, [self._reused()])
 
     def _anyone(self) -> Machine:
-        """A node whose address clients know."""
+        """Return a random machine that is in service."""
         return self.random.choice([m for m in self._machines if m.in_service])
 
     def _fresh(self) -> tuple[str, bytes]:
@@ -120,7 +119,7 @@ class Clients:
         return known
 
     def _reused(self) -> tuple[str, bytes]:
-        """An id that was used before: with its content, or with other content."""
+        """Return a transaction with a recently used id, and the same or different content."""
         if not self._known:
             return self._fresh()
         user, raw = self.random.choice(self._known)
@@ -138,7 +137,7 @@ class Clients:
         _Attempt(self, client, machine, offers, tries).begin()
 
     def written(self, attempt: _Attempt) -> None:
-        """An attempt is over: try what is unknown elsewhere, or go on with something else."""
+        """Retry an attempt's unknown outcomes at a random node, or start the next operation."""
         unknown = [
             offer
             for offer, write in zip(attempt.offers, attempt.writes, strict=True)
@@ -166,10 +165,10 @@ class Clients:
 
     def note_call(self, machine: Machine, submission: Submission) -> None:
         offered = ", ".join(wanted.hex()[:8] for wanted in submission.ids)
-        self._say(machine, f"is offered {offered}")
+        self._say(machine, f"receives a submission of {offered}")
 
     def fate_of(self, machine: Machine, raw: bytes, outcome: Outcome) -> Fate:
-        """What an outcome means to the client, after a look at whether it is true."""
+        """Check an outcome against the committed chain, and classify it for the history."""
         if isinstance(outcome, Receipt):
             self._say(machine, f"acknowledges {outcome.id.hex()[:8]} at {outcome.index}")
             self._watch.acknowledged(machine, raw, outcome)
@@ -180,8 +179,9 @@ class Clients:
                 return Fate.CONFLICT
             if outcome.reason in {RefusalReason.QUEUE_FULL, RefusalReason.NO_SPACE}:
                 self._trace.coverage[outcome.reason.replace("-", " ")] += 1
-                # The real transport repeats nothing (ZeroMQ over TCP). Where this network did, the
-                # leader may have taken one copy of a forward and refused the other.
+                # The real transport never duplicates messages. If the simulated network did, the
+                # leader may have accepted one copy of a forwarded transaction and rejected the
+                # other.
                 return Fate.UNKNOWN if self._network.repeated else Fate.REFUSED
         return Fate.UNKNOWN
 
@@ -211,7 +211,7 @@ class Clients:
         self.queue.after(timeout_us, partial(self._forget, machine, machine.life, number))
 
     def _read_locally(self, user: str, machine: Machine) -> None:
-        """What is applied here, without asking anybody (`consistency=local`)."""
+        """Read the node's applied state without a read barrier (`consistency=local`)."""
         try:
             self._look_further(machine, user, ())
         except DamagedBlockError as error:
@@ -219,12 +219,12 @@ class Clients:
             self._trace.coverage["reads refused: DamagedBlockError"] += 1
 
     def _forget(self, machine: Machine, life: int, number: int) -> None:
-        """The node's own timeout for a read is over."""
+        """Cancel a read whose server-side timeout has expired."""
         if machine.life == life:
             machine.call(lambda _: machine.running.forget_read(number))
 
     def _answer_read(self, read: Read, machine: Machine, read_index: int) -> None:
-        """The barrier is passed: look up, as the node does, and send the answer on its way."""
+        """Execute a read that has passed its barrier, and send the response."""
         try:
             rows = self._page(machine, Page(read.user, None, read.limit, newest_first=True))
             if self.random.random() < FURTHER:
@@ -232,7 +232,7 @@ class Clients:
         except DamagedBlockError as error:
             machine.reads.damaged(error)
             self._trace.coverage["reads refused: DamagedBlockError"] += 1
-            return  # the client hears "unavailable", which tells it nothing
+            return  # the client receives "unavailable", which adds nothing to the history
         self._trace.coverage["reads answered"] += 1
         delay_us = self.random.randrange(1, TRAVEL_US)
         if not self._is_lost(machine):
@@ -242,8 +242,8 @@ class Clients:
             self.queue.after(delay_us, partial(self._heard_read, read, told, read_index))
 
     def _page(self, machine: Machine, page: Page) -> list[tuple[Place, bytes]]:
-        """One page of a history, as `Node.history` makes it; raises DamagedBlockError."""
-        assert machine.lookup is not None, "a machine that answers is up"
+        """Read a page as `Node.history` does. Raise DamagedBlockError for a damaged block."""
+        assert machine.lookup is not None, "a responding machine must be up"
         places = machine.lookup.history(
             page.user, after=page.after, limit=page.limit, newest_first=page.newest_first
         )
@@ -254,25 +254,25 @@ class Clients:
             rows.append((place, block.transactions[place.position]))
         order = "newest" if page.newest_first else "oldest"
         after = "" if page.after is None else f" after {tuple(page.after)}"
-        self._say(machine, f"answers with {len(rows)} rows of {page.user}, {order} first{after}")
+        self._say(machine, f"returns {len(rows)} rows of {page.user}, {order} first{after}")
         self._watch.page_read(machine, page, rows)
         return rows
 
     def _say(self, machine: Machine, text: str) -> None:
-        """What a client hears, for whoever reads the trace."""
+        """Add a line about a client operation to the readable trace."""
         if self._trace.is_readable:
             self._trace.line(self.queue.now_us, f"{machine.name} {text}")
 
     def _look_further(
         self, machine: Machine, user: str, rows: Sequence[tuple[Place, bytes]]
     ) -> None:
-        """The next page of either order, from somewhere on, and the place of an id."""
+        """Read another page from a random position in either order, and look up a recent id."""
         after = self.random.choice(rows)[0] if rows else None
         newest_first = self.random.random() < 0.5  # noqa: PLR2004 - half of the time
         page = Page(user, after, self.random.choice(PAGES), newest_first=newest_first)
         self._page(machine, page)
         if self._known:
-            assert machine.lookup is not None, "a machine that answers is up"
+            assert machine.lookup is not None, "a responding machine must be up"
             wanted = transaction_id(self.random.choice(self._known)[1])
             self._watch.looked_up(machine, wanted, machine.lookup.places([wanted])[0])
         self._trace.coverage["further pages and ids looked up"] += 1
@@ -286,7 +286,7 @@ class Clients:
     def _read_over(self, read: Read) -> None:
         if read.rows is None:
             self._trace.coverage["reads given up"] += 1
-            read.client = -1 - read.client  # nobody listens any more
+            read.client = -1 - read.client  # a negative number marks the read as abandoned
         self._think(read.client if read.client >= 0 else -1 - read.client)
 
     def _is_lost(self, machine: Machine) -> bool:
@@ -298,27 +298,27 @@ class Clients:
         return lost
 
     def answer(self, attempt: _Attempt, fates: list[tuple[Fate, Outcome]]) -> None:
-        """An answer is on its way to the client, if it is not lost."""
+        """Send a response to the client, unless a fault drops it."""
         if not self._is_lost(attempt.machine):
             delay_us = self.random.randrange(1, TRAVEL_US)
             self.queue.after(delay_us, partial(attempt.heard, fates))
 
-    # When all is healed
+    # Liveness probes after healing
 
     def probe(self, machines: Sequence[Machine]) -> None:
-        """Ask each of these nodes for a read; `probes_open` falls as they are answered."""
+        """Start a read at each machine. Each response decrements `probes_open`."""
         for machine in machines:
             self.probes_open += 1
             self._probe_read(machine, machine.life, [])
 
     def probe_writes(self, machines: Sequence[Machine]) -> None:
-        """Record a transaction at each of them; `probes_open` falls as they are acknowledged."""
+        """Submit a transaction at each machine. Each receipt decrements `probes_open`."""
         for machine in machines:
             self.probes_open += 1
             self._probe_write(machine, self._fresh())
 
     def _probe_read(self, machine: Machine, life: int, answers: list[int]) -> None:
-        """Asks, and asks again in a further life: a restart loses whoever waits."""
+        """Start a probe read, and repeat it after a restart, which drops pending reads."""
 
         def hear(read_index: int) -> None:
             self.probes_open -= not answers
@@ -343,7 +343,7 @@ class Clients:
         attempt.begin()
 
     def probe_over(self, attempt: _Attempt) -> None:
-        """A probe was answered: with a receipt it is done, otherwise it is sent once more."""
+        """Complete a probe write if it was acknowledged, and retry it otherwise."""
         if attempt.writes[0].fate is Fate.ACKNOWLEDGED:
             self.probes_open -= 1
         else:
@@ -352,7 +352,7 @@ class Clients:
 
 
 class _Attempt:
-    """One call of one client: transactions offered to one node, until answered or given up."""
+    """One submission by one client to one node, until it gets a response or times out."""
 
     def __init__(
         self,
@@ -374,7 +374,7 @@ class _Attempt:
         self._submission: Submission | None = None
 
     def begin(self) -> None:
-        """Send the call, and wait until it times out."""
+        """Send the request, and schedule its timeout."""
         clients, queue, random = self._clients, self._clients.queue, self._clients.random
         for user, raw in self.offers:
             wanted = transaction_id(raw)
@@ -391,11 +391,11 @@ class _Attempt:
         queue.after(random.randrange(200_000, 3 * MICROS_PER_SECOND), self.give_up)
 
     def arrive(self) -> None:
-        """The call reaches the node, if it is up."""
+        """Deliver the request to the node, if it is up."""
         self._clients.call(self.machine, self._submit)
 
     def give_up(self) -> None:
-        """The client's time is up; the node's may be up as well, or it goes on alone."""
+        """Time out on the client, and sometimes expire the submission on the node too."""
         if not self._is_over:
             self._is_over = True
             if self._clients.random.randrange(3) and self._life == self.machine.life:

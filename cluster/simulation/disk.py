@@ -1,10 +1,9 @@
-"""The disk of a simulated machine: what is durable, how long a save takes, and what goes wrong.
+"""A simulated machine's disk: durable state, save latency and disk faults.
 
-A save takes virtual time, longer on a slow or stalled disk, and is refused where there is no room,
-as `storage.chain.store` refuses it: with NoSpaceError and nothing written. A block that went bad is
-read through the shipped verification, so what the shipped code gets is what it would get from LMDB;
-only bodies of committed blocks go bad. The disk survives crashes with what was durable. Relies on
-`storage.chain.memory` and `storage.chain.rows`.
+A save takes virtual time, and longer on a slow or stalled disk. On a full disk it fails with
+NoSpaceError and writes nothing, as in `storage.chain.store`. Damaged blocks are read through the
+production verification, so callers get the same errors as with LMDB. Only the bodies of committed
+blocks are damaged. A crash keeps only durable state.
 """
 
 from __future__ import annotations
@@ -39,49 +38,49 @@ SAVE_US: Final = 400
 SLOW_SAVE_US: Final = 150_000
 _FLIPPED_BIT: Final = 1
 BEHIND: Final = 3
-"""A batch leaves out fewer than so many of the blocks that are applied."""
+"""An index batch lags the applied index by fewer than this many blocks."""
 REPORT_US: Final = 2_000
 LATE_REPORT_US: Final = 500_000
-"""How long a report takes, as a rule and at the most."""
+"""The maximum delay of a late report from the indexer. `REPORT_US` is the usual maximum."""
 LATE: Final = 0.1
-"""How often it may take that long."""
+"""The probability that a report from the indexer is late."""
 
 
 @unique
 class Room(IntEnum):
-    """How full a disk is: each stage refuses what the one before does, and one thing more.
+    """How full a disk is. Each level rejects one more kind of write than the previous level.
 
-    The reserves of chain and index, and what may use them, are the shipped stores'.
+    The levels mirror the space reserves of the production chain and index stores.
     """
 
     PLENTY = 0
     NONE_FOR_MORE = 1
-    """Users' transactions are taken no longer; there is room for those that were."""
+    """New client transactions are rejected, but accepted transactions can still be saved."""
     NONE_FOR_BLOCKS = 2
     NONE_FOR_INDEX = 3
     NONE_FOR_USERS = 4
-    """Not even where a block of the cluster stands behind theirs."""
+    """Blocks of client transactions are rejected even if a cluster block follows them."""
     NONE = 5
 
 
 class SimulatedChain(MemoryChain):
-    """A chain on a disk that may give back other bodies than it was given."""
+    """An in-memory chain that can return corrupted block bodies."""
 
     def __init__(self, genesis: Block) -> None:
         super().__init__(genesis)
         self.damaged: set[int] = set()
 
     def stored_block(self, index: int) -> Block:
-        """As the shipped store's; raises BlockNotFoundError or DamagedBlockError."""
+        """Read a block. Raise BlockNotFoundError or DamagedBlockError, as the real store does."""
         return self._as_read(super().stored_block(index))
 
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """As the shipped store's; raises DamagedBlockError."""
+        """Read a range of blocks. Raise DamagedBlockError, as the real store does."""
         found = super().blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
         return [self._as_read(block) for block in found] if self.damaged else found
 
     def repair(self, block: Block) -> bool:
-        """As the shipped store's; the block reads well from then on."""
+        """Repair a block, so that later reads of it succeed."""
         is_repaired = super().repair(block)
         if is_repaired:
             self.damaged.discard(block.index)
@@ -96,14 +95,14 @@ class SimulatedChain(MemoryChain):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _InFlight:
-    """A save under way; `pending` is None where it will be refused."""
+    """A save in progress. `pending` is None if the save will fail for lack of space."""
 
     save: Save
     pending: PendingSave | None
 
 
 class Disk:
-    """One machine's disk: the chain and the index on it, and at most one save under way."""
+    """One machine's disk, with its chain, its index and at most one save in progress."""
 
     def __init__(
         self,
@@ -115,7 +114,7 @@ class Disk:
         on_durable: Callable[[Save], None],
         on_refused: Callable[[Save, NoSpaceError], None],
     ) -> None:
-        """With room, at full speed, and with nothing on it but genesis."""
+        """Create a healthy disk that contains only the genesis block."""
         self.chain = SimulatedChain(genesis)
         self.index = SimulatedIndex(self)
         self.save_us = SAVE_US
@@ -129,7 +128,7 @@ class Disk:
         self._in_flight: _InFlight | None = None
 
     def begin(self, save: Save) -> int:
-        """Take a save; when it will be durable, or refused, in microseconds of the world."""
+        """Start a save, and return the virtual time at which it will complete or fail."""
         needed = Room.NONE_FOR_BLOCKS
         if may_use_reserve(save.blocks):
             is_cheap = all(map(is_of_cluster, save.blocks))
@@ -146,7 +145,7 @@ class Disk:
         return durable_us
 
     def finish(self) -> None:
-        """End the save under way at once: a process that stops waits for it."""
+        """Complete the save in progress now, as a stopping process waits for it."""
         if self._in_flight is not None:
             self._end(self._in_flight)
 
@@ -155,14 +154,14 @@ class Disk:
         self._in_flight = None
 
     def quicken(self) -> None:
-        """Work at full speed again, also on the save under way."""
+        """Restore full speed, including for the save in progress."""
         self.stalled_until_us = 0
         self.save_us = SAVE_US
         if self._in_flight is not None:
             self._queue.after(SAVE_US, partial(self._end, self._in_flight))
 
     def mend(self) -> None:
-        """Nothing is wrong with it any more; a save that there was no room for is refused now."""
+        """Clear all disk faults. A save that started without free space fails now."""
         if self._in_flight is not None and self._in_flight.pending is None:
             self._end(self._in_flight)
         self.room = Room.PLENTY
@@ -173,15 +172,15 @@ class Disk:
         self.chain.damaged.difference_update(indexes)
 
     def look_for_room(self) -> NoSpaceError | None:
-        """What keeps users' transactions from being taken, as the shipped store has it."""
+        """Return the error that blocks new client transactions, or None if there is space."""
         return self.no_space() if self.room >= Room.NONE_FOR_MORE else None
 
     def no_space(self) -> NoSpaceError:
-        """What the shipped stores raise on a full disk."""
+        """Return the error that the real stores raise on a full disk."""
         return NoSpaceError(Path(self._name), free_bytes=0, needed_bytes=1)
 
     def _end(self, ended: _InFlight) -> None:
-        """The save is durable or refused, whether or not the process is awake to hear of it."""
+        """Complete or fail a save, even if the process is paused."""
         if ended is not self._in_flight:
             return
         self._in_flight = None
@@ -193,9 +192,9 @@ class Disk:
 
 
 class SimulatedIndex:
-    """Places by id and by user, through `applied_index`: what the shipped store would answer.
+    """An in-memory model of the index store: positions by id and by user.
 
-    It survives crashes with what events of the simulation have written to it.
+    It covers the blocks up to `applied_index`, and survives crashes.
     """
 
     def __init__(self, disk: Disk) -> None:
@@ -205,14 +204,14 @@ class SimulatedIndex:
         self._histories: dict[bytes, list[Place]] = {}
 
     def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
-        """Take the blocks after `applied_index`; raises NoSpaceError, as the shipped store."""
+        """Index the blocks after `applied_index`. Raise NoSpaceError if the disk is full."""
         if self._disk.room >= Room.NONE_FOR_INDEX:
             raise self._disk.no_space()
         for block in blocks:
-            assert block.index == self.applied_index + 1, "the index has no gaps"
+            assert block.index == self.applied_index + 1, "the index must have no gaps"
             for position, raw in enumerate(block.transactions):
                 transaction_id = id_of(raw)
-                assert transaction_id not in self._places, "an id has one place"
+                assert transaction_id not in self._places, "an id is indexed twice"
                 place = Place(block.index, position)
                 self._places[transaction_id] = place
                 self._histories.setdefault(user_of(raw), []).append(place)
@@ -230,8 +229,8 @@ class SimulatedIndex:
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """The places of a user's transactions, strictly beyond `after`."""
-        assert kind is None, "the clients of the simulation look for no kind"
+        """Return the positions of a user's transactions, starting after `after`."""
+        assert kind is None, "simulated clients do not filter by kind"
         rows = self._histories.get(user_id.encode(), [])
         if newest_first:
             end = len(rows) if after is None else bisect_left(rows, after)
@@ -241,10 +240,10 @@ class SimulatedIndex:
 
 
 class IndexProcess:
-    """Writes one machine's index from its chain, both on `disk`, by the shipped way of batches.
+    """Simulates the indexer process, which writes a machine's index in batches.
 
-    It writes what is applied, a moment behind, and says so another moment later; a crash may fall
-    on either side of a batch. A damaged block it waits for, until that is repaired.
+    It lags behind the applied index and reports each batch after a delay, so a crash can occur
+    before or after a batch. It stops at a damaged block until that block is repaired.
     """
 
     def __init__(
@@ -256,7 +255,7 @@ class IndexProcess:
         trace: Trace,
         crashes_at: Callable[[Boundary], bool],
     ) -> None:
-        """`crashes_at` crashes the machine there, if it is to, and says whether it did."""
+        """`crashes_at` triggers a crash planned at a boundary, and returns whether it did."""
         self._disk = disk
         self._queue = queue
         self._random = random
@@ -264,7 +263,7 @@ class IndexProcess:
         self._crashes_at = crashes_at
 
     def catch_up(self, *, is_cut_short: bool) -> str:
-        """Index what is known to be committed, or half of it; why it could not, if it could not."""
+        """Index the committed blocks, or half if `is_cut_short`. Return an error name or ""."""
         chain, index = self._disk.chain, self._disk.index
         target = chain.hard_state.commit_index
         through = (index.applied_index + target) // 2 if is_cut_short else target
@@ -282,9 +281,9 @@ class IndexProcess:
         on_written: Callable[[int], None],
         on_damage: Callable[[DamagedBlockError], None],
     ) -> None:
-        """Write most of what is applied; `on_written` hears of it, if no crash comes before.
+        """Index most applied blocks, and call `on_written` later unless the machine crashes.
 
-        `on_damage` hears of a block that cannot be read: it is indexed once it is repaired.
+        An unreadable block is passed to `on_damage`, and is indexed after its repair.
         """
         index = self._disk.index
         through = applied_index - self._random.randrange(BEHIND)
@@ -305,7 +304,7 @@ class IndexProcess:
             on_damage(DamagedBlockError(index, detail))
             return
         if word == "full":
-            self._trace.coverage["index batches refused for want of room"] += 1
+            self._trace.coverage["index batches refused: disk full"] += 1
         if not self._crashes_at(Boundary.UNREPORTED):
             is_late = self._random.random() < LATE
             delay_us = self._random.randrange(LATE_REPORT_US if is_late else REPORT_US)

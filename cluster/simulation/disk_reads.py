@@ -34,7 +34,7 @@ SCRUB_US: Final = 50_000
 """The time between two slices of the scrubber."""
 SCRUB_BYTES: Final = 4_096
 CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
-"""Every machine walks over the same few blocks again and again; a good signature stays good."""
+"""A cached signature check, because every machine scrubs the same few blocks repeatedly."""
 
 
 class Reader(Watched, Protocol):
@@ -66,7 +66,7 @@ class DiskReads:
         self._later = later
 
     def start(self) -> None:
-        """Walk over the chain from its start, as long as the machine lives."""
+        """Start scrubbing the chain from genesis, until the machine crashes."""
         scrubber = Scrubber(
             self._machine.chain,
             faults=lambda _parent, _blocks: [],
@@ -116,7 +116,7 @@ class DiskReads:
         machine = self._machine
         with suppress(DamagedBlockError, BlockNotFoundError):
             block = machine.chain.stored_block(index)
-            self._trace.coverage["damaged blocks that read well again"] += 1
+            self._trace.coverage["damaged blocks that became readable again"] += 1
             machine.call(lambda _: machine.running.block_repair.offer(block))
 
     def _repair(self, block: Block) -> None:

@@ -1,7 +1,6 @@
 """The event queue in virtual time, and the machines' clocks that are derived from it.
 
-Events of one moment happen in the order in which they were planned, so nothing depends on how
-callables compare. Relies on nothing.
+Events with the same time run in the order in which they were scheduled.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ if TYPE_CHECKING:
     from random import Random
 
 WALL_US: Final = 1_700_000_000_000_000
-"""What every wall shows when a run begins."""
+"""The wall clock time of every machine at the start of a run."""
 
 
 class EventQueue:
-    """Virtual time in microseconds, and what is planned in it."""
+    """A queue of actions scheduled in virtual time, in microseconds."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -29,7 +28,7 @@ class EventQueue:
         self._planned = 0
 
     def at(self, due_us: int, action: Callable[[], None]) -> None:
-        """Plan `action` for `due_us`, or for now where that is past."""
+        """Schedule `action` for `due_us`, or for now if that time has passed."""
         self._planned += 1
         heappush(self._heap, (max(due_us, self.now_us), self._planned, action))
 
@@ -37,7 +36,7 @@ class EventQueue:
         self.at(self.now_us + delay_us, action)
 
     def run_until(self, end_us: int, *, stop: Callable[[], bool] | None = None) -> None:
-        """Let everything happen that is due before `end_us`, or until `stop` says so."""
+        """Run the events due before `end_us`. Return early if `stop` returns True."""
         heap = self._heap
         while heap and heap[0][0] < end_us:
             if stop is not None and stop():
@@ -49,7 +48,7 @@ class EventQueue:
 
 
 class Clock:
-    """Runs at a rate of its own: `drift` is how much faster, as a part of one."""
+    """A machine's clocks. `drift` is the fraction by which its monotonic clock runs fast."""
 
     def __init__(self, queue: EventQueue) -> None:
         self.drift = 0.0
@@ -70,5 +69,5 @@ class Clock:
         return WALL_US + self._queue.now_us + self.wall_offset_us
 
     def wait_us(self, mono_us: int) -> int:
-        """How long, in virtual time, until the monotonic clock has come so far."""
+        """Return the virtual time until the monotonic clock reaches `mono_us`."""
         return int((mono_us - self.mono_us()) / (1 + self.drift)) + 1

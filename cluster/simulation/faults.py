@@ -1,8 +1,7 @@
-"""The kinds of faults, the crash points, the fault rates of each profile, and a run's settings.
+"""The simulator's fault kinds, crash points, profiles with fault rates, and run settings.
 
-Every seed draws its own mixture from its profile: most of the kinds are made rarer, commoner or
-left out altogether, since a run in which everything happens all the time never gets far enough
-for the rare things ("swarm testing", Groce et al. 2012). Relies on nothing.
+Each seed scales every rate in its profile by a random factor, which may be zero. A run with all
+faults at full rate would rarely reach deep states ("swarm testing", Groce et al. 2012).
 """
 
 from __future__ import annotations
@@ -22,9 +21,10 @@ MICROS_PER_SECOND: Final = 1_000_000
 
 @unique
 class Fault(StrEnum):
-    """One kind of fault. The first group strikes single messages, the second begins episodes.
+    """A kind of random fault. The values seed random streams, so they must not change.
 
-    No profile has the last group, since PostgreSQL is not simulated; `--without` still takes them.
+    The first group affects single messages, and the second lasts for a time. No profile uses the
+    last group, because PostgreSQL is not simulated, but `--without` accepts it.
     """
 
     LOSS = "loss"
@@ -70,8 +70,8 @@ class Fault(StrEnum):
     CRASH_AT_CHECKPOINT = "crash at a checkpoint"
 
 
-# For messages, answers, fresh leaders and crashes amid changes: the probability. For episodes: how
-# many in a minute. For the drift of clocks: the largest, as a part of one.
+# A rate is a probability for message faults, lost responses, CRASH_FRESH and CRASH_AMID. For
+# CLOCK_DRIFT it is the maximum drift as a fraction. All other rates are occurrences per minute.
 _CRASHES: Final = {
     Fault.CRASH_ONE: 12.0,
     Fault.CRASH_AT_SAVE: 16.0,
@@ -145,13 +145,13 @@ PROFILES: Final[Mapping[str, Mapping[Fault, float]]] = {
 }
 
 REACHES_MEMBERS: Final = frozenset({Fault.MEMBER_CHANGE, Fault.TRANSFER, Fault.WIPED_DISK})
-"""Under these a cluster has an administrator."""
+"""The faults that require a simulated administrator."""
 _SWARM: Final = (0.0, 0.3, 1.0, 1.0, 1.0, 2.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """Everything a run follows from. `without` names faults that are left out of the profile."""
+    """The complete definition of a simulation. `without` removes faults from the profile."""
 
     seed: int
     nodes: int = 5
@@ -160,16 +160,16 @@ class Scenario:
     clients: int = 6
     without: tuple[Fault, ...] = field(default=())
     plan: tuple[Injection, ...] = ()
-    """Faults at set times, beside those of the profile."""
+    """Scheduled faults, in addition to the profile's random faults."""
     source: str = ""
-    """The file, or the name in the library, that the plan is from."""
+    """The scenario file or built-in scenario name from which `plan` was loaded."""
 
     def stream(self, purpose: str) -> Random:
-        """A source of randomness of its own, so that one purpose does not disturb another."""
+        """Return an independent random stream, so that one purpose cannot disturb another."""
         return Random(f"{self.seed}/{purpose}")
 
     def rates(self) -> dict[Fault, float]:
-        """This seed's mixture of the profile's faults."""
+        """Return this seed's rate for each fault in the profile."""
         mixture = {}
         for kind, rate in PROFILES[self.profile].items():
             factor = self.stream(f"swarm {kind}").choice(_SWARM)
@@ -179,15 +179,15 @@ class Scenario:
 
 @unique
 class Boundary(StrEnum):
-    """Between which two steps a machine crashes: they separate a message from the save it needs."""
+    """A point between two steps of a node at which the simulator can inject a crash."""
 
-    BEFORE_SENDING = "before anything left"
+    BEFORE_SENDING = "before sending"
     BEFORE_SAVE = "after sending, before the save"
     TORN = "in the middle of the save"
-    UNTOLD = "after the save, before it is known"
+    UNTOLD = "after the save, before its report"
 
     COMMITTED = "committed, not applied"
-    APPLIED = "applied, nobody told"
+    APPLIED = "applied, not acknowledged"
     ACKNOWLEDGED = "just acknowledged"
 
     UNINDEXED = "applied, before the index batch"

@@ -1,8 +1,7 @@
-"""Blocks that break one rule each, in the name of a real member: what no follower may ever save.
+"""Forges invalid blocks in the name of a real member, to check that no follower saves them.
 
-A crash-tolerant protocol does not withstand liars, but a member with bad memory must not spread
-what it made; each way of forging here is one rule of `consensus.block.verify_block`. Relies on the
-keys of the simulated members.
+Raft does not tolerate Byzantine nodes, but a block corrupted by faulty memory must not spread. Each
+kind of forgery violates one rule of `consensus.block.verify_block`.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ WAYS_FETCHED = tuple(way for way in WAYS if way != "term")
 
 
 def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
-    """Return an append or fetched blocks with the last block forged; None where there is none."""
+    """Return the message with its last block forged, or None if it carries no blocks."""
     message = decode_message(raw)
     if not isinstance(message, Append | BlocksReply) or not message.blocks:
         return None
@@ -45,7 +44,7 @@ def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
     if isinstance(message, Append):
         forged = _forge(frame, random.choice(WAYS), message.term, key, random)
     else:
-        # What the sealer itself signs with a higher term breaks no rule of a fetched block.
+        # A fetched block that its sealer signed with a higher term would still be valid.
         forged = _forge(frame, random.choice(WAYS_FETCHED), 0, key, random)
     blocks = (*message.blocks[:-1], forged.encode())
     return encode_message(msgspec.structs.replace(message, blocks=blocks))
@@ -67,7 +66,7 @@ def _forge(
     elif way == "transaction_count":
         changed = header.transaction_count + 1
     elif way == "term":
-        changed = term + 1  # a term to come: an older one raised to the leader's own breaks no rule
+        changed = term + 1  # a block with the leader's current term could be valid
     elif way == "timestamp_us":
         changed = 0
     header = msgspec.structs.replace(header, **{way: changed})

@@ -104,13 +104,13 @@ class Machine:
     """The driver of the current or most recent process."""
 
     def __init__(self, number: int, key: SigningKey, world: Cluster, random: Random) -> None:
-        """Down, with a chain of nothing but genesis; without a place in the cluster: `set_up`."""
+        """Create a stopped machine. Call `set_up` before starting it."""
         self.number = number
         self.name = f"node{number + 1}"
         self.key = key
         self.member: MemberId = bytes(key.verify_key)
         self.in_service = False
-        """Whether there is a data folder; a machine without one does not start."""
+        """True if the machine has a data directory. Without one, it does not start."""
         self.bind = self.listens_at = ""
         self.seeds: Mapping[MemberId, Member] = {}
         self.seeds_index = 0
@@ -135,7 +135,7 @@ class Machine:
         self.reads = DiskReads(self, world.watch, world.trace, random, later=self._later)
         self._furnish()
 
-    # Life and death
+    # Lifecycle
 
     @property
     def running(self) -> Replica:
@@ -148,7 +148,7 @@ class Machine:
         return self._queue.now_us < self.paused_until_us
 
     def _furnish(self) -> None:
-        """Give it a disk with a chain of nothing but genesis, and an index process."""
+        """Create a disk that contains only the genesis block, and its indexer."""
         self.disk = Disk(
             self._world.genesis,
             name=self.name,
@@ -170,8 +170,8 @@ class Machine:
     def set_up(
         self, key: SigningKey, *, seeds: Mapping[MemberId, Member], seeds_index: int, bind: str
     ) -> None:
-        """Make a new data folder: a key, an empty chain, members to ask and where to listen."""
-        assert self.replica is None, f"{self.name} runs"
+        """Create a new data directory with a key, an empty chain, seeds and a bind address."""
+        assert self.replica is None, f"{self.name} must be stopped first"
         self.key = key
         self.member = bytes(key.verify_key)
         self._world.numbers[self.member] = self.number
@@ -181,13 +181,13 @@ class Machine:
         self.in_service = True
 
     def invite(self, seeds: Mapping[MemberId, Member], seeds_index: int) -> None:
-        """Tell it who was a member when `seeds_index` was committed, for its next start."""
+        """Set the seeds for the next start: the members as of block `seeds_index`."""
         self.seeds = seeds
         self.seeds_index = seeds_index
 
     def start(self) -> None:
-        """Boot from what is durable, with the clock of this life, if there is a data folder."""
-        assert self.replica is None, f"{self.name} runs already"
+        """Boot from the durable state. Do nothing if the machine has no data directory."""
+        assert self.replica is None, f"{self.name} is already running"
         if not self.in_service:
             return
         self.listens_at, self.peers = self.bind, {}
@@ -220,7 +220,7 @@ class Machine:
         self._check_disk_space()
 
     def _make_raft(self, random: Random) -> Raft:
-        """The core reads the blocks that say who the members are, and those not known committed."""
+        """Create the Raft core, which reads the membership blocks and the uncommitted tail."""
         return Raft(
             config=RaftConfig(),
             member=self.member,
@@ -233,7 +233,7 @@ class Machine:
         )
 
     def _catch_up(self) -> bool:
-        """Index what is known to be committed, as a node does before it joins; or fail to boot."""
+        """Index the committed blocks, as a node does at startup. Return False if booting fails."""
         is_cut_short = self.crash_at is Boundary.INDEXING
         why = self._indexing.catch_up(is_cut_short=is_cut_short)
         if is_cut_short:
@@ -242,7 +242,7 @@ class Machine:
         return self._fail_boot(why) if why else True
 
     def _fail_boot(self, why: str) -> bool:
-        """Down again before it joined; somebody starts it once more."""
+        """Record a failed boot, and notify the supervisor so that it restarts the machine."""
         self._note(b"boot", f"fails to boot: {why}")
         self._world.trace.coverage[f"boots failed: {why}"] += 1
         self.crash_at = None
@@ -250,7 +250,7 @@ class Machine:
         return False
 
     def _stop(self, error: StorageError) -> None:
-        """End the process for a fault of the disk: a save under way still ends, nothing else."""
+        """Stop the process after a storage error. Only the save in progress completes."""
         self._world.trace.coverage[f"nodes stopped: {type(error).__name__}"] += 1
         self.crash_at = None
         self.disk.finish()
@@ -273,7 +273,7 @@ class Machine:
         self.on_crash(self)
 
     def pause(self, duration_us: int) -> None:
-        """Do nothing for a while, as under a stopped virtual machine."""
+        """Suspend the machine for a while, like a paused virtual machine."""
         self.paused_until_us = max(self.paused_until_us, self._queue.now_us + duration_us)
         self._queue.at(self.paused_until_us, partial(self._resume, self.life))
 
@@ -337,7 +337,7 @@ class Machine:
 
     def _receive(self, source: MemberId, raw: bytes) -> None:
         if source not in self.peers:  # the real transport rejects unknown keys too
-            self._world.trace.coverage["messages of strangers"] += 1
+            self._world.trace.coverage["messages from unknown peers"] += 1
             return
         self._world.trace.event(self._queue.now_us, self.name, raw)
         message = decode_message(raw)
@@ -466,7 +466,7 @@ class Machine:
         """Put a message on the network. Like the real transport, drop it if `target` is no peer."""
         address = self.peers.get(target)
         if address is None:
-            self._world.trace.coverage["messages to strangers"] += 1
+            self._world.trace.coverage["messages to unknown peers"] += 1
         else:
             self._world.send(self, target, address, channel, encode_message(message))
 

@@ -1,11 +1,9 @@
 """Derives the membership from the blocks alone, and checks its invariants.
 
-It reads changes of the membership for itself, without `consensus.membership.history`, and knows for
-every block that anybody ever held which members were in force once it was in a log ("a server
-always uses the latest configuration in its log", dissertation §4.1). By that it holds every node's
-own roster to account, and whoever makes a change: one at a time, none before a commit in the own
-term, one member each, never a key that was there before. A breach raises AssertionError. Relies on
-the layout of membership transactions.
+It parses membership transactions independently of `consensus.membership.history`, and tracks the
+membership in effect after every block in any log (dissertation §4.1). Each node's roster must
+match. Changes must be made one at a time, only after a commit in the leader's own term, for one
+member each, and without reusing a key. A violation raises AssertionError.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Watched(Protocol):
-    """What the checks see of a machine."""
+    """The part of a machine that the invariant checks read."""
 
     number: int
     name: str
@@ -47,15 +45,15 @@ class Watched(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """The members from the block at `index` on."""
+    """The membership in effect from the block at `index` on."""
 
     index: int
     members: tuple[Member, ...]
     learners: frozenset[MemberId]
     electors: frozenset[MemberId]
-    """Who may seal the next block: the voters of this form and of the one before."""
+    """The keys that may seal the next block: members of this and of the previous membership."""
     ever: frozenset[MemberId]
-    """Every key that was a member's, up to here."""
+    """Every key that has been a member so far."""
 
     @property
     def keys(self) -> frozenset[MemberId]:
@@ -63,20 +61,20 @@ class Form:
 
     @property
     def voters(self) -> frozenset[MemberId]:
-        """Those that majorities are made of."""
+        """The members that count toward a majority."""
         return self.keys - self.learners
 
 
 class MembersWatch:
-    """The members after every block that was ever held."""
+    """Tracks the membership in effect after every block that any node has held."""
 
     def __init__(self, *, genesis: Block, committed: Sequence[Block], trace: Trace) -> None:
-        """`committed` is the chain as it comes about."""
+        """`committed` is the committed chain, which grows during the run."""
         members = genesis_of(genesis).members
         voters = frozenset(member.public_key for member in members)
         first = Form(0, members, frozenset(), voters, voters)
         self.dead: set[MemberId] = set()
-        """Keys whose disk was wiped, or whose node was given up: they must be silent for good."""
+        """The keys of wiped or decommissioned machines, which must never send a message again."""
         self._committed = committed
         self._trace = trace
         self._forms = {genesis.hash: first}
@@ -85,16 +83,16 @@ class MembersWatch:
 
     @property
     def present(self) -> Form:
-        """The members by the committed chain."""
+        """The membership according to the committed chain."""
         return self._forms[self._committed[-1].hash]
 
     @property
     def possible(self) -> list[Form]:
-        """Whatever is in force somewhere, or may still be."""
+        """The committed membership, and every uncommitted membership that may still commit."""
         return [self.present, *self._open.values()]
 
     def after(self, log: Log, index: int) -> Form:
-        """The members in force once the block at `index` is in a log."""
+        """Return the membership in effect after the block at `index` of `log`."""
         missing = []
         while (form := self._forms.get(log.hash_at(index))) is None:
             missing.append(log.block(index))
@@ -105,7 +103,7 @@ class MembersWatch:
         return form
 
     def look(self, machine: Watched) -> Form:
-        """The members as a machine's log has them, which its own roster must say too."""
+        """Return the membership in a machine's log, and check that its roster matches."""
         log = machine.running.raft.log
         form = self.after(log, log.last_index)
         if form.index and form.index > len(self._committed) - 1:
@@ -117,13 +115,13 @@ class MembersWatch:
         if self._agreed.get(machine.number) != (latest, form):
             ours = (form.index, form.members, form.learners)
             assert ours == (log.roster.latest_index, latest.members, latest.learners), (
-                f"{machine.name} has another roster than its log says"
+                f"the roster of {machine.name} does not match its log"
             )
             self._agreed[machine.number] = (latest, form)
         return form
 
     def committed_through(self, block: Block) -> None:
-        """One more block is committed: what it changed is settled, and what it contradicts."""
+        """Record a newly committed block, and drop the pending changes that it decides."""
         form = self._forms[block.hash]
         if form.index == block.index:
             self._count(form, self._forms[block.previous_hash], block)
@@ -134,9 +132,9 @@ class MembersWatch:
                     self._trace.coverage["membership changes reverted"] += 1
 
     def is_survivable(self, lost: set[MemberId]) -> bool:
-        """Whether a majority stays alive without the disks of `lost`, whatever is in force.
+        """Return whether every possible membership keeps a majority without the disks of `lost`.
 
-        A dead learner may be promoted by a leader that does not know yet.
+        Dead learners count as voters, because a leader may still promote them.
         """
         gone = self.dead | lost
         for form in self.possible:
@@ -170,7 +168,7 @@ class MembersWatch:
         )
 
     def _check_sealed(self, machine: Watched, form: Form) -> None:
-        """A change seen for the first time: might its leader have made it?"""
+        """Check that the leader was allowed to make a change that is seen for the first time."""
         raft = machine.running.raft
         block = raft.log.block(form.index)
         before = self._forms[block.previous_hash]
@@ -178,11 +176,11 @@ class MembersWatch:
             return
         commit_index = raft.log.commit_index
         assert raft.log.term_at(commit_index) == block.term, (
-            f"{machine.name} changes the members before a commit in its own term"
+            f"{machine.name} changes the membership before a commit in its own term"
         )
         assert before.index <= commit_index, (
-            f"{machine.name} changes the members in block {form.index} while the change in block "
-            f"{before.index} is not committed (dissertation §4.1)"
+            f"{machine.name} changes the membership in block {form.index} while the change in "
+            f"block {before.index} is not committed (dissertation §4.1)"
         )
         for key in sorted(form.keys - before.keys):
             assert key not in self.dead, f"{machine.name} adds the key of a wiped disk"
@@ -195,7 +193,7 @@ class MembersWatch:
 
 
 def _differences(before: Form, after: Form) -> Iterator[str]:
-    """What was done to how many members."""
+    """Yield the kind of change for each member that differs between two memberships."""
     for key in before.keys | after.keys:
         if key not in before.keys:
             yield "added"
@@ -214,13 +212,13 @@ def _member(form: Form, key: MemberId) -> Member:
 
 
 def _check_single(before: Form, members: tuple[Member, ...], learners: frozenset[MemberId]) -> None:
-    """One member is added, promoted, removed or moved, and no key comes back."""
+    """Check that exactly one member is added, promoted, removed or moved, with no key reuse."""
     keys = frozenset(member.public_key for member in members)
     after = Form(0, members, learners, frozenset(), frozenset())
     done = list(_differences(before, after))
-    assert len(done) == 1, f"one change of the membership makes {len(done)}: {done}"
+    assert len(done) == 1, f"a membership change affects {len(done)} members, not 1: {done}"
     assert done != ["demoted"], "a voter becomes a learner"
     new = keys - before.keys
-    assert new <= learners, "a new member votes at once"
+    assert new <= learners, "a new member was added as a voter instead of a learner"
     assert not new & before.ever, "a key that was removed is a member again"
-    assert keys - learners, "no voter is left"
+    assert keys - learners, "a membership change leaves no voter"

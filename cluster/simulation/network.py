@@ -1,7 +1,7 @@
-"""The wires between simulated machines: bytes go in, and come out late, twice, elsewhere or never.
+"""The simulated network, which can delay, duplicate, reorder, replay and drop messages.
 
-Calm wires keep the order of each channel, as TCP does. Links are cut by episodes that may overlap,
-so a link is open once every episode that cut it is over. Relies on the event queue and the trace.
+Without faults, each channel preserves order, as TCP does. Cuts may overlap, and a link reopens when
+its last cut ends.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 MIN_DELAY_US: Final = 100
 JITTER_US: Final = 400
 LATE_US: Final = 300_000
-"""A delayed message is at most this late: about one election timeout."""
+"""The maximum extra delay of a delayed message, about one election timeout."""
 REMEMBERED: Final = 400
-"""How many old messages are kept to be replayed."""
+"""The number of old messages kept for replay."""
 
 LONGEST_QUEUE_US: Final = 1_000_000
-"""What would wait longer than this for a narrow link is dropped: senders keep little."""
+"""The longest wait on a bandwidth-limited link. Messages that would wait longer are dropped."""
 
 Link = tuple[int, int]
 
@@ -41,11 +41,11 @@ class Hindrance:
     jitter_us: int = 0
     bytes_per_s: float | None = None
     free_us: dict[Link, int] = field(default_factory=dict)
-    """When a narrow link will have passed on what it took."""
+    """When each bandwidth-limited link will have sent its queued messages."""
 
 
 class Network:
-    """Machines are numbers here; `deliver(source, target, raw)` hands a message over."""
+    """Carries messages between numbered machines, and calls `deliver(source, target, raw)`."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Network:
         self._deliver = deliver
         self._random = scenario.stream("network")
         self._rates = scenario.rates()
-        # Each kind draws from a stream of its own: without one, the others strike as they did.
+        # Each kind has its own random stream, so removing one does not affect the others.
         self._draws = {kind: scenario.stream(f"network {kind}") for kind in self._rates}
         self._cuts: Counter[Link] = Counter()
         self._hindrances: list[Hindrance] = []
@@ -70,7 +70,7 @@ class Network:
         self.forge: Callable[[int, bytes], bytes | None] = lambda _source, _raw: None
 
     def calm(self) -> None:
-        """Stop all faults; what is on its way still arrives."""
+        """End all network faults. Messages in flight still arrive."""
         self._rates = {}
         self._cuts.clear()
         self._hindrances.clear()
@@ -79,7 +79,7 @@ class Network:
         self._cuts.update(links)
 
     def mend(self, links: Iterable[Link]) -> None:
-        """Take back one `cut` of each of these links; harmless once all is calm."""
+        """Undo one `cut` of each link. It is safe to call after `calm`."""
         for link in links:
             if self._cuts[link] <= 1:
                 del self._cuts[link]
@@ -87,20 +87,20 @@ class Network:
                 self._cuts[link] -= 1
 
     def hinder(self, hindrance: Hindrance) -> None:
-        """Make some links slow or narrow."""
+        """Add delay or a bandwidth limit to some links."""
         self._hindrances.append(hindrance)
 
     def ease(self, hindrance: Hindrance) -> None:
-        """Take back one `hinder`; what is on its way is as late as it was."""
+        """Undo one `hinder`. Messages in flight keep their delay."""
         if hindrance in self._hindrances:
             self._hindrances.remove(hindrance)
 
     def is_cut(self, source: int, target: int) -> bool:
-        """Whether nothing gets through from `source` to `target`."""
+        """Return whether the link from `source` to `target` is cut."""
         return (source, target) in self._cuts
 
     def send(self, source: int, target: int, channel: Channel, raw: bytes) -> None:
-        """Takes a message; never waits."""
+        """Schedule the delivery of a message, applying the active faults."""
         if (source, target) in self._cuts:
             self._trace.coverage["messages cut off"] += 1
             return
@@ -112,15 +112,13 @@ class Network:
             raw = forged
         late_us = self._late_us((source, target), len(raw)) if self._hindrances else 0
         if late_us is None:
-            self._trace.coverage["messages that found no room"] += 1
+            self._trace.coverage["messages dropped by a full link queue"] += 1
             return
         due_us = self._due_us(source, target, channel, late_us)
         self._queue.at(due_us, partial(self._arrive, source, target, raw))
         if self._happens(Fault.DUPLICATE):
             self.repeated = True
-            again_us = due_us + int(
-                LATE_US * self._draws[Fault.DUPLICATE].random() ** 3
-            )  # most of them soon
+            again_us = due_us + int(LATE_US * self._draws[Fault.DUPLICATE].random() ** 3)
             self._queue.at(again_us, partial(self._arrive, source, target, raw))
         if Fault.REPLAY in self._rates:
             self._replay(source, target, raw)
@@ -138,7 +136,7 @@ class Network:
         return due_us
 
     def _late_us(self, link: Link, size: int) -> int | None:
-        """By how much a hindered link delays a message; None where it has no room for it."""
+        """Return the delay that slow links add to a message, or None if their queue is full."""
         late_us = 0
         for each in self._hindrances:
             if link not in each.links:
@@ -154,7 +152,7 @@ class Network:
         return late_us
 
     def _replay(self, source: int, target: int, raw: bytes) -> None:
-        """Some message of long ago arrives once more."""
+        """Remember this message, and sometimes deliver an old message again."""
         self._old.append((source, target, raw))
         if self._happens(Fault.REPLAY):
             self.repeated = True

@@ -1,7 +1,6 @@
-"""What happened: a hash over every event, counters, and on demand a text that a person can read.
+"""The trace of a run: a hash of all events, counters, and an optional readable log.
 
-The hash tells whether two runs are one and the same; the text has a line for each event with a
-column for each node. Relies on nothing but the machines' public state.
+Equal hashes identify identical runs. The log has a line per event and a column per node.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ if TYPE_CHECKING:
     from bitnexus.consensus.ready import Save
 
 MAX_LINES: Final = 100_000
-"""A trace keeps its end: that is where the violation is."""
+"""The number of trace lines kept. The last lines are kept, because they show the violation."""
 
 
 class Trace:
     def __init__(self, *, columns: Callable[[], list[str]] | None = None) -> None:
-        """Keeps text only where `columns` tells the state of each node."""
+        """Keep a readable log only if `columns` is given. It returns each node's state."""
         self.faults: Counter[str] = Counter()
         self.coverage: Counter[str] = Counter()
         self._hash = blake2b(digest_size=16)
@@ -30,21 +29,21 @@ class Trace:
 
     @property
     def digest(self) -> str:
-        """The hash over everything so far, in hex."""
+        """The hash of all events so far, in hex."""
         return self._hash.hexdigest()
 
     @property
     def is_readable(self) -> bool:
-        """Whether text is kept: whoever describes an event at length asks first."""
+        """True if the log is kept. Check it before formatting an expensive line."""
         return self._columns is not None
 
     def event(self, now_us: int, name: str, detail: bytes = b"") -> None:
-        """Something happened; `detail` tells it apart from its like."""
+        """Add an event to the trace hash. `detail` distinguishes events with the same name."""
         self._hash.update(b"%d %s " % (now_us, name.encode()))
         self._hash.update(detail)
 
     def line(self, now_us: int, text: str) -> None:
-        """One line for a person, with the nodes' states after it."""
+        """Add a line with the nodes' current states to the readable log."""
         if self._columns is not None:
             cells = "".join(f"{cell:<22}" for cell in self._columns())
             self._lines.append(f"{now_us / 1_000:>11.3f}  {cells} {text}")
@@ -59,7 +58,7 @@ class Trace:
 
 
 def describe(message: object) -> str:
-    """A message on one line: long fields by their length."""
+    """Format a message on one line, abbreviating tuples and bytes."""
     fields = []
     for name in getattr(message, "__struct_fields__", ()):
         value = getattr(message, name)
@@ -71,5 +70,5 @@ def describe(message: object) -> str:
 
 def describe_save(save: Save) -> str:
     blocks = f" through {save.blocks[-1].index}" if save.blocks else ""
-    cut = "" if save.truncate_from is None else f", cut from {save.truncate_from}"
+    cut = "" if save.truncate_from is None else f", truncated from {save.truncate_from}"
     return f"saved term {save.hard_state.term}{blocks}{cut}"

@@ -375,7 +375,7 @@ def wipe(world: Stage, injection: Injection) -> Undo:
     """Erase the target's disk, unless that would lose the quorum permanently."""
     (victim, *_) = _victims(world, injection, injection.random)
     if not world.watch.members.is_survivable({victim.member}):
-        raise SkippedError("too many disks are gone")
+        raise SkippedError("wiping another disk would lose the quorum")
     world.administrator.wipe(
         next(site for site in world.administrator.sites if site.machine is victim)
     )

@@ -1,13 +1,15 @@
-"""Checks the invariants after every event, on machines, messages, saves and answers.
+"""Checks the invariants on machines, messages, saves and responses after every event.
 
-Cheap, since it compares with what it saw last: only what changed is examined, against the members
-that run and against the one committed chain, which it writes down as members first commit it. What
-it demands is in `consensus.invariants` and, beyond that, what only the whole cluster can see: what
-a message vouches for is durable when it leaves, a leader has the votes of a majority, what is
-committed lies on the disks of a majority for ever, every saved block is sound, ids are unique, and
-a client hears only what is true: each receipt, each conflict, each row of each page and each place
-of an id, at the moment the node answers. Majorities are those of the members in force
-(`members_watch`). A breach raises AssertionError.
+The checks are incremental: only changed state is compared with the running members and with the
+committed chain, which is recorded as members first commit it. In addition to
+`consensus.invariants`, it checks these cluster-wide properties, and raises AssertionError on a
+violation:
+
+- The state that a message depends on is durable before the message is sent.
+- A leader has the votes of a majority of the membership in effect (see `members_watch`).
+- A committed block stays durable on a majority.
+- Every saved block is valid, and transaction ids are unique.
+- Every receipt, conflict, page and lookup is correct when the node produces it.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ Seen = tuple[object, ...]
 
 
 class Page(NamedTuple):
-    """A question for a user's history, as the APIs put it."""
+    """A request for one page of a user's history."""
 
     user: str
     after: Place | None
@@ -61,7 +63,7 @@ class Page(NamedTuple):
 
 
 class Watch:
-    """All checks of one run, and the committed chain as it came about."""
+    """The invariant checks of one run, with the chain that has been committed so far."""
 
     def __init__(
         self, genesis: Block, machines: Sequence[Watched], queue: EventQueue, trace: Trace
@@ -85,10 +87,10 @@ class Watch:
         self._transfers: dict[int, object] = {}
         self._sound: dict[bytes, Block] = {genesis.hash: genesis}
 
-    # What a machine is
+    # Machine state
 
     def started(self, machine: Watched) -> None:
-        """A machine booted: what it is now is what it will be compared with."""
+        """Record a booted machine's state as the baseline for later checks."""
         raft = machine.running.raft
         self._before[machine.number] = Snapshot.of(raft)
         self._seen.pop(machine.number, None)
@@ -97,7 +99,7 @@ class Watch:
         self._trace.coverage["restarts"] += machine.life > 1
 
     def crashed(self, machine: Watched) -> None:
-        """A machine is gone; its durable state is on its disk."""
+        """Check a crashing machine's membership, and count what the crash loses."""
         raft = machine.running.raft
         self.members.look(machine)
         if raft.log.saved_index < raft.log.last_index:
@@ -106,7 +108,7 @@ class Watch:
             self._trace.coverage["leaders crashed"] += 1
 
     def wiped(self, machine: Watched) -> None:
-        """A disk is empty: nobody may ever speak under its key again."""
+        """Record that a machine's disk was erased, so that its key must never be used again."""
         self.members.dead.add(machine.member)
         self._highest.pop(machine.number, None)
         self._seen.pop(machine.number, None)
@@ -140,16 +142,16 @@ class Watch:
             self._forms[machine.number] = self.members.look(machine)
 
     def does_nothing(self, machine: Watched, effects: Effects, applied_index: int) -> None:
-        """A node's loop would have left that pump out: it may tell of a commit, and do no more."""
+        """Check that a pump that a real node would skip does nothing but announce a commit."""
         others = [
             one.message
             for one in effects.envelopes
             if not isinstance(one.message, Heartbeat) or one.message.round != NO_REPLY
         ]
         done = (others, effects.save, effects.recorded, effects.servings, effects.repairs)
-        assert not any(done), f"{machine.name} does not await others: {done}"
+        assert not any(done), f"{machine.name} did work in a pump that it may skip: {done}"
         applied = machine.running.applied_index
-        assert applied == applied_index, f"{machine.name} does not await others to apply {applied}"
+        assert applied == applied_index, f"{machine.name} applied {applied} in a pump it may skip"
 
     def _compare(self, machine: Watched, raft: Raft) -> None:
         check_cluster((raft,), self._leaders)
@@ -164,12 +166,12 @@ class Watch:
         )
 
     def _write_down(self, machine: Watched) -> None:
-        """What a member says is committed is what everyone said, and lies on a majority's disks."""
+        """Record newly committed blocks. Check that all nodes agree and a majority stores them."""
         log = machine.running.raft.log
         commit_index = log.commit_index
         known = min(commit_index, len(self.committed) - 1)
         assert log.hash_at(known) == self.committed[known].hash, (
-            f"{machine.name} committed another block {known} than others did"
+            f"{machine.name} committed a block {known} that differs from the committed chain"
         )
         for index in range(len(self.committed), commit_index + 1):
             block = log.block(index)
@@ -184,26 +186,26 @@ class Watch:
                 user = user_of(block.transactions[position])
                 self._histories.setdefault(user, []).append(place)
         if known < commit_index:
-            # Whoever commits first has led, and counted by the latest members of its log; since
-            # then it may have changed them.
+            # The first node to commit a block was its leader. It counted a majority of its latest
+            # membership, which it may have changed since then.
             forms = [self._forms.get(machine.number), self.members.after(log, log.last_index)]
             voters = [form.voters for form in forms if form is not None]
             self._committed_voters = max(voters, key=self._holding)
             self._check_majority_holds()
 
     def _check_majority_holds(self) -> None:
-        """The last committed block, and so all before it, is durable on a majority.
+        """Check that the last committed block, and thus its predecessors, is durable on a majority.
 
-        A disk that was wiped since need not hold it: its key takes part in no majority any more.
+        A disk that was wiped later still counts, because its key never joins another majority.
         """
         voters = self._committed_voters
         assert self._holding(voters) >= 0, (
             f"committed block {self.committed[-1].index} is durable on "
-            f"{majority_of(len(voters)) + self._holding(voters)} of {len(voters)}"
+            f"{majority_of(len(voters)) + self._holding(voters)} of {len(voters)} nodes"
         )
 
     def _holding(self, voters: frozenset[MemberId]) -> int:
-        """How many more than a majority of these hold the last committed block, or fewer."""
+        """Return the number of `voters` that store the last committed block, minus a majority."""
         tip = self.committed[-1]
         holders = {
             machine.member
@@ -214,7 +216,7 @@ class Watch:
         return len(holders & voters) - majority_of(len(voters))
 
     def _check_complete(self, machine: Watched, raft: Raft) -> None:
-        """What earlier terms committed is in a new leader's log: Leader Completeness (§5.4)."""
+        """Check Leader Completeness: a new leader has all blocks committed earlier (paper §5.4)."""
         for block in reversed(self.committed):
             if block.term < raft.term:
                 index = min(block.index, raft.log.last_index)
@@ -224,12 +226,12 @@ class Watch:
                 return
 
     def _check_handover(self, machine: Watched, raft: Raft, before: Snapshot) -> None:
-        """Nothing is sealed while the leadership is on its way (dissertation §3.10)."""
+        """Check that a leader seals no block during a leadership transfer (dissertation §3.10)."""
         transfer = None if raft.leadership is None else raft.leadership.transfer
         last = self._transfers.get(machine.number)
         if transfer is not None and transfer is last:
             assert raft.log.last_index == before.last_index, (
-                f"{machine.name} seals while it hands over"
+                f"{machine.name} seals a block during a leadership transfer"
             )
         self._transfers[machine.number] = transfer
 
@@ -246,39 +248,39 @@ class Watch:
             )
             self._check_complete(machine, raft)
             assert raft.log.last_term == raft.term, (
-                f"{machine.name} leads term {raft.term} without a block of it (paper §8)"
+                f"{machine.name} leads term {raft.term} without a block in that term (paper §8)"
             )
         elif before.role is Role.LEADER:
             coverage["leaders deposed"] += 1
             if before.last_index > before.commit_index:
-                coverage["leaders deposed with an open tail"] += 1
+                coverage["leaders deposed with uncommitted blocks"] += 1
         if before.role is Role.CANDIDATE and raft.role is not Role.LEADER:
             coverage["elections lost"] += 1
         if before.role is Role.PRE_CANDIDATE and raft.role is Role.FOLLOWER:
             coverage["pre-votes lost"] += 1
         if raft.term > before.term and raft.log.saved_index < before.last_index:
-            coverage["promises void by a new term"] += 1
+            coverage["term changes with unsaved blocks"] += 1
         if raft.role is Role.CANDIDATE:
             rivals = self._polls.setdefault(raft.term, set())
             rivals.add(raft.member)
             coverage["contested elections"] += len(rivals) == 2  # noqa: PLR2004 - the second rival
 
-    # What leaves a machine
+    # Outgoing messages
 
     def leaves(self, machine: Watched, target: MemberId, message: AnyMessage) -> None:
-        """The state behind a message must be durable when the message leaves (paper, figure 2)."""
+        """Check that the state behind a message is durable when it is sent (paper, figure 2)."""
         assert machine.member not in self.members.dead, (
-            f"{machine.name} speaks under the key of a wiped disk"
+            f"{machine.name} sends a message with the key of a wiped disk"
         )
         if isinstance(message, TimeoutNow):
-            self._trace.coverage["handovers asked for"] += 1
-            self._trace.coverage["handovers of full leaders"] += machine.running.raft.is_disk_full
+            self._trace.coverage["TimeoutNow sent"] += 1
+            self._trace.coverage["TimeoutNow sent: disk full"] += machine.running.raft.is_disk_full
         if isinstance(message, PreVoteRequest | PreVoteReply) or not isinstance(
             message, RaftMessage
         ):
             return
         held = machine.chain.hard_state
-        assert message.term <= held.term, f"{machine.name} spoke of term {message.term} unsaved"
+        assert message.term <= held.term, f"{machine.name} sent the unsaved term {message.term}"
         match message:
             case VoteRequest():
                 self._check_vote(machine, message.term, machine.member)
@@ -287,33 +289,35 @@ class Watch:
                 self._check_candidate(machine, message.term, target)
             case AppendReply():
                 index = message.match_index
-                assert index <= machine.chain.last_index, f"{machine.name} acknowledged unsaved"
+                assert index <= machine.chain.last_index, (
+                    f"{machine.name} acknowledged unsaved blocks"
+                )
                 self._check_acknowledged(machine, message)
                 last = self._acknowledged.get((message.term, machine.member), 0)
                 self._acknowledged[message.term, machine.member] = max(last, index)
             case HeartbeatReply():
                 saved = message.saved_index
-                # It is a hint, and what it tells of may be truncated by the save it waited for.
+                # This index is only a hint. The save that it waited for may have truncated it.
                 highest = self._highest.get(machine.number, 0)
                 assert saved <= highest, f"{machine.name} claims unsaved blocks"
 
     def _check_acknowledged(self, machine: Watched, reply: AppendReply) -> None:
-        """What is acknowledged is the block on the disk.
+        """Check that an acknowledged block is the block on the disk.
 
-        A reply that was let out under an earlier term is of that leader's block, which may have
-        given way since in the log, but not yet on the disk: that save begins after it has left.
+        A reply from an earlier term refers to that leader's block. The block may already be
+        replaced in the log, but not on the disk, because that save starts after the reply is sent.
         """
         raft, durable = machine.running.raft, machine.chain.tip(reply.match_index)
         if reply.term == raft.term:
             is_held = raft.log.hash_at(reply.match_index) == durable.hash
         else:
             is_held = durable.term <= reply.term
-        assert is_held, f"{machine.name} acknowledged what is not on its disk"
+        assert is_held, f"{machine.name} acknowledged a block that is not on its disk"
 
     def _check_candidate(self, machine: Watched, term: int, candidate: MemberId) -> None:
-        """A vote is for a log at least as up to date as the voter's own (paper §5.4.1).
+        """Check that a candidate's log is at least as up to date as its voter's (paper §5.4.1).
 
-        A candidate's log does not change before it is elected, nor its voter's.
+        Neither log changes before the candidate is elected.
         """
         log = machine.running.raft.log
         for other in self._machines:
@@ -327,34 +331,36 @@ class Watch:
 
     def _check_vote(self, machine: Watched, term: int, candidate: MemberId) -> None:
         held = machine.chain.hard_state
-        assert held.term > term or held.vote == candidate, f"{machine.name} voted unsaved"
+        assert held.term > term or held.vote == candidate, f"{machine.name} sent an unsaved vote"
         first = self._votes.setdefault((term, machine.member), candidate)
         assert first == candidate, f"{machine.name} voted twice in term {term}"
 
     def serves(self, machine: Watched, reply: BlocksReply) -> None:
-        """What one member fetches from another is committed, for it is taken without a quorum."""
+        """Check that a fetch returns only committed blocks, because the receiver trusts them."""
         end = reply.first + len(reply.blocks)
         assert end <= len(self.committed), f"{machine.name} serves blocks that are not committed"
         for index, raw in enumerate(reply.blocks, start=reply.first):
-            assert raw == self.committed[index].encode(), f"{machine.name} serves another {index}"
+            assert raw == self.committed[index].encode(), (
+                f"{machine.name} serves a block {index} that differs from the committed block"
+            )
         is_leader = machine.running.raft.role is Role.LEADER
         by = "leaders" if is_leader else "followers"
         self._trace.coverage[f"fetches served by {by}"] += bool(reply.blocks)
 
     def repaired(self, machine: Watched, block: Block) -> None:
-        """What is put back on a disk is what was committed there, and can be read again."""
+        """Check that a repair wrote the committed block, and that the block is readable."""
         right = block.index < len(self.committed) and self.committed[block.index] == block
-        assert right, f"{machine.name} repairs block {block.index} with another"
-        assert machine.chain.block(block.index) == block, "a repair is there to be read"
+        assert right, f"{machine.name} repairs block {block.index} with the wrong block"
+        assert machine.chain.block(block.index) == block, "a repaired block reads back differently"
 
-    # What reaches a disk
+    # Saves
 
     def saving(self, machine: Watched, save: Save) -> None:
-        """Every block is sound in itself and where it goes, checked here and not by the core."""
+        """Check, independently of the core, that each saved block is valid and linked."""
         if save.truncate_from is not None:
             kept = self._acknowledged.get((save.hard_state.term, machine.member), 0)
             assert save.truncate_from > kept, (
-                f"{machine.name} truncates what it acknowledged in the same term"
+                f"{machine.name} truncates blocks that it acknowledged in the same term"
             )
         if not save.blocks:
             return
@@ -367,12 +373,14 @@ class Watch:
                 sealers = self.members.after(log, block.index - 1).electors
                 verify_block(parent, block, cluster_id=self.committed[0].hash, sealers=sealers)
                 self._sound[block.hash] = known = block
-            assert known.body == block.body, f"{machine.name} saves another body of one hash"
-            assert known.signature == block.signature, f"{machine.name} saves another signature"
+            assert known.body == block.body, f"{machine.name} saves another body for the same hash"
+            assert known.signature == block.signature, (
+                f"{machine.name} saves another signature for the same hash"
+            )
             parent = machine.running.raft.log.tip_at(block.index)
 
     def saved(self, machine: Watched, save: Save) -> None:
-        """What a majority holds is not lost by a truncation."""
+        """Check that a truncation leaves the committed blocks durable on a majority."""
         highest = self._highest.get(machine.number, 0)
         self._highest[machine.number] = max(highest, machine.chain.last_index)
         if save.truncate_from is not None:
@@ -380,35 +388,39 @@ class Watch:
             if save.truncate_from < len(self.committed):
                 self._check_majority_holds()
 
-    # What clients hear
+    # Client responses
 
     def acknowledged(self, machine: Watched, raw: bytes, receipt: Receipt) -> None:
-        """A receipt names a committed block, in which these very bytes stand at that place.
+        """Check that a receipt names the committed position of exactly these bytes.
 
-        And the node that gives it has applied it: it answers for what is on its own disk.
+        The node that issues the receipt must also have applied the block.
         """
         self._write_down(machine)
-        assert receipt.index < len(self.committed), "acknowledged before it was committed"
+        assert receipt.index < len(self.committed), (
+            "a block was acknowledged before it was committed"
+        )
         block = self.committed[receipt.index]
-        assert block.hash == receipt.block_hash, "a receipt of another block than the committed"
-        assert receipt.position < len(block.transactions), "a receipt beyond its block"
-        assert block.transactions[receipt.position] == raw, "a receipt for other content"
+        assert block.hash == receipt.block_hash, "a receipt's hash differs from the committed block"
+        assert receipt.position < len(block.transactions), "a receipt points beyond its block"
+        assert block.transactions[receipt.position] == raw, "a receipt points to other content"
         applied_index = machine.running.applied_index
-        assert receipt.index <= applied_index, f"{machine.name} acknowledged before it applied"
+        assert receipt.index <= applied_index, (
+            f"{machine.name} acknowledged block {receipt.index} before it applied the block"
+        )
 
     def may_read(self, machine: Watched, index: int, known: int) -> None:
-        """A read sees everything that anybody knew to be committed when it reached the node.
+        """Check that a read covers every block that was committed when it reached the node.
 
-        So it covers every receipt and every row that was told before it began (real-time order).
+        It therefore includes all receipts and rows returned before it began (real-time order).
         """
         applied_index = machine.running.applied_index
-        assert index >= known, f"a stale read at {machine.name}: {index}, {known} was committed"
+        assert index >= known, f"a stale read at {machine.name}: index {index}, committed {known}"
         assert applied_index >= index, f"a stale read at {machine.name}: {index} is not applied"
 
     def page_read(self, machine: Watched, page: Page, rows: Sequence[tuple[Place, bytes]]) -> None:
-        """A page is the committed rows of its user through what the node has applied, and no other.
+        """Check that a page has exactly the user's committed rows up to the applied index.
 
-        Contents, completeness and order at once. What is applied covers the read's own index.
+        This covers content, completeness and order. The applied index is at least the read index.
         """
         self._write_down(machine)
         places = self._histories.get(page.user.encode(), [])
@@ -421,7 +433,8 @@ class Watch:
             expected = places[start : start + page.limit]
         told = [place for place, _ in rows]
         assert told == expected, (
-            f"a page of {machine.name} is not the chain's: {_first_difference(told, expected)}"
+            f"a page from {machine.name} does not match the chain: "
+            f"{_first_difference(told, expected)}"
         )
         for (index, position), raw in rows:
             assert raw == self.committed[index].transactions[position], (
@@ -429,7 +442,7 @@ class Watch:
             )
 
     def looked_up(self, machine: Watched, transaction_id: bytes, place: Place | None) -> None:
-        """An id is found where it is committed, once that is applied, and nowhere else."""
+        """Check that a lookup returns an id's committed position if applied, and None otherwise."""
         self._write_down(machine)
         known = self.places.get(transaction_id)
         if known is not None and known.index > machine.running.applied_index:
@@ -439,29 +452,31 @@ class Watch:
         )
 
     def refused_as_conflict(self, machine: Watched, transaction_id: bytes, raw: bytes) -> None:
-        """A conflict is told only of an id that is committed with other content."""
+        """Check that a conflict is reported only for an id committed with different content."""
         self._write_down(machine)
-        assert transaction_id in self.places, "a conflict with an id that is not committed"
+        assert transaction_id in self.places, (
+            "a conflict was reported for an id that is not committed"
+        )
         index, position = self.places[transaction_id]
         recorded = self.committed[index].transactions[position]
-        assert recorded != raw, "a conflict with the same content"
+        assert recorded != raw, "a conflict was reported for identical content"
         self._trace.coverage["conflicts answered"] += 1
 
 
 def _first_difference(told: Sequence[Place], expected: Sequence[Place]) -> str:
-    """Where two lists of places part, in words."""
+    """Describe the first difference between two lists of positions."""
     for number, (one, other) in enumerate(zip(told, expected, strict=False)):
         if one != other:
-            return f"row {number} is of {tuple(one)}, not of {tuple(other)}"
+            return f"row {number} is at {tuple(one)}, expected {tuple(other)}"
     return f"{len(told)} rows, not {len(expected)}"
 
 
 class Contacts:
-    """When each machine heard its leader last, so that nobody deposes one that is being heard.
+    """Tracks each machine's last contact with its leader, to check leader stickiness.
 
     "If a server receives a RequestVote request within the minimum election timeout of hearing from
-    a current leader, it does not update its term or grant its vote" (dissertation §4.2.3); and one
-    that was removed, as far as the receiver's committed chain tells, is not listened to at all.
+    a current leader, it does not update its term or grant its vote" (dissertation §4.2.3). A node
+    must also ignore vote requests from a member whose removal it has committed.
     """
 
     def __init__(self, trace: Trace) -> None:
@@ -475,7 +490,7 @@ class Contacts:
         self._turned_away.pop(machine.number, None)
 
     def lost(self, machine: Watched, peer: MemberId) -> None:
-        """A machine's connection to its leader broke: it need not trust that one any longer."""
+        """Forget the last contact if a machine loses the connection to its leader."""
         if self._heard.get(machine.number, (None,))[0] == peer:
             del self._heard[machine.number]
 
@@ -489,12 +504,12 @@ class Contacts:
                     self._heard[machine.number] = (source, raft.term, machine.clock.mono_us())
             case VoteRequest(transfer=False) | PreVoteRequest():
                 self._check_trust(machine, term)
-                self._trace.coverage["elections that a living leader kept off"] += (
+                self._trace.coverage["elections prevented by a live leader"] += (
                     raft.term == term < message.term and self._trusts(machine, term)
                 )
 
     def _check_removed(self, machine: Watched, source: MemberId, term: int) -> None:
-        """Who is removed, as far as this machine knows for sure, asks for votes in vain."""
+        """Check that a machine ignores a vote request from a member whose removal it committed."""
         raft = machine.running.raft
         roster = raft.log.roster
         if source in roster.latest.keys or source not in roster.former(raft.log.commit_index):
@@ -502,7 +517,7 @@ class Contacts:
         assert raft.term == term, f"{machine.name} lets a removed member raise its term"
         turned_away = raft.dropped["stranger"]
         assert turned_away > self._turned_away.get(machine.number, 0), (
-            f"{machine.name} listens to a removed member"
+            f"{machine.name} processes a vote request from a removed member"
         )
         self._turned_away[machine.number] = turned_away
         self._trace.coverage["removed members turned away"] += 1
@@ -510,12 +525,9 @@ class Contacts:
     def _check_trust(self, machine: Watched, term: int) -> None:
         raft = machine.running.raft
         if self._trusts(machine, term):
-            assert raft.term == term, f"{machine.name} deposes a leader that it hears"
+            assert raft.term == term, f"{machine.name} deposes a leader that it is in contact with"
 
     def _trusts(self, machine: Watched, term: int) -> bool:
-        """Whether the leader of `term` was heard within the minimum election timeout.
-
-        Who has asked for pre-votes itself since has given its leader up.
-        """
+        """Return whether the leader of `term` made contact within the minimum election timeout."""
         _, heard_term, heard_us = self._heard.get(machine.number, (b"", -1, 0))
         return heard_term == term and machine.clock.mono_us() - heard_us < self._within_us

@@ -1,9 +1,8 @@
-"""One run: a cluster, its clients and its nemesis in one event queue, checked after every event.
+"""One simulation: a cluster, its clients and its nemesis on one event queue.
 
-`simulate` injects faults for the scenario's time, then heals everything and demands progress:
-every node answers a read and records a transaction within five seconds, and all have one head. What
-breaks a rule, or raises in shipped code, ends the run as a violation. Relies on every other file of
-this folder.
+`simulate` injects faults for the scenario's duration, then heals everything and checks liveness:
+every node must serve a read and commit a write within five seconds, and all heads must converge. A
+violated invariant or an exception in the production code ends the run as a violation.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
 
 KEY_BYTES: Final = 32
 HEAD_BYTES: Final = 2 * KEY_BYTES
-"""A message travels with the keys of both ends, which its connection was made with."""
+"""The length of a message's prefix, which holds the sender's and the receiver's key."""
 ADMITTED_US: Final = 50_000
 SETTLE_MEMBERS_S: Final = 20
 PROGRESS_S: Final = 5
@@ -61,12 +60,12 @@ FAILURES: Final = (
     TypeError,
     ValueError,
 )
-"""What a broken rule or broken code raises; the node stops at any of them."""
+"""The exceptions that a violated invariant or a bug raises. Each would stop a real node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What a run came to. `violation` is None where nothing was found."""
+    """The outcome of one simulation. `violation` is None if the run passed."""
 
     scenario: Scenario
     trace_hash: str
@@ -82,7 +81,7 @@ class Result:
 
 
 def simulate(scenario: Scenario, *, readable: bool = False) -> Result:
-    """Run a scenario to its end or to its first violation; `readable` keeps a trace in words."""
+    """Run a scenario to its end or first violation. `readable` also keeps a text trace."""
     world = World(scenario, readable=readable)
     violation = None
     try:
@@ -95,17 +94,17 @@ def simulate(scenario: Scenario, *, readable: bool = False) -> Result:
 
 class World:
     def __init__(self, scenario: Scenario, *, readable: bool) -> None:
-        """A part that is handed the world uses of it what was made before it."""
+        """Build the parts in order. Each part may use only the parts that were built before it."""
         self.scenario = scenario
         self.queue = EventQueue()
         self.trace = Trace(columns=self._columns if readable else None)
         self.genesis = genesis_of(scenario.nodes)
         self.machines: list[Machine] = []
         self.numbers: dict[MemberId, int] = {}
-        """Which machine has, or had, a key."""
+        """The machine that has, or had, each key."""
         self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.watch = Watch(self.genesis, self.machines, self.queue, self.trace)
-        # Sometimes so small that clients see it full.
+        # Some seeds use a queue small enough for clients to fill.
         choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE)
         self.limits = scenario.stream("world").choice(choices)
         sites = self._make_machines()
@@ -116,11 +115,11 @@ class World:
         self.administrator = Administrator(self, sites)
         self.administrator.on_change = self.nemesis.on_change
         self.watch.on_elected = self._elected
-        if scenario.plan:  # processes are then started as soon as the real ones are
+        if scenario.plan:  # restart as quickly as the supervisor of a chaos run
             self.nemesis.supervisor.mean_s = SUPERVISED_S
 
     def run(self) -> None:
-        """The whole course; raises at the first violation."""
+        """Run the faults, heal, and check the history. Raise at the first violation."""
         for machine in self.machines:
             machine.start()
         if self._has_administrator:
@@ -177,16 +176,16 @@ class World:
     def send(
         self, source: Machine, target: MemberId, address: str, channel: Channel, raw: bytes
     ) -> None:
-        """A connection leads to an address, and is made only where the right key answers."""
+        """Send a message if the target's machine listens on `address`, and drop it otherwise."""
         machine = self.machines[self.numbers[target]]
         if machine.listens_at == address:
             framed = source.member + target + raw
             self.network.send(source.number, machine.number, channel, framed)
         else:
-            self.trace.coverage["messages to where nobody listens"] += 1
+            self.trace.coverage["messages to an address without a listener"] += 1
 
     def admitted(self, machine: Machine, peer: MemberId) -> None:
-        """Who has tried to connect all along gets through now; after a restart the nemesis says."""
+        """Tell a peer that was already dialing `machine` that it can now connect."""
         other = self.machines[self.numbers[peer]]
         if self.queue.now_us > 0 and other.member == peer and machine.member in other.peers:
             hint = partial(other.hint_reachable, machine.member)
@@ -203,13 +202,13 @@ class World:
         return None if forged is None else framed[:HEAD_BYTES] + forged
 
     def _flush(self) -> None:
-        """The index processes do their work, once in a while, one after another."""
+        """Let each machine's indexer write a batch, and schedule the next round."""
         for machine in self.machines:
             machine.flush_index()
         self.queue.after(FLUSH_US, self._flush)
 
     def _heal(self) -> None:
-        """Faults stop; then reads and writes at every node, and one head, in time."""
+        """End all faults. Check that every node serves reads and writes, and all heads converge."""
         self.trace.event(self.queue.now_us, "heal")
         self.trace.line(self.queue.now_us, "HEAL")
         self.nemesis.stop()
@@ -218,26 +217,26 @@ class World:
             self._settle_members()
         members = self._members()
         end_us = self.queue.now_us + PROGRESS_S * MICROS_PER_SECOND
-        # Reads alone come first: they must not need a write to be answered.
+        # Probe reads first, because a read must not depend on a new write.
         self.clients.probe(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        assert not self.clients.probes_open, f"no read at every node {PROGRESS_S} s after healing"
+        assert not self.clients.probes_open, f"no read at some node {PROGRESS_S} s after healing"
         self.clients.probe_writes(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        assert not self.clients.probes_open, f"no commit at every node {PROGRESS_S} s after healing"
+        assert not self.clients.probes_open, f"no commit at some node {PROGRESS_S} s after healing"
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
         self.queue.run_until(settled_us, stop=lambda: len(self._heads()) == 1)
-        assert len(self._heads()) == 1, "not one head everywhere after healing"
+        assert len(self._heads()) == 1, "the nodes' heads still differ after healing"
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
-        assert not self._damaged(), f"damage is left after healing: {self._damaged()}"
+        assert not self._damaged(), f"blocks are still damaged after healing: {self._damaged()}"
 
     def _settle_members(self) -> None:
-        """The administrator gets what is wanted, every learner votes, and who is removed knows."""
+        """Check that the membership converges to the administrator's desired membership."""
         self.administrator.finish()
         end_us = self.queue.now_us + SETTLE_MEMBERS_S * MICROS_PER_SECOND
         self.queue.run_until(end_us, stop=lambda: self.administrator.is_settled)
         assert self.administrator.is_settled, (
-            f"not the members that are wanted {SETTLE_MEMBERS_S} s after healing"
+            f"the membership has not converged {SETTLE_MEMBERS_S} s after healing"
         )
 
     def _members(self) -> list[Machine]:
@@ -245,7 +244,7 @@ class World:
         return [machine for machine in self.machines if machine.member in keys]
 
     def _damaged(self) -> dict[str, list[int]]:
-        """The blocks that a member knows to be damaged on its disk, by its name."""
+        """Return the indexes of each member's known damaged blocks, by member name."""
         return {
             machine.name: damaged
             for machine in self._members()
@@ -269,14 +268,14 @@ class World:
                 row = Row((block.index, position), transaction_id(raw), raw)
                 entries.append(Entry(decode_transaction(raw).user_id, row))
         breaches = check_history(self.clients.history, entries)
-        assert not breaches, f"{len(breaches)} breaches, the first: {breaches[0]}"
+        assert not breaches, f"{len(breaches)} history violations, starting with {breaches[0]}"
 
     def _columns(self) -> list[str]:
         return [_column(machine) for machine in self.machines]
 
 
 def _column(machine: Machine) -> str:
-    """A node at a glance: role, term, and last/saved/commit/applied index."""
+    """Format a node's role, term and last/saved/commit/applied indexes."""
     if machine.replica is None:
         return "down"
     raft = machine.replica.raft
@@ -288,7 +287,7 @@ def _column(machine: Machine) -> str:
 
 @lru_cache(maxsize=16)
 def keys_of(nodes: int) -> tuple[SigningKey, ...]:
-    """The members' keys, the same in every run, in the order of their public keys."""
+    """Return the members' deterministic signing keys, sorted by public key."""
     keys = [_key(number) for number in range(1, nodes + 1)]
     return tuple(sorted(keys, key=lambda key: bytes(key.verify_key)))
 

@@ -317,7 +317,7 @@ def test_a_panel_without_points_is_no_fault() -> None:
     chart = Chart(Axis.through([1.0], start=0, end=1))
     chart.lines({"series0": []}, str)
 
-    assert "nothing was done" in chart.svg("t")
+    assert "no data" in chart.svg("t")
 
 
 async def nothing(*_: object) -> None:

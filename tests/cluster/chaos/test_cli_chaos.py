@@ -47,16 +47,16 @@ def test_a_true_history_ends_with_0(good):
     result = run("chaos", "check", str(good))
 
     assert (0, "") == (result.code, result.stderr)
-    assert "acknowledged means present" in result.stdout
+    assert "acknowledged writes are in the chain" in result.stdout
     last = result.stdout.splitlines()[-1]
-    assert last.startswith("The cluster kept its word: 100 operations under 2 faults, ")
+    assert last.startswith("Check passed: 100 operations and 2 faults, ")
 
 
 def test_a_broken_rule_ends_with_1(bad):
     result = run("chaos", "check", str(bad))
 
     assert (1, "") == (result.code, result.stderr)
-    assert "broken: acknowledged stays as it was\n" in result.stdout
+    assert "violated: acknowledged writes never change\n" in result.stdout
     assert "\n  line " in result.stdout
 
 
@@ -66,7 +66,7 @@ def test_a_history_that_is_cut_off_ends_with_22(good):
     result = run("chaos", "check", str(good))
 
     assert (22, "") == (result.code, result.stderr)
-    assert "note: its last line is torn" in result.stdout
+    assert "note: the last line is incomplete" in result.stdout
 
 
 def test_invalid_history_is_reported_with_file_and_line(tmp_path):
@@ -115,7 +115,7 @@ def test_a_run_that_is_repeated_takes_the_next_free_folder(tmp_path, monkeypatch
     """The report's own command is typed where its report is; what was there stays as it was."""
     monkeypatch.chdir(tmp_path)
     for _ in range(3):
-        assert "error: nowhere holds no nodes" in run("chaos", "run", "--join", "nowhere").stderr
+        assert "error: nowhere contains no nodes" in run("chaos", "run", "--join", "nowhere").stderr
 
     names = ["chaos-everything-0", "chaos-everything-0-2", "chaos-everything-0-3"]
     assert names == sorted(path.name for path in tmp_path.iterdir())

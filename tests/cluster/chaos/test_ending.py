@@ -56,7 +56,7 @@ async def nothing(_):
 @pytest.mark.asyncio
 async def test_a_history_that_cannot_be_written_ends_the_run(tmp_path, monkeypatch):
     """Also once the clients have stopped, when only who looks at the nodes still writes."""
-    look, watcher = Observer.look, "look at the nodes"
+    look, watcher = Observer.look, "poll the nodes"
     looks = 0
 
     async def failing_look(self):
@@ -127,7 +127,7 @@ async def test_no_verdict_if_no_node_serves_the_blocks(tmp_path, monkeypatch):
         journal = Journal(writer)
         journal.highest_told = 1
         context = FaultContext(site, Observer(site, journal), journal)
-        with pytest.raises(ClusterError, match=r"for 0\.05 s no node told a block"):
+        with pytest.raises(ClusterError, match=r"no node sent a block for 0\.05 s"):
             await ending.dump_served(context, timeout_s=0.05)
     assert [] == journal.breaches
 
@@ -211,7 +211,7 @@ def test_a_node_with_damaged_transactions_has_not_the_same_chain(tmp_path):
     ids=lambda line: type(line).__name__,
 )
 def test_chain_is_read_up_to_every_block_an_answer_names(tmp_path, line):
-    """Or an honest answer after the last look at the nodes would pass for a lie."""
+    """Or an honest answer after the last poll the nodes would pass for a lie."""
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)
         journal.add(line)

@@ -112,10 +112,10 @@ def test_a_torn_last_line_is_left_out(tmp_path, torn):
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("", "has no whole line"),
-        ("{", "has no whole line"),
-        (WRITE_TEXT, "line 1: the header is the first line and no other"),
-        (HEADER_TEXT * 2, "line 2: the header is the first line and no other"),
+        ("", "has no complete line"),
+        ("{", "has no complete line"),
+        (WRITE_TEXT, "line 1: the first line, and no other, must be the header"),
+        (HEADER_TEXT * 2, "line 2: the first line, and no other, must be the header"),
         (HEADER_TEXT + "{\n", "line 2: Input data was truncated"),
         (HEADER_TEXT + WRITE_TEXT + "\n", "line 3: Input data was truncated"),
         (HEADER_TEXT + '{"type":"other"}\n', "line 2: Invalid value 'other' - at `\\$.type`"),

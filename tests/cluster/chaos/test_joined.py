@@ -85,7 +85,7 @@ async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path)
     hidden = tmp_path / "hidden"
     shutil.copytree(cluster.data_dirs["node1"], hidden / "node1")
     run = Run(RunOptions(scenario=scenario([]), out=tmp_path / "x", join=str(hidden)))
-    with pytest.raises(ClusterError, match="node1, node2, node3: no process of yours"):
+    with pytest.raises(ClusterError, match="node1, node2, node3: no process of the current user"):
         await run.execute()
     writing = asyncio.create_task(write_on(urls[0]))
     faults = (
@@ -199,7 +199,7 @@ def test_a_process_that_closes_files_is_there_all_the_same(tmp_path, monkeypatch
 def test_unsupported_fault_is_refused_or_left_out():
     """A fault that was asked for is refused by name; a mix draws from the others."""
     cut = scenario([(FaultKind.ISOLATE, 1.0, 1.0, None)])
-    with pytest.raises(ValueError, match=r"fault\[0\].kind: isolate cannot be done"):
+    with pytest.raises(ValueError, match=r"fault\[0\].kind: isolate is not supported"):
         fitting(cut, joined.faults_at("data"), "there")
     mixed = Scenario(name="mixed", story=STORY, duration_s=600, mix=Mix(gap_s=1))
     for where, possible in (("data", joined.BY_FOLDER), ("http://one:8001", joined.BY_URL)):
@@ -218,7 +218,7 @@ def test_others_never_get_a_small_queue(tmp_path):
 @pytest.mark.asyncio
 async def test_where_no_cluster_is_none_is_joined(tmp_path):
     """A folder without nodes is named; nothing is started in its place. Nor is one with TLS."""
-    for where, detail in ((str(tmp_path), "holds no nodes"), ("https://[::1]:1", "speaks TLS")):
+    for where, detail in ((str(tmp_path), "contains no nodes"), ("https://[::1]:1", "uses TLS")):
         run = Run(RunOptions(scenario=scenario([]), out=tmp_path / "out", join=where))
         with pytest.raises(ClusterError, match=detail):
             await run.execute()

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from bitnexus.cluster.chaos import words
-from bitnexus.cluster.chaos.case import RunRule
+from bitnexus.cluster.chaos.case import RunRule, rule_title
 from bitnexus.cluster.chaos.conditions import Pace, Period, find_periods, is_connected
 from bitnexus.cluster.chaos.history import (
     CLIENTS,
@@ -171,7 +171,7 @@ def test_the_true_history_is_sound():
     assert ((), True, True) == (verdict.broken, verdict.is_sound, verdict.is_complete)
     idle = {each.rule for each in verdict.rules if not each.looked_at} & set(RunRule)
     assert {RunRule.MEMORY, RunRule.DESCRIPTORS, RunRule.FAILOVER, RunRule.SEEN} == idle
-    assert verdict.sentence.startswith("The cluster kept its word: 9 operations under one fault, ")
+    assert verdict.sentence.startswith("Check passed: 9 operations and 1 fault, ")
 
 
 def test_verdict_measures_gap_heal_and_failover():
@@ -254,7 +254,7 @@ def test_a_lie_breaks_its_rule_and_no_other(lines, expected):
 
     assert [expected] == [each.rule for each in verdict.broken]
     assert not verdict.is_sound
-    assert expected in verdict.sentence
+    assert rule_title(expected) in verdict.sentence
     check_excerpts(lines)
 
 
@@ -277,7 +277,7 @@ def test_delay_from_cpu_load_breaks_no_limit(lines, broken):
     verdict = judge([*lines, *busy])
     assert () == verdict.broken
     assert verdict.availability.load.is_overloaded
-    assert "times a limit was passed by that alone" in words.load(verdict.availability.load)
+    assert "time limits exceeded only because of this" in words.load(verdict.availability.load)
 
 
 def test_time_that_the_cluster_had():
@@ -408,10 +408,10 @@ def test_truncated_history_is_not_fully_judged(tmp_path):
     verdict = judge(HistoryReader(path))
 
     assert (True, False) == (verdict.is_sound, verdict.is_complete)
-    assert ("its last line is torn", "it has no end") == tuple(
+    assert ("the last line is incomplete", "the history has no end line") == tuple(
         note.partition(":")[0] for note in verdict.notes
     )
-    assert "not everything could be judged" in verdict.sentence
+    assert "the check is incomplete" in verdict.sentence
 
 
 def test_every_prefix_of_a_valid_history_passes():
@@ -452,7 +452,7 @@ def test_interrupted_run_allows_a_down_node_to_lag():
     del lines["hashes-c"]
     verdict = judge(list(lines.values()))
     assert (True, False) == (verdict.is_sound, verdict.is_complete)
-    assert "a person ended it" in verdict.notes[0]
+    assert "the run was interrupted" in verdict.notes[0]
 
     lines["hashes-b"] = ChainHashes(node="b", first=0, hashes=("f" * 64,))
     assert [RunRule.SAME_CHAIN] == [each.rule for each in judge(list(lines.values())).broken]
@@ -460,5 +460,5 @@ def test_interrupted_run_allows_a_down_node_to_lag():
 
 def test_a_history_begins_with_its_header():
     """Anything else is no history."""
-    with pytest.raises(HistoryError, match="begins with its header"):
+    with pytest.raises(HistoryError, match="must be its header"):
         judge([])

@@ -163,4 +163,4 @@ def test_delays_are_left_to_the_proxies(tmp_path):
         command(tmp_path, slow), cwd=ROOT, capture_output=True, text=True, check=False
     )
     assert 2 == done.returncode
-    assert "slow-links cannot be done with --network netns" in done.stderr
+    assert "slow-links is not supported with --network netns" in done.stderr

@@ -91,7 +91,7 @@ def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
     assert 1 == code, told
     assert "1 failed" in told
     assert "error" not in told.splitlines()[-1]
-    assert "The cluster broke its word" in told
+    assert "Check failed: " in told
     assert "never" in told
 
 

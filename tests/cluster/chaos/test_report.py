@@ -6,6 +6,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from bitnexus.cluster.chaos.case import rule_title
 from bitnexus.cluster.chaos.history import (
     FORMAT,
     End,
@@ -56,11 +57,11 @@ def test_the_verdict_stands_on_top():
     """In one sentence, before anything else."""
     good = parsed(page_of(Model(Random(1)).run(200)))
     heading = good.find(".//h1")
-    assert "".join(heading.itertext()).startswith("✓ The cluster kept its word: 200 operations")
+    assert "".join(heading.itertext()).startswith("✓ Check passed: 200 operations")
 
     bad = parsed(page_of(lied("a_receipt_names_another_place", Random(3))))
     heading = bad.find(".//h1")
-    assert "✗ The cluster broke its word: “acknowledged stays as it was”" in "".join(
+    assert "✗ Check failed: 1 violation of “acknowledged writes never change”" in "".join(
         heading.itertext()
     )
 
@@ -70,8 +71,9 @@ def test_report_says_first_that_a_run_was_not_judged():
     lines = Model(Random(1)).run(50)
     assert isinstance(lines.pop(), End)
     text = text_of(page_of(lines))
-    assert "! Nothing wrong was found, but not everything could be judged" in text
-    assert "Note: it has no end" in text
+    assert "! No violations found in 50 operations" in text
+    assert "but the check is incomplete" in text
+    assert "Note: the history has no end line" in text
 
 
 def test_a_failure_shows_its_lines():
@@ -80,7 +82,7 @@ def test_a_failure_shows_its_lines():
     verdict = judge(lines)
     text = text_of(page_of(lines))
     for rule in verdict.broken:
-        assert rule.rule in text
+        assert rule_title(rule.rule) in text
         assert rule.excerpt.detail in text
         assert all(f"{shown.number:,}" in text for shown in rule.excerpt.lines)
 
@@ -90,7 +92,8 @@ def test_every_rule_stands_in_the_page():
     lines = Model(Random(1)).run(200)
     text = text_of(page_of(lines))
     for rule in judge(lines).rules:
-        assert f"{rule.rule}{rule.looked_at:,}0{'✓ kept' if rule.looked_at else 'not'}" in text
+        state = "✓ passed" if rule.looked_at else "not"
+        assert f"{rule_title(rule.rule)}{rule.looked_at:,}0{state}" in text
 
 
 def test_report_escapes_text_from_the_history():
@@ -135,7 +138,7 @@ def test_report_escapes_text_from_the_history():
 def test_an_empty_run_has_a_page():
     """Nothing was asked, and nothing was broken."""
     lines = [Header(format=FORMAT, scenario="s", seed=1, started="t", nodes=("a",))]
-    assert "nothing was done" in text_of(page_of(lines))
+    assert "no data" in text_of(page_of(lines))
 
 
 def test_latencies_inside_and_outside_faults():

@@ -110,7 +110,7 @@ DEFECTS = (
     Defect(
         "a damaged block that nobody else has is never read again",
         ((DiskReads, "_look_again", replaced(lambda _self, _index: None)),),
-        "damage is left after healing|not the members that are wanted",
+        "still damaged after healing|membership has not converged",
         nodes=1,
     ),
     Defect(
@@ -170,7 +170,7 @@ DEFECTS = (
     Defect(
         "a new leader seals no block of its term",
         ((Raft, "propose", proposes_nothing_empty),),
-        "without a block of it",
+        "without a block in that term",
     ),
     Defect(
         "blocks of older terms are committed by counting",
@@ -332,7 +332,7 @@ DEFECTS = (
     Defect(
         "an index batch is reported before it is written",
         ((SimulatedIndex, "apply", reports_unwritten),),
-        "not the chain's|finds id|committed twice",
+        "does not match the chain|finds id|committed twice",
         "disk",
     ),
     Defect(
@@ -341,7 +341,7 @@ DEFECTS = (
             (Machine, "_catch_up", replaced(lambda _self: True)),
             (Raft, "__init__", takes_commit_for_applied),
         ),
-        "not the chain's|finds id|twice",
+        "does not match the chain|finds id|twice",
         "disk",
     ),
     Defect(
@@ -360,7 +360,7 @@ DEFECTS = (
     Defect(
         "a damaged block is asked of nobody",
         ((BlockRepair, "go_on", replaced(lambda *_given, **_named: [])),),
-        "damage is left after healing|at every node",
+        "still damaged after healing|at some node",
         "disk",
         first_seed=1,
     ),
@@ -393,6 +393,6 @@ DEFECTS = (
     Defect(
         "a page begins with the last row of the page before",
         ((RecentIndex, "history", repeats_last),),
-        "not the chain's",
+        "does not match the chain",
     ),
 )

@@ -287,7 +287,7 @@ def test_narrow_links_drop_what_finds_no_room():
     """A sender keeps a second's worth, as a socket does, and no more."""
     world = world_of(one_fault(FaultKind.NARROW_LINKS, bytes_per_s=200.0))
     until(world, 5.0)
-    assert world.trace.coverage["messages that found no room"] > 0
+    assert world.trace.coverage["messages dropped by a full link queue"] > 0
 
 
 def test_links_between_listed_nodes_are_cut_and_no_others():
@@ -307,7 +307,7 @@ def test_links_between_listed_nodes_are_cut_and_no_others():
 def test_a_fault_that_cannot_strike_is_left_out_with_a_word():
     """A ring of three, and two processes under one key."""
     for kind, word in (
-        (FaultKind.RING, "everybody is a neighbour"),
+        (FaultKind.RING, "a ring needs at least 4 nodes"),
         (FaultKind.DUPLICATE, "needs real processes"),
     ):
         result = simulate(from_file(one_fault(kind, nodes=3), seed=1, source=""))

@@ -173,8 +173,8 @@ def test_chaos_reaches_what_it_is_for():
         *(kind for kind in PROFILES["chaos"] if kind != Fault.CLOCK_DRIFT),
         "contested elections",
         "tails truncated",
-        "leaders deposed with an open tail",
-        "promises void by a new term",
+        "leaders deposed with uncommitted blocks",
+        "term changes with unsaved blocks",
         "unsaved blocks lost",
         "queue full",
         "conflicts answered",
@@ -182,7 +182,7 @@ def test_chaos_reaches_what_it_is_for():
         "further pages and ids looked up",
         "saves refused: NoSpaceError",
         "no space",
-        "index batches refused for want of room",
+        "index batches refused: disk full",
     }
     assert set() == not_reached(wanted, Scenario(seed=0, nodes=5, seconds=30.0), seeds=range(30))
 
@@ -199,7 +199,7 @@ def test_bad_disks_reach_what_they_are_for():
         "blocks repaired",
         "boots failed: DamagedBlockError",
         "boots with an index that is behind",
-        "handovers of full leaders",
+        "TimeoutNow sent: disk full",
     }
     scenario = Scenario(seed=0, nodes=3, seconds=60.0, profile="disk")
     assert set() == not_reached(wanted, scenario, seeds=range(1, 61))
@@ -216,15 +216,15 @@ def test_membership_reaches_what_it_is_for():
         "members moved",
         "membership changes reverted",
         "leaders that removed themselves",
-        "handovers asked for",
-        "changes heard to be committed",
+        "TimeoutNow sent",
+        "changes reported as committed",
         "changes refused: no-commit-in-term",
         "changes refused: not-leader",
         "fetches served by followers",
-        "messages of strangers",
+        "messages from unknown peers",
         "removed members turned away",
-        "messages to where nobody listens",
-        "elections that a living leader kept off",
+        "messages to an address without a listener",
+        "elections prevented by a live leader",
     }
     scenario = Scenario(seed=0, nodes=5, seconds=30.0, profile="membership")
     assert set() == not_reached(wanted, scenario, seeds=range(1, 41))
