@@ -18,7 +18,7 @@ import msgspec
 from zmq import curve_keypair
 from zmq.utils import z85
 
-from bitnexus.cluster.chaos.evidence import Piece, place_of, proved, told_by
+from bitnexus.cluster.chaos.evidence import StreamSegment, page_fields, place_of, proved
 from bitnexus.cluster.chaos.history import (
     Consistency,
     Head,
@@ -117,7 +117,7 @@ class Offer:
         )
 
 
-Said = dict[str, Any]
+LineFields = dict[str, Any]
 """The result of one attempt, as fields of a history line."""
 
 
@@ -167,10 +167,10 @@ class Caller:
     async def write(self, node: str, offer: Offer, *, by_port: bool = False) -> Write:
         start_us = self.journal.now_us
         ask = self._by_port if by_port else self._by_http
-        said = await ask(self._site.nodes[node], offer)
+        result = await ask(self._site.nodes[node], offer)
         write = Write(
             **self._attempt(node, start_us),
-            **said,
+            **result,
             user=offer.user,
             id=str(offer.id),
             content=digest(offer.raw),
@@ -193,20 +193,20 @@ class Caller:
         min_index = self._known_index if consistency is Consistency.LOCAL else None
         newer = {} if min_index is None else {"min_index": str(min_index)}
         start_us = self.journal.now_us
-        page, became = await self._get(
+        page, status = await self._get(
             self._site.nodes[node],
             f"{_TRANSACTIONS}/{user}",
             HistoryPage,
             {"limit": str(limit), "consistency": consistency, **newer, **self._timed()},
         )
-        told: Said = {"limit": limit}
+        fields: LineFields = {"limit": limit}
         if page is not None:
             self._known_index = max(self._known_index, page.read_index)
-            told = told_by(page, limit)
+            fields = page_fields(page, limit)
         read = Read(
             **self._attempt(node, start_us),
-            **became,
-            **told,
+            **status,
+            **fields,
             user=user,
             consistency=consistency,
             min_index=min_index,
@@ -232,13 +232,13 @@ class Caller:
 
     async def events(
         self, node: str, first: int, *, for_s: float, through: int | None = None
-    ) -> Piece:
+    ) -> StreamSegment:
         """Read one node's event stream from block `first`, for at most `for_s` seconds.
 
         Stop early if the stream breaks or block `through` arrives. The indexes come from the event
         ids, so that duplicates and gaps are visible.
         """
-        reader, piece = EventReader(), Piece()
+        reader, piece = EventReader(), StreamSegment()
         after = {"last-event-id": str(first - 1)} if first else {}
         request = self.http.build_request(
             "GET",
@@ -269,8 +269,8 @@ class Caller:
         """Request a transaction's proof from one node, verify it and record the result."""
         start_us = self.journal.now_us
         path = f"{_PROOFS}/{transaction_id}"
-        raw, became = await self._ask(self._site.nodes[node], path, self._timed())
-        line = Head(**self._attempt(node, start_us), **became, id=transaction_id)
+        raw, status = await self._ask(self._site.nodes[node], path, self._timed())
+        line = Head(**self._attempt(node, start_us), **status, id=transaction_id)
         if raw is not None:
             line = proved(line, raw, self._site.genesis)
         self.journal.add(line)
@@ -278,7 +278,7 @@ class Caller:
 
     # One attempt
 
-    def _attempt(self, node: str, start_us: int) -> Said:
+    def _attempt(self, node: str, start_us: int) -> LineFields:
         return {
             "client": self.number,
             "node": node,
@@ -290,7 +290,7 @@ class Caller:
     def _new_http(self, limits: httpx.Limits) -> httpx.AsyncClient:
         return plain_http(httpx.Timeout(self._answer_timeout_s, connect=_CONNECT_S), limits)
 
-    async def _by_http(self, node: SiteNode, offer: Offer) -> Said:
+    async def _by_http(self, node: SiteNode, offer: Offer) -> LineFields:
         body = msgspec.json.encode(
             NewTransaction(id=offer.id, user_id=offer.user, kind=offer.kind, payload=offer.payload)
         )
@@ -304,7 +304,7 @@ class Caller:
             return _recorded(receipt.index, receipt.position, receipt.block_hash)
         return _refused(response)
 
-    async def _by_port(self, node: SiteNode, offer: Offer) -> Said:
+    async def _by_port(self, node: SiteNode, offer: Offer) -> LineFields:
         raw = offer.raw
         try:
             (answer,) = await self._link(node).ask(
@@ -321,14 +321,14 @@ class Caller:
             return _ended(outcome, f"{answer.problem}: {answer.detail}")
         return _ended(Outcome.UNKNOWN, f"unexpected response type {type(answer).__name__}")
 
-    async def _look_up(self, node: SiteNode, transaction_id: UUID) -> Said:
+    async def _look_up(self, node: SiteNode, transaction_id: UUID) -> LineFields:
         path = f"{_RECEIPTS}/{transaction_id}"
-        found, became = await self._get(node, path, ReceiptLookup, self._timed())
+        found, status = await self._get(node, path, ReceiptLookup, self._timed())
         if found is None:
-            return became
-        return {**became, "status": found.status, "place": place_of(found)}
+            return status
+        return {**status, "status": found.status, "place": place_of(found)}
 
-    async def _look_up_by_port(self, node: SiteNode, transaction_id: UUID) -> Said:
+    async def _look_up_by_port(self, node: SiteNode, transaction_id: UUID) -> LineFields:
         try:
             (answer,) = await self._link(node).ask(
                 lambda number: LookUp(
@@ -351,13 +351,13 @@ class Caller:
 
     async def _get(
         self, node: SiteNode, path: str, shape: type[Shape], parameters: dict[str, str]
-    ) -> tuple[Shape | None, Said]:
-        raw, became = await self._ask(node, path, parameters)
-        return None if raw is None else msgspec.json.decode(raw, type=shape), became
+    ) -> tuple[Shape | None, LineFields]:
+        raw, status = await self._ask(node, path, parameters)
+        return None if raw is None else msgspec.json.decode(raw, type=shape), status
 
     async def _ask(
         self, node: SiteNode, path: str, parameters: dict[str, str]
-    ) -> tuple[bytes | None, Said]:
+    ) -> tuple[bytes | None, LineFields]:
         response = await self._send(node, "GET", path, params=parameters)
         if isinstance(response, dict):
             return None, response
@@ -371,7 +371,7 @@ class Caller:
         method: str,
         path: str,
         **what: Any,  # noqa: ANN401 - passed on to httpx
-    ) -> httpx.Response | Said:
+    ) -> httpx.Response | LineFields:
         """Send a request. Return the response, or the outcome fields if there is no response."""
         try:
             request = self.http.build_request(method, node.client_url + path, **what)
@@ -399,15 +399,15 @@ class Caller:
         return int(self._timeout_s * 1_000_000)
 
 
-def _ended(outcome: Outcome, problem: str) -> Said:
+def _ended(outcome: Outcome, problem: str) -> LineFields:
     return {"outcome": outcome, "problem": problem}
 
 
-def _recorded(index: int, position: int, block_hash: str) -> Said:
+def _recorded(index: int, position: int, block_hash: str) -> LineFields:
     return {"outcome": Outcome.OK, "place": (index, position), "block_hash": block_hash}
 
 
-def _refused(response: httpx.Response) -> Said:
+def _refused(response: httpx.Response) -> LineFields:
     problem, words = _problem(response)
     if problem is None:
         return _ended(Outcome.UNKNOWN, words)

@@ -15,7 +15,7 @@ from bitnexus.cluster.chaos.history import (
     ChainBlock,
     Consistency,
     End,
-    Fault,
+    FaultRecord,
     Header,
     HistoryError,
     Members,
@@ -26,7 +26,7 @@ from bitnexus.cluster.chaos.history import (
     Receipt,
     Transfer,
     Write,
-    told_index,
+    highest_index,
 )
 from bitnexus.cluster.checker import check as checker
 
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
 
 _LineT = TypeVar("_LineT")
 
-_FATES: Final = {
-    Outcome.OK: checker.Fate.ACKNOWLEDGED,
-    Outcome.CONFLICT: checker.Fate.CONFLICT,
-    Outcome.REFUSED: checker.Fate.REFUSED,
-    Outcome.UNKNOWN: checker.Fate.UNKNOWN,
+_WRITE_OUTCOMES: Final = {
+    Outcome.OK: checker.WriteOutcome.ACKNOWLEDGED,
+    Outcome.CONFLICT: checker.WriteOutcome.CONFLICT,
+    Outcome.REFUSED: checker.WriteOutcome.REFUSED,
+    Outcome.UNKNOWN: checker.WriteOutcome.UNKNOWN,
 }
 
 
@@ -52,7 +52,7 @@ class Numbered(NamedTuple, Generic[_LineT]):
     line: _LineT
 
 
-class Claim(NamedTuple):
+class ReceiptHash(NamedTuple):
     """The block hash that the receipt of an acknowledged write reported."""
 
     number: int
@@ -60,7 +60,7 @@ class Claim(NamedTuple):
     block_hash: str
 
 
-class Asked(NamedTuple):
+class WriteInterval(NamedTuple):
     """The interval in which a client waited for a write."""
 
     start_us: int
@@ -72,14 +72,14 @@ class Asked(NamedTuple):
 class Case:
     header: Header
     operations: list[checker.Operation] = field(default_factory=list)
-    asked: list[Asked] = field(default_factory=list)
+    asked: list[WriteInterval] = field(default_factory=list)
     outcomes: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Operation counts by (type, outcome)."""
     timed: int = 0
     """The number of operations with a deadline."""
     late: list[Numbered[Operation]] = field(default_factory=list)
     """Operations that got a response after their deadline, or no response."""
-    claims: list[Claim] = field(default_factory=list)
+    claims: list[ReceiptHash] = field(default_factory=list)
     transfers: list[Numbered[Write]] = field(default_factory=list)
     balances: list[Numbered[Read]] = field(default_factory=list)
     chain: list[checker.Entry] = field(default_factory=list)
@@ -147,7 +147,7 @@ class _Sorter:
                 raise HistoryError(f"line {number}: only the first line may be a header")
             case _:
                 self.case.keep(number, line)
-        if isinstance(line, Operation | Fault):
+        if isinstance(line, Operation | FaultRecord):
             self._note_time(line.start_us if line.end_us is None else line.end_us)
         elif isinstance(line, Observation):
             self._note_time(line.at_us)
@@ -180,27 +180,27 @@ class _Sorter:
                 case.operations.append(found)
         else:
             case.keep(number, line)
-            index = told_index(line)
+            index = highest_index(line)
             if index is not None and end_us is not None:
-                case.operations.append(checker.Sight(**when, index=index))
+                case.operations.append(checker.CommitObservation(**when, index=index))
 
     def _take_write(self, number: int, line: Write, when: dict[str, int]) -> None:
         case = self.case
         waited_us = line.timeout_us or 0
         over_us = line.start_us + waited_us if line.end_us is None else line.end_us
-        case.asked.append(Asked(line.start_us, over_us, number))
+        case.asked.append(WriteInterval(line.start_us, over_us, number))
         case.operations.append(
             checker.Write(
                 **when,
                 user=self._user(line.user),
                 id=line.id,
                 content=line.content,
-                fate=_FATES[line.outcome],
+                outcome=_WRITE_OUTCOMES[line.outcome],
                 place=line.place,
             )
         )
         if line.block_hash is not None and line.place is not None:
-            case.claims.append(Claim(number, line.place[0], line.block_hash))
+            case.claims.append(ReceiptHash(number, line.place[0], line.block_hash))
         if line.transfer is not None:
             case.transfers.append(Numbered(number, line))
 

@@ -19,7 +19,7 @@ from bitnexus.cluster.chaos.history import CLIENTS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from bitnexus.cluster.chaos.history import Fault, Machine, Members
+    from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members
 
 OVERLOADED: Final = 0.7
 """The share of a run spent waiting for a CPU above which timings mostly measure the host.
@@ -38,19 +38,19 @@ class Period:
 
 
 def find_periods(
-    nodes: tuple[str, ...], members: Iterable[Members], faults: Iterable[Fault], end_us: int
+    nodes: tuple[str, ...], members: Iterable[Members], faults: Iterable[FaultRecord], end_us: int
 ) -> list[Period]:
     """Split a run at each new fault, membership change, and loss or return of a majority.
 
     Nothing new disturbs the cluster during a connected period, so the cluster must recover in it.
     """
-    begun: dict[int, list[Fault]] = {}
+    begun: dict[int, list[FaultRecord]] = {}
     for fault in faults:
         if fault.down or fault.cuts:
             begun.setdefault(fault.start_us, []).append(fault)
     over_us = {fault.end_us or end_us for each in begun.values() for fault in each}
     elected = {line.at_us: line.voters for line in members}
-    active: list[Fault] = []
+    active: list[FaultRecord] = []
     periods: list[Period] = []
     start_us, voters, was_connected = 0, nodes, True
     for time_us in sorted({*begun, *over_us, *elected}):
@@ -82,7 +82,7 @@ def is_connected(
     )
 
 
-def was_hindered(node: str, start_us: int, end_us: int, faults: Sequence[Fault]) -> bool:
+def was_hindered(node: str, start_us: int, end_us: int, faults: Sequence[FaultRecord]) -> bool:
     """Return whether a node was down or unreachable for clients at any time in the interval."""
     return any(
         (node in fault.down or not _reach(CLIENTS, node, frozenset(fault.cuts)))
@@ -116,7 +116,7 @@ class Load(msgspec.Struct, frozen=True):
         return self.share >= OVERLOADED
 
 
-class Pace:
+class EffectiveClock:
     """Converts between elapsed time and effective time, which excludes waiting for a CPU.
 
     Time limits apply to effective time, so that an overloaded host does not fail a run. The waiting

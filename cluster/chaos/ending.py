@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import psycopg
 
 from bitnexus.cluster.chaos.caller import Caller
-from bitnexus.cluster.chaos.evidence import Piece, raw_of
+from bitnexus.cluster.chaos.evidence import StreamSegment, raw_of
 from bitnexus.cluster.chaos.history import (
     ChainBlock,
     ChainHashes,
@@ -52,9 +52,9 @@ _LAST_BLOCKS: Final = 20
 _PIECE_S: Final = 2.0
 _PAUSE_S: Final = 0.1
 _LINE_HASHES: Final = 1_000
-Told = TypeVar("Told", bound="BlockSummary")
+_BlockT = TypeVar("_BlockT", bound="BlockSummary")
 
-_SOMEBODY: Final = ChainTransaction("", "", "")
+_EXTERNAL_TRANSACTION: Final = ChainTransaction("", "", "")
 
 
 async def same_height(context: FaultContext, *, timeout_s: float) -> None:
@@ -72,9 +72,9 @@ async def same_height(context: FaultContext, *, timeout_s: float) -> None:
         return index if context.site.dsn is None or max(copied, default=-1) >= index else None
 
     await observer.look()  # observations from before the last client stopped are stale
-    until_s = observer.had_s + timeout_s
+    until_s = observer.effective_s + timeout_s
     async with observer.news:
-        await observer.news.wait_for(lambda: height() is not None or observer.had_s > until_s)
+        await observer.news.wait_for(lambda: height() is not None or observer.effective_s > until_s)
     if height() is None:
         heights = {
             name: None if seen is None else seen.applied_index
@@ -103,12 +103,12 @@ async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: f
     observer, journal = context.observer, context.journal
     through = observer.highest_commit
     first = max(0, through - _LAST_BLOCKS + 1)
-    start_us, until_s = journal.now_us, observer.had_s + timeout_s
-    told, piece = Piece(), Piece()
-    while told.last < through and not piece.is_refused and observer.had_s <= until_s:
-        following = max(first, told.last + 1)
+    start_us, until_s = journal.now_us, observer.effective_s + timeout_s
+    received, piece = StreamSegment(), StreamSegment()
+    while received.last < through and not piece.is_refused and observer.effective_s <= until_s:
+        following = max(first, received.last + 1)
         piece = await caller.events(node, following, for_s=_PIECE_S, through=through)
-        told.blocks += piece.blocks
+        received.blocks += piece.blocks
         if piece.is_broken:
             await asyncio.sleep(_PAUSE_S)
     journal.add(
@@ -119,7 +119,7 @@ async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: f
             end_us=journal.now_us,
             outcome=Outcome.REFUSED if piece.is_refused else Outcome.OK,
             after=first - 1 if first else None,
-            blocks=tuple(told.blocks),
+            blocks=tuple(received.blocks),
             through=None if piece.is_refused else through,
         )
     )
@@ -151,7 +151,7 @@ def known_commit(context: FaultContext) -> int:
 
     The nodes must have stopped. `dump_chains` reports a chain that cannot be opened.
     """
-    known = [context.observer.highest_commit, context.journal.highest_told]
+    known = [context.observer.highest_commit, context.journal.highest_reported]
     for node in context.site.nodes.values():
         with (
             suppress(StorageError),
@@ -169,14 +169,14 @@ def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) ->
     unreadable: dict[str, str] = {}
     longest, last_index = None, -1
     for name, node in sorted(context.site.nodes.items()):
-        folder = node.data_dir / CHAIN_FOLDER
+        directory = node.data_dir / CHAIN_FOLDER
         try:
-            with closing(ChainStore.open(folder, readonly=True)) as chain:
+            with closing(ChainStore.open(directory, readonly=True)) as chain:
                 # Read whole blocks, because a header does not reveal damaged transactions.
                 blocks = map(chain.block, range(min(through, chain.last_index) + 1))
                 _dump_hashes(context.journal, name, [block.hash.hex() for block in blocks])
                 if chain.last_index > last_index:
-                    longest, last_index = folder, chain.last_index
+                    longest, last_index = directory, chain.last_index
         except StorageError as error:
             if not (is_interrupted and isinstance(error, StoreMissingError)):
                 context.journal.breach(f"the chain of {name} cannot be read: {error}")
@@ -197,10 +197,10 @@ async def dump_postgres(context: FaultContext, through: int) -> None:
     dsn = context.site.dsn
     if dsn is None:
         return
-    folder = next(iter(context.site.nodes.values())).data_dir / CHAIN_FOLDER
+    directory = next(iter(context.site.nodes.values())).data_dir / CHAIN_FOLDER
     journal = context.journal
     try:
-        with closing(ChainStore.open(folder, readonly=True)) as chain:
+        with closing(ChainStore.open(directory, readonly=True)) as chain:
             async with await CheckpointStore.connect(dsn, cluster_id=chain.cluster_id) as store:
                 found = await compare(
                     store, SavedBlocks(chain), through=through, on_block=lambda _: None
@@ -226,7 +226,7 @@ def _dump_hashes(journal: Journal, name: str, hashes: Sequence[str]) -> None:
 
 async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, str]:
     """Record the hashes and blocks served over HTTP. Return the error of each unreadable node."""
-    through = max(context.observer.highest_commit, context.journal.highest_told)
+    through = max(context.observer.highest_commit, context.journal.highest_reported)
     terms: dict[int, tuple[str, int]] = {}
     missing: dict[str, str] = {}
     for name, node in context.site.nodes.items():
@@ -248,8 +248,8 @@ async def dump_served(context: FaultContext, *, timeout_s: float) -> dict[str, s
 
 
 async def _until(
-    last: int, blocks: AsyncGenerator[Told, None], timeout_s: float
-) -> AsyncGenerator[Told, None]:
+    last: int, blocks: AsyncGenerator[_BlockT, None], timeout_s: float
+) -> AsyncGenerator[_BlockT, None]:
     """Yield blocks up to index `last`. Raise TimeoutError if one takes longer than `timeout_s`.
 
     The total time is unlimited, because other clients may have written many large blocks.
@@ -297,7 +297,7 @@ def _transactions(block: BlockDetail, realm: str) -> Iterator[ChainTransaction]:
         if one.kind in RESERVED_KINDS:
             continue
         if not one.user_id.startswith(realm):
-            yield _SOMEBODY
+            yield _EXTERNAL_TRANSACTION
             continue
         yield ChainTransaction(
             id=one.id,

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Piece:
+class StreamSegment:
     """The index and hash of each block received from an event stream, and how the stream ended."""
 
     blocks: list[tuple[int, str]] = field(default_factory=list)
@@ -90,7 +90,7 @@ def proved(line: Head, raw: bytes, genesis: Genesis) -> Head:
     )
 
 
-def told_by(page: HistoryPage, limit: int) -> dict[str, Any]:
+def page_fields(page: HistoryPage, limit: int) -> dict[str, Any]:
     """Return the fields of a `Read` line for a page of a user's history.
 
     A page with a successor may have been cut at the size limit, so its row count becomes `limit`.

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.cluster.chaos.case import RunRule
-from bitnexus.cluster.chaos.history import Fault, Observation
+from bitnexus.cluster.chaos.history import FaultRecord, Observation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -72,7 +72,7 @@ def _lives(case: Case) -> Iterator[list[Numbered[Observation]]]:
     for each in sorted(case.every(Observation), key=lambda each: each.line.at_us):
         by_node.setdefault(each.line.node, []).append(each)
     for node, seen in by_node.items():
-        ends = [each.line.start_us for each in case.every(Fault) if node in each.line.down]
+        ends = [each.line.start_us for each in case.every(FaultRecord) if node in each.line.down]
         ends += [each.line.at_us for each in seen if not each.line.is_alive]
         ends.sort()
         alive = [(bisect_right(ends, each.line.at_us), each) for each in seen if each.line.is_alive]

@@ -236,7 +236,7 @@ class Members(Line, tag="members", frozen=True, kw_only=True, gc=False):
     voters: tuple[str, ...]
 
 
-class Fault(Line, tag="fault", frozen=True, kw_only=True, gc=False):
+class FaultRecord(Line, tag="fault", frozen=True, kw_only=True, gc=False):
     """An injected fault, with its start and end time.
 
     `down` and `cuts` describe its effect on availability, so checkers need not know its kind.
@@ -338,7 +338,7 @@ AnyLine = (
     Header
     | AnyOperation
     | Members
-    | Fault
+    | FaultRecord
     | Observation
     | Machine
     | ChainBlock
@@ -348,7 +348,7 @@ AnyLine = (
 )
 
 
-def told_index(line: Operation) -> int | None:
+def highest_index(line: Operation) -> int | None:
     """Return the highest block index in a response. Nodes report only committed blocks."""
     match line:
         case Write(place=(index, _)) | Events(blocks=(*_, (index, _))):

@@ -71,7 +71,7 @@ def faults_at(where: str) -> frozenset[FaultKind]:
     return BY_URL if is_url(where) else BY_FOLDER
 
 
-class OthersProcess:
+class ExternalProcess:
     """A node process that an external supervisor starts and restarts."""
 
     def __init__(self, name: str, lock: Path | None) -> None:
@@ -122,7 +122,7 @@ class OthersProcess:
 
 
 @dataclass(slots=True, kw_only=True)
-class OthersNode(SiteNode):
+class ExternalNode(SiteNode):
     """A node of the existing cluster. It has no proxies."""
 
     guards: list[subprocess.Popen[bytes]] = field(default_factory=list)
@@ -148,8 +148,8 @@ class JoinedSite(Site):
     async def start(self) -> None:
         """Discover the cluster's voters, or raise ClusterError."""
         self.options.data_dir.mkdir(parents=True, exist_ok=True)
-        folder = None if is_url(self._where) else Path(self._where)
-        urls = [self._where] if folder is None else _urls_in(folder)
+        directory = None if is_url(self._where) else Path(self._where)
+        urls = [self._where] if directory is None else _urls_in(directory)
         if any(url.startswith("https:") for url in urls):
             detail = "uses TLS, which chaos runs do not support. Use a cluster with plain HTTP"
             raise ClusterError(f"{self._where} {detail}", ExitCode.INPUT)
@@ -164,12 +164,12 @@ class JoinedSite(Site):
         self.first_index = cluster.commit_index + 1
         for member in cluster.members:
             if member.role != "learner":
-                self.nodes[member.name] = _node(member, folder)
+                self.nodes[member.name] = _node(member, directory)
         self.has_ports = all(node.client_bind for node in self.nodes.values())
         unseen = [name for name, node in self.nodes.items() if node.process.pid is None]
-        if folder is not None and unseen:
+        if directory is not None and unseen:
             detail = (
-                f"{', '.join(unseen)}: no process of the current user runs from {folder}. "
+                f"{', '.join(unseen)}: no process of the current user runs from {directory}. "
                 "Join by a node's URL to run without process faults"
             )
             raise ClusterError(detail, ExitCode.INPUT)
@@ -196,13 +196,13 @@ class JoinedSite(Site):
         finally:
             self.nodes = every
 
-    def _others(self) -> dict[str, OthersNode]:
-        return {name: node for name, node in self.nodes.items() if isinstance(node, OthersNode)}
+    def _others(self) -> dict[str, ExternalNode]:
+        return {name: node for name, node in self.nodes.items() if isinstance(node, ExternalNode)}
 
     def _signal(self, name: str, number: signal.Signals) -> None:
         """Signal a node. Before pausing an external node, start a guard that will resume it."""
         node, pid = self.nodes.get(name), self.pid(name)
-        if not isinstance(node, OthersNode):
+        if not isinstance(node, ExternalNode):
             super()._signal(name, number)
             return
         if pid is not None:
@@ -251,16 +251,18 @@ async def _ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail]:
     return await ledger.cluster(), await ledger.block(0)
 
 
-def _urls_in(folder: Path) -> list[str]:
+def _urls_in(directory: Path) -> list[str]:
     """Return the URLs of the nodes in a cluster directory, or raise ClusterError."""
-    files = sorted(folder.glob(f"*/{NODE_FILE}"))
+    files = sorted(directory.glob(f"*/{NODE_FILE}"))
     if not files:
-        detail = f"{folder} contains no nodes. Pass the directory of `bitnexus up` or a node's URL"
+        detail = (
+            f"{directory} contains no nodes. Pass the directory of `bitnexus up` or a node's URL"
+        )
         raise ClusterError(detail, ExitCode.INPUT)
     try:
         configs = [load_config(file) for file in files]
     except ConfigError as error:
-        raise ClusterError(f"{folder}: {error}", ExitCode.CONFIG) from error
+        raise ClusterError(f"{directory}: {error}", ExitCode.CONFIG) from error
     return [
         url_of(
             join_address(one.http_host, one.http_port),
@@ -270,12 +272,12 @@ def _urls_in(folder: Path) -> list[str]:
     ]
 
 
-def _node(member: MemberState, folder: Path | None) -> OthersNode:
+def _node(member: MemberState, directory: Path | None) -> ExternalNode:
     """Describe an existing member. Its process and client port require its data directory."""
-    data_dir = None if folder is None else folder / member.name
+    data_dir = None if directory is None else directory / member.name
     is_here = data_dir is not None and (data_dir / NODE_FILE).exists()
     config = load_config(data_dir / NODE_FILE) if data_dir is not None and is_here else None
-    return OthersNode(
+    return ExternalNode(
         name=member.name,
         public_key=bytes.fromhex(member.public_key),
         data_dir=data_dir or Path(),
@@ -284,5 +286,7 @@ def _node(member: MemberState, folder: Path | None) -> OthersNode:
         http=member.http,
         client_bind=(config.client_bind or "") if config is not None else "",
         world=None,
-        process=OthersProcess(member.name, data_dir / LOCK_FILE if data_dir and is_here else None),
+        process=ExternalProcess(
+            member.name, data_dir / LOCK_FILE if data_dir and is_here else None
+        ),
     )

@@ -6,7 +6,7 @@ import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.chaos.history import Operation, Outcome, Write, told_index
+from bitnexus.cluster.chaos.history import Operation, Outcome, Write, highest_index
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import AnyLine, HistoryWriter
@@ -27,7 +27,7 @@ class Journal:
         """Errors that the harness detected, for `End.seen`."""
         self.has_unrecorded_clients = False
         """True if clients outside the history may have written to the cluster."""
-        self.highest_told = 0
+        self.highest_reported = 0
         """The highest block index in any response."""
         self.acknowledged: list[str] = []
         """A sample of acknowledged transaction ids, spread over the whole run."""
@@ -52,7 +52,7 @@ class Journal:
             if isinstance(line, Write) and line.outcome is Outcome.OK:
                 self.commits_us.append(self.now_us)
                 self._note_acknowledged(line.id)
-            self.highest_told = max(self.highest_told, told_index(line) or 0)
+            self.highest_reported = max(self.highest_reported, highest_index(line) or 0)
         self._writer.append(line)
 
     def _note_acknowledged(self, identifier: str) -> None:

@@ -14,7 +14,7 @@ from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.cluster.chaos.case import Numbered, RunRule, rule_title, sort_lines
 from bitnexus.cluster.chaos.chains import check_chains, check_events, check_money
 from bitnexus.cluster.chaos.growth import Trend, check_growth
-from bitnexus.cluster.chaos.history import ChainBlock, Fault, Header, HistoryReader, Operation
+from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, Header, HistoryReader, Operation
 from bitnexus.cluster.chaos.service import Availability, check_service
 from bitnexus.cluster.checker import check as checker
 
@@ -101,7 +101,7 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
     trends = check_growth(tally, case)
     _check_seen(tally, case)
     notes = _notes(case, tally, has_chain=has_chain, is_torn=is_torn)
-    rules = tuple(_verdicts(tally, lines, case.every(Fault)))
+    rules = tuple(_verdicts(tally, lines, case.every(FaultRecord)))
     is_sound = not tally.breaches
     return Verdict(
         header=case.header,
@@ -111,7 +111,7 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
         notes=notes,
         operations=case.operations_read,
         outcomes=_by_kind(case),
-        faults=dict(sorted(Counter(fault.kind for _, fault in case.every(Fault)).items())),
+        faults=dict(sorted(Counter(fault.kind for _, fault in case.every(FaultRecord)).items())),
         blocks=len(case.every(ChainBlock)),
         transactions=len(case.chain),
         rules=rules,
@@ -146,7 +146,7 @@ def _notes(case: Case, tally: checker.Tally, *, has_chain: bool, is_torn: bool) 
 
 
 def _verdicts(
-    tally: checker.Tally, lines: Iterable[AnyLine], faults: Sequence[Numbered[Fault]]
+    tally: checker.Tally, lines: Iterable[AnyLine], faults: Sequence[Numbered[FaultRecord]]
 ) -> Iterable[RuleVerdict]:
     smallest: dict[str, Breach] = {}
     for breach in tally.breaches:
@@ -183,7 +183,7 @@ def _size(excerpt: Excerpt | None) -> int:
 
 
 def _excerpt(
-    breach: Breach, shown: dict[int, AnyLine], faults: Sequence[Numbered[Fault]]
+    breach: Breach, shown: dict[int, AnyLine], faults: Sequence[Numbered[FaultRecord]]
 ) -> Excerpt:
     numbers = _numbers(breach)
     times = [time for number in numbers for time in _times(shown[number])]
@@ -203,14 +203,14 @@ def _excerpt(
 
 
 def _times(line: AnyLine) -> list[int]:
-    if isinstance(line, Operation | Fault):
+    if isinstance(line, Operation | FaultRecord):
         return [line.start_us, *([] if line.end_us is None else [line.end_us])]
     return []
 
 
 def _sentence(case: Case, rules: Sequence[RuleVerdict], *, is_complete: bool) -> str:
     operations = _count(case.operations_read, "operation")
-    what = f"{operations} and {_count(len(case.every(Fault)), 'fault')}"
+    what = f"{operations} and {_count(len(case.every(FaultRecord)), 'fault')}"
     broken = [rule for rule in rules if rule.breaches]
     if broken:
         count = sum(rule.breaches for rule in broken)

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.scenario import Injection
 
 _CUT: Final = Condition(cut=True)
-_MOST_LINES: Final = 0.5
+_DISCONNECT_SHARE: Final = 0.5
 """The share of a swizzle's duration spent disconnecting nodes. Reconnecting takes the rest."""
 
 
 @asynccontextmanager
-async def hinder_links(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
+async def impair_links(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
     """Cut, black-hole or slow the selected links for the duration of the fault."""
     random, links = injection.random, context.site.links
     targets = choose(context, injection, random)
@@ -93,7 +93,7 @@ async def swizzle(context: FaultContext, injection: Injection) -> AsyncIterator[
     random = injection.random
     targets = choose(context, injection, random)
     names, links = context.site.names, context.site.links
-    step_s = injection.for_s * _MOST_LINES / len(targets)
+    step_s = injection.for_s * _DISCONNECT_SHARE / len(targets)
 
     async def during() -> None:
         for target in targets:

@@ -52,7 +52,7 @@ ADMINISTRATOR: Final = 900_000
 """The client number under which administrative requests are recorded."""
 _CHANGE_S: Final = 3.0
 _ALL_S: Final = 60.0
-"""The effective time (see `Observer.had_s`) within which a membership change must complete."""
+"""The time, in `Observer.effective_s`, within which a membership change must complete."""
 _ASK_S: Final = 2.0
 _PAUSE_S: Final = 0.2
 _REFUSAL_S: Final = 120.0
@@ -102,9 +102,9 @@ async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
         site.kill([target])
         node = site.nodes[target]
         await node.process.stop(deadline_s=_CHANGE_S)
-        for folder in (CHAIN_FOLDER, INDEX_FOLDER):
-            shutil.rmtree(node.data_dir / folder, ignore_errors=True)
-        code = await _start_in_vain(context, target)
+        for directory in (CHAIN_FOLDER, INDEX_FOLDER):
+            shutil.rmtree(node.data_dir / directory, ignore_errors=True)
+        code = await _expect_start_failure(context, target)
         await _remove(context, target)
         await site.forget(target)
         await asyncio.to_thread(shutil.rmtree, node.data_dir)
@@ -120,21 +120,21 @@ async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
 async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
     """Run a node with the target's key and a different genesis block, which dials the members."""
     (target, *_) = choose(context, injection, injection.random)
-    folder = _stranger_folder(context, target, injection)
+    directory = _impostor_directory(context, target, injection)
     genesis = context.site.genesis
     if context.site.nodes[target].public_key not in {one.public_key for one in genesis.members}:
         raise SkippedError(f"{target} is not in the genesis block")
-    folder.mkdir(mode=0o700)
+    directory.mkdir(mode=0o700)
     try:
-        shutil.copy(context.site.nodes[target].data_dir / IDENTITY_FILE, folder / IDENTITY_FILE)
+        shutil.copy(context.site.nodes[target].data_dir / IDENTITY_FILE, directory / IDENTITY_FILE)
     except OSError as error:
         raise SkippedError(f"cannot copy the key of {target}: {error}") from error
     other = msgspec.structs.replace(genesis, created_us=genesis.created_us + 1)
-    write_whole(folder / GENESIS_FILE, dump_genesis(other))
+    write_whole(directory / GENESIS_FILE, dump_genesis(other))
     # Mark the key as unused, because a node refuses to start with a used key and no chain.
     unused = unused_text(context.site.nodes[target].public_key)
-    unused_file(folder / IDENTITY_FILE).write_bytes(unused)
-    async with _stranger(context, target, folder):
+    unused_file(directory / IDENTITY_FILE).write_bytes(unused)
+    async with _impostor(context, target, directory):
         yield Effect((target,))
 
 
@@ -144,21 +144,21 @@ async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterato
     (target, *_) = choose(context, injection, injection.random)
     if len(context.site.names) < _SMALLEST:
         raise SkippedError(f"with fewer than {_SMALLEST} nodes, a clone could cause split brain")
-    folder = _stranger_folder(context, target, injection)
+    directory = _impostor_directory(context, target, injection)
     context.site.pause(target)
     try:
         await asyncio.to_thread(
             shutil.copytree,
             context.site.nodes[target].data_dir,
-            folder,
+            directory,
             ignore=shutil.ignore_patterns(LOCK_FILE, INDEX_FOLDER),
         )
     except (shutil.Error, OSError) as error:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         raise SkippedError(f"cannot copy the data directory of {target}: {error}") from error
     finally:
         context.site.resume(target)
-    async with _stranger(context, target, folder):
+    async with _impostor(context, target, directory):
         yield Effect((target,))
 
 
@@ -181,7 +181,7 @@ async def _new_node(context: FaultContext, name: str, *, keeps: str | None) -> M
     If `keeps` names a node that a fault keeps down, the new node is not started.
     """
     site = context.site
-    deadline_s = context.observer.had_s + _ALL_S
+    deadline_s = context.observer.effective_s + _ALL_S
     while True:
         peer, http = site.new_addresses(name)
         # Plain HTTP is safe, because the address is on loopback or in a private namespace.
@@ -247,7 +247,7 @@ async def _until(
     work: Callable[[LedgerClient], Awaitable[object]],
 ) -> None:
     """Retry a membership change until the leader's member list reflects it."""
-    deadline_s = context.observer.had_s + _ALL_S
+    deadline_s = context.observer.effective_s + _ALL_S
     while not context.site.is_stopping:
         members = _members(context)
         if members is not None and is_done(members):
@@ -267,7 +267,7 @@ def _members(context: FaultContext) -> dict[str, str] | None:
 
 async def _again(context: FaultContext, deadline_s: float, what: str) -> None:
     """Sleep before a retry. After the deadline, record a violation and raise SkippedError."""
-    if context.observer.had_s >= deadline_s:
+    if context.observer.effective_s >= deadline_s:
         context.journal.breach(f"{what} after {_ALL_S:g} s")
         raise SkippedError(what)
     await asyncio.sleep(_PAUSE_S)
@@ -303,7 +303,7 @@ async def _change(
     )
 
 
-async def _start_in_vain(context: FaultContext, target: str) -> int | None:
+async def _expect_start_failure(context: FaultContext, target: str) -> int | None:
     """Start a node whose chain was deleted, check that it refuses to run, and return its code."""
     process = context.site.nodes[target].process
     assert isinstance(process, SupervisedProcess), "nodes of a joined cluster are never wiped"
@@ -320,19 +320,19 @@ async def _start_in_vain(context: FaultContext, target: str) -> int | None:
     return code
 
 
-def _stranger_folder(context: FaultContext, target: str, injection: Injection) -> Path:
+def _impostor_directory(context: FaultContext, target: str, injection: Injection) -> Path:
     return context.site.path(f"stranger-{injection.number}-{target}")
 
 
 @asynccontextmanager
-async def _stranger(context: FaultContext, target: str, folder: Path) -> AsyncIterator[None]:
+async def _impostor(context: FaultContext, target: str, directory: Path) -> AsyncIterator[None]:
     """Run a non-member node from the directory, on its own ports, within the block."""
     peer, http = context.site.two_ports()
     document = {"name": target, "http_port": http, "peer_bind": f"{LOOPBACK}:{peer}"}
-    write_whole(folder / NODE_FILE, dump_toml(document))
-    await context.site.run_stranger(folder.name, folder)
+    write_whole(directory / NODE_FILE, dump_toml(document))
+    await context.site.run_impostor(directory.name, directory)
     try:
         yield
     finally:
-        await context.site.end_stranger(folder.name)
-        await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+        await context.site.end_impostor(directory.name)
+        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos import link_faults, member_faults, process_faults
 from bitnexus.cluster.chaos.fault_context import SkippedError
-from bitnexus.cluster.chaos.history import Fault
+from bitnexus.cluster.chaos.history import FaultRecord
 from bitnexus.cluster.chaos.kinds import FaultKind
 
 if TYPE_CHECKING:
@@ -30,20 +30,20 @@ KINDS: Final[
     FaultKind.ROLLING_RESTART: process_faults.rolling_restart,
     FaultKind.CLOCK_STEP: process_faults.clock_step,
     FaultKind.DISK_FULL: process_faults.disk_full,
-    FaultKind.ISOLATE: link_faults.hinder_links,
-    FaultKind.ONE_WAY: link_faults.hinder_links,
-    FaultKind.CUT_LINK: link_faults.hinder_links,
-    FaultKind.SPLIT: link_faults.hinder_links,
-    FaultKind.BRIDGE: link_faults.hinder_links,
-    FaultKind.RING: link_faults.hinder_links,
+    FaultKind.ISOLATE: link_faults.impair_links,
+    FaultKind.ONE_WAY: link_faults.impair_links,
+    FaultKind.CUT_LINK: link_faults.impair_links,
+    FaultKind.SPLIT: link_faults.impair_links,
+    FaultKind.BRIDGE: link_faults.impair_links,
+    FaultKind.RING: link_faults.impair_links,
     FaultKind.FLAP: link_faults.flap,
     FaultKind.SWIZZLE: link_faults.swizzle,
-    FaultKind.SLOW_LINKS: link_faults.hinder_links,
-    FaultKind.NARROW_LINKS: link_faults.hinder_links,
+    FaultKind.SLOW_LINKS: link_faults.impair_links,
+    FaultKind.NARROW_LINKS: link_faults.impair_links,
     FaultKind.RESET_LINKS: link_faults.reset_links,
-    FaultKind.BLACK_HOLE: link_faults.hinder_links,
-    FaultKind.CUT_CLIENTS: link_faults.hinder_links,
-    FaultKind.LOST_ANSWERS: link_faults.hinder_links,
+    FaultKind.BLACK_HOLE: link_faults.impair_links,
+    FaultKind.CUT_CLIENTS: link_faults.impair_links,
+    FaultKind.LOST_ANSWERS: link_faults.impair_links,
     FaultKind.RESET_CLIENTS: link_faults.reset_links,
     FaultKind.POSTGRES_STOP: process_faults.stop_postgres,
     FaultKind.POSTGRES_PAUSE: process_faults.pause_postgres,
@@ -138,11 +138,11 @@ class Nemesis:
 
 def _line(
     injection: Injection, effect: Effect, start_us: int, end_us: int | None, leader: str | None
-) -> Fault:
+) -> FaultRecord:
     parameters: dict[str, object] = {"number": injection.number, **injection.numbers}
     if injection.kind is FaultKind.ONE_WAY:
         parameters["direction"] = injection.direction
-    return Fault(
+    return FaultRecord(
         kind=injection.kind,
         targets=effect.targets,
         parameters=parameters | effect.notes,

@@ -97,7 +97,7 @@ def enter() -> None:
     _bring_up("hub", _HUB)
 
 
-class Cables:
+class NamespaceLinks:
     """The nodes' network namespaces, and the links that are cut between them."""
 
     def __init__(self) -> None:
@@ -140,7 +140,7 @@ class Cables:
     def watched_host(self, name: str) -> str:
         return self.host(name, _WATCH)
 
-    # The `site.Ways` protocol
+    # The `site.LinkControl` protocol
 
     def put(self, fault: int, pairs: Iterable[Pair], condition: Condition) -> None:
         """Cut these links. A black hole is also implemented as a cut."""
@@ -193,7 +193,7 @@ class NetnsSite(Site):
 
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
         super().__init__(replace(options, settings=_SETTINGS | options.settings), report=report)
-        self.links: Cables = Cables()
+        self.links: NamespaceLinks = NamespaceLinks()
 
     async def stop(self) -> None:
         await super().stop()

@@ -58,7 +58,7 @@ class Observer:
 
     async def look(self) -> None:
         nodes = list(self._site.nodes.values())
-        found = await asyncio.gather(*(self._look_at(node) for node in nodes))
+        found = await asyncio.gather(*(self._poll_node(node) for node in nodes))
         self.latest = {node.name: seen for node, seen in zip(nodes, found, strict=True)}
         committed = [seen.commit_index for seen in found if seen is not None]
         self.highest_commit = max(self.highest_commit, *committed, 0)
@@ -85,7 +85,7 @@ class Observer:
         return max(known, key=lambda one: (one.term, one.commit_index), default=None)
 
     @property
-    def had_s(self) -> float:
+    def effective_s(self) -> float:
         """The effective time of the run: elapsed seconds minus the time waiting for a CPU."""
         return (self._machine.at_us - self._machine.withheld_us) / 1_000_000
 
@@ -119,7 +119,7 @@ class Observer:
         self._machine = Machine(at_us=now_us, withheld_us=self._machine.withheld_us + withheld_us)
         self._journal.add(self._machine)
 
-    async def _look_at(self, node: SiteNode) -> Cluster | None:
+    async def _poll_node(self, node: SiteNode) -> Cluster | None:
         pid = node.process.pid
         seen = await self._ask(node)
         self._journal.add(

@@ -15,7 +15,7 @@ import psycopg
 
 from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.chaos.fault_context import Effect, SkippedError, choose
-from bitnexus.cluster.chaos.history import Fault
+from bitnexus.cluster.chaos.history import FaultRecord
 from bitnexus.cluster.local.process import send_signal
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _CAUGHT_UP_S: Final = 10.0
 _SERVING_S: Final = 30.0
 """How long a fault waits for a restarted node to respond before it counts as healed anyway."""
-_ROOMS_BYTES: Final = (0, 8 << 20, 64 << 20)
+_FREE_BYTES: Final = (0, 8 << 20, 64 << 20)
 """The free space on a full disk: none, enough for a term and vote, or too little for blocks."""
 _SHORTEST_LIFE_S: Final = 0.05
 _NAME: Final = "postgres"
@@ -110,7 +110,7 @@ async def rolling_restart(context: FaultContext, injection: Injection) -> AsyncI
             await _caught_up(context, name)
             end_us = context.journal.now_us
             context.journal.add(
-                Fault(
+                FaultRecord(
                     kind=injection.kind,
                     targets=(name,),
                     parameters={"number": injection.number},
@@ -142,7 +142,7 @@ async def clock_step(context: FaultContext, injection: Injection) -> AsyncIterat
 async def disk_full(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
     random = injection.random
     targets = choose(context, injection, random)
-    free_bytes = random.choice(_ROOMS_BYTES)
+    free_bytes = random.choice(_FREE_BYTES)
     worlds = [world for name in targets if (world := context.site.nodes[name].world)]
     for world in worlds:
         world.limit_free(free_bytes)
@@ -168,12 +168,12 @@ async def _serve(context: FaultContext, names: Sequence[str]) -> None:
     if site.is_stopping:
         return
     await observer.look()  # observations from before the restart are stale
-    until_s = observer.had_s + _SERVING_S
+    until_s = observer.effective_s + _SERVING_S
 
     def is_over() -> bool:
         waited_for = [name for name in names if name in site.nodes and not site.is_down(name)]
         serve = all(observer.latest.get(name) is not None for name in waited_for)
-        return serve or site.is_stopping or observer.had_s > until_s
+        return serve or site.is_stopping or observer.effective_s > until_s
 
     async with observer.news:
         await observer.news.wait_for(is_over)

@@ -116,23 +116,23 @@ def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
     if keep is not None:
         _keep(cluster, verdict, Path(keep) / _file_name(item.nodeid))
     if verdict.broken:
-        told = io.StringIO()
-        with contextlib.redirect_stdout(told):
+        output = io.StringIO()
+        with contextlib.redirect_stdout(output):
             from bitnexus.cluster.chaos.words import print_verdict
 
             print_verdict(verdict)
-        pytest.fail(f"{verdict.sentence}\n{told.getvalue()}", pytrace=False)
+        pytest.fail(f"{verdict.sentence}\n{output.getvalue()}", pytrace=False)
 
 
-def _keep(cluster: LedgerCluster, verdict: Any, folder: Path) -> None:  # noqa: ANN401 - imported late
+def _keep(cluster: LedgerCluster, verdict: Any, directory: Path) -> None:  # noqa: ANN401 - imported late
     from bitnexus.cluster.chaos.history import HistoryReader
     from bitnexus.cluster.chaos.report import write_report
     from bitnexus.cluster.chaos.timeline import gather
 
-    folder.mkdir(parents=True, exist_ok=True)
-    kept = Path(shutil.copy(cluster.history.path, folder))
+    directory.mkdir(parents=True, exist_ok=True)
+    kept = Path(shutil.copy(cluster.history.path, directory))
     page = write_report(verdict, gather(HistoryReader(kept)))
-    (folder / REPORT_FILE).write_text(page, encoding="utf-8")
+    (directory / REPORT_FILE).write_text(page, encoding="utf-8")
 
 
 def _file_name(node_id: str) -> str:

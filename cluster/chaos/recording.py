@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from bitnexus.cluster.chaos.evidence import place_of, told_by
+from bitnexus.cluster.chaos.evidence import page_fields, place_of
 from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, Write, digest
 from bitnexus.cluster.chaos.history import Receipt as ReceiptLine
 from bitnexus.cluster.chaos.workloads import transfer_of
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.ledger import Order
     from bitnexus.node.input.identifiers import IdLike
 
-ANYBODY: Final = "any"
+ANY_NODE: Final = "any"
 """The node name in recorded lines, because the client fails over between nodes automatically."""
 ATTEMPT_TIMEOUT_S: Final = 1.0
 """A short timeout per attempt, so that the client fails over as quickly as the cluster."""
@@ -139,7 +139,7 @@ class RecordingClient(LedgerClient):
             self._add(
                 Read(
                     **self._call(start_us),
-                    **told_by(page, limit),
+                    **page_fields(page, limit),
                     outcome=Outcome.OK,
                     user=user_id,
                     consistency=Consistency(consistency),
@@ -169,7 +169,7 @@ class RecordingClient(LedgerClient):
         """Return the common history fields of a call that has just completed."""
         return {
             "client": self._number,
-            "node": ANYBODY,
+            "node": ANY_NODE,
             "start_us": start_us,
             "end_us": self._now_us(),
         }

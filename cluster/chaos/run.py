@@ -154,7 +154,7 @@ class Run:
         client_group = ClientGroup(self.options.scenario, self.site, context.journal)
         watching = asyncio.create_task(context.observer.run(), name="poll the nodes")
         try:
-            await self._while_sound(self.nemesis, client_group, _first_leader(context.observer))
+            await self._until_stopped(self.nemesis, client_group, _first_leader(context.observer))
             if not self.asked_to_stop.is_set():
                 work = self.options.work
                 await (self._load(self.nemesis, client_group) if work is None else work(context))
@@ -179,7 +179,7 @@ class Run:
         client_group.start()
         try:
             self.stage = Stage.LOAD
-            await self._while_sound(
+            await self._until_stopped(
                 nemesis,
                 client_group,
                 _both(nemesis.carry_out(plan(scenario)), scenario.duration_s),
@@ -187,9 +187,9 @@ class Run:
             if self.asked_to_stop.is_set():
                 return
             self.stage = Stage.HEAL
-            await self._while_sound(nemesis, client_group, _in_time(nemesis.heal()))
+            await self._until_stopped(nemesis, client_group, _in_time(nemesis.heal()))
             self.stage = Stage.QUIET
-            await self._while_sound(nemesis, client_group, self._quiet())
+            await self._until_stopped(nemesis, client_group, self._quiet())
         finally:
             if self.site.is_shared:  # always leave a joined cluster healed
                 await _in_time(nemesis.heal())
@@ -207,17 +207,17 @@ class Run:
         journal, observer = self.journal, self.observer
         assert journal is not None, "the run must have a journal"
         assert observer is not None, "the run must have an observer"
-        healed_us, until_s = journal.now_us, observer.had_s + _COMMIT_S
+        healed_us, until_s = journal.now_us, observer.effective_s + _COMMIT_S
 
         def is_over() -> bool:
             last_us = journal.last_commit_us
-            return observer.had_s > until_s or (last_us is not None and last_us > healed_us)
+            return observer.effective_s > until_s or (last_us is not None and last_us > healed_us)
 
         await asyncio.sleep(self.options.scenario.quiet_s)
         async with asyncio.timeout(_HEAL_S), observer.news:
             await observer.news.wait_for(is_over)
 
-    async def _while_sound(
+    async def _until_stopped(
         self, nemesis: Nemesis, client_group: ClientGroup, work: Coroutine[None, None, None]
     ) -> None:
         """Run `work` until it finishes, the user stops the run, or a fault or client raises."""

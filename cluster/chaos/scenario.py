@@ -78,7 +78,7 @@ class Workload(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The interface that the clients use. `both` splits them between HTTP and the client port."""
 
 
-class Fault(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class FaultSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """One scheduled fault. Omitted values come from `FAULT_DEFAULTS`."""
 
     kind: FaultKind
@@ -124,7 +124,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Each node's queue limit. None means the node's default, or half a burst with `bursts`."""
     workload: list[Workload] = []
     """The workloads. If empty, `DEFAULT_WORKLOADS` applies."""
-    fault: list[Fault] = []
+    fault: list[FaultSpec] = []
     mix: Mix | None = None
 
     def __post_init__(self) -> None:
@@ -216,7 +216,7 @@ def fitting(scenario: Scenario, possible: Collection[FaultKind], where: str) -> 
     return msgspec.structs.replace(scenario, mix=mix)
 
 
-def injection(fault: Fault, *, number: int, seed: int, last_s: float) -> Injection:
+def injection(fault: FaultSpec, *, number: int, seed: int, last_s: float) -> Injection:
     """Apply the defaults of the fault's kind, and shorten the fault to end by `last_s`."""
     defaults = FAULT_DEFAULTS[fault.kind]
     middle_s = sum(defaults.for_s) / 2
@@ -239,7 +239,7 @@ def injection(fault: Fault, *, number: int, seed: int, last_s: float) -> Injecti
     )
 
 
-def _drawn(scenario: Scenario) -> list[Fault]:
+def _drawn(scenario: Scenario) -> list[FaultSpec]:
     """Draw the faults of the mix. The start times and each fault use separate random streams."""
     mix = scenario.mix
     if mix is None:
@@ -266,7 +266,7 @@ def _allowed(scenario: Scenario, mix: Mix) -> dict[FaultKind, float]:
     }
 
 
-def _draw(kind: FaultKind, at_s: float, random: Random, mix: Mix) -> Fault:
+def _draw(kind: FaultKind, at_s: float, random: Random, mix: Mix) -> FaultSpec:
     defaults = FAULT_DEFAULTS[kind]
     for_s = random.uniform(*defaults.for_s)
     target = defaults.target
@@ -276,7 +276,7 @@ def _draw(kind: FaultKind, at_s: float, random: Random, mix: Mix) -> Fault:
         (target,) = random.choices(targets, (4, 4, 1, 1, 1))
     numbers = {key: round(random.uniform(*limits), 3) for key, limits in defaults.numbers.items()}
     times = numbers.pop("times", None)
-    return Fault(
+    return FaultSpec(
         kind=kind,
         at_s=at_s,
         for_s=round(for_s if mix.longest_s is None else min(for_s, mix.longest_s), 3),
@@ -314,7 +314,7 @@ def _check_finite(value: object, key: str = "") -> None:
             _check_finite(one, f"{key}[{number}]")
 
 
-def _check_fault(scenario: Scenario, fault: Fault) -> None:
+def _check_fault(scenario: Scenario, fault: FaultSpec) -> None:
     if fault.at_s >= scenario.duration_s:
         raise ValueError(f"at_s: {fault.at_s:g} must be below duration_s ({scenario.duration_s:g})")
     if fault.kind in POSTGRES_FAULTS and not scenario.postgres:

@@ -13,9 +13,15 @@ import msgspec
 from msgspec.structs import replace
 
 from bitnexus.cluster.chaos.case import RunRule
-from bitnexus.cluster.chaos.conditions import Load, Pace, Period, find_periods, was_hindered
-from bitnexus.cluster.chaos.history import Fault, Machine, Members
-from bitnexus.cluster.checker.check import Fate, Write
+from bitnexus.cluster.chaos.conditions import (
+    EffectiveClock,
+    Load,
+    Period,
+    find_periods,
+    was_hindered,
+)
+from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members
+from bitnexus.cluster.checker.check import Write, WriteOutcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -78,13 +84,13 @@ def heals_of(recoveries: Iterable[Recovery]) -> list[int]:
 
 
 def check_service(tally: Tally, case: Case) -> Availability:
-    faults = [each.line for each in case.every(Fault)]
+    faults = [each.line for each in case.every(FaultRecord)]
     members = [each.line for each in case.every(Members)]
     periods = find_periods(case.header.nodes, members, faults, case.end_us)
-    pace = Pace(each.line for each in case.every(Machine))
+    pace = EffectiveClock(each.line for each in case.every(Machine))
     work = _Work(case, pace)
     gaps = [_check_period(tally, case, work, each) for each in periods if each.is_connected]
-    recoveries = [_recovery_from(work, periods, each) for each in case.every(Fault)]
+    recoveries = [_recovery_from(work, periods, each) for each in case.every(FaultRecord)]
     recoveries = [
         replace(each, is_judged=_check_heal(tally, case, work, periods, each))
         for each in recoveries
@@ -109,12 +115,12 @@ class _Commit(NamedTuple):
 
 
 class _Work:
-    def __init__(self, case: Case, pace: Pace) -> None:
+    def __init__(self, case: Case, pace: EffectiveClock) -> None:
         self.pace = pace
         self.commits = sorted(
             _Commit(each.complete_us, each.invoke_us, each.line)
             for each in case.operations
-            if isinstance(each, Write) and each.fate is Fate.ACKNOWLEDGED
+            if isinstance(each, Write) and each.outcome is WriteOutcome.ACKNOWLEDGED
         )
         self.times = [each.complete_us for each in self.commits]
         self.asked = case.asked
@@ -172,7 +178,7 @@ def _around(work: _Work, gap: Gap) -> tuple[int, ...]:
     return (*(each.line for each in commits), *(() if waited is None else (waited.number,)))
 
 
-def _recovery_from(work: _Work, periods: list[Period], each: Numbered[Fault]) -> Recovery:
+def _recovery_from(work: _Work, periods: list[Period], each: Numbered[FaultRecord]) -> Recovery:
     fault = each.line
     heal = None if fault.end_us is None else work.next_commit(fault.end_us)
     lasted_us = _LASTING_US if fault.end_us is None else fault.end_us - fault.start_us
@@ -215,7 +221,7 @@ def _check_heal(
 
 
 def _check_failover(
-    tally: Tally, case: Case, periods: list[Period], each: Recovery, pace: Pace
+    tally: Tally, case: Case, periods: list[Period], each: Recovery, pace: EffectiveClock
 ) -> None:
     limit_us = case.header.limits.failover_us
     if each.failover_us is None or limit_us is None:
@@ -239,7 +245,9 @@ def _is_calm(periods: list[Period], time_us: int, length_us: int) -> bool:
     )
 
 
-def _check_deadlines(tally: Tally, case: Case, faults: list[Fault], pace: Pace) -> None:
+def _check_deadlines(
+    tally: Tally, case: Case, faults: list[FaultRecord], pace: EffectiveClock
+) -> None:
     """Check that a running, reachable node responds in time, even if only with an error."""
     tally.looked[RunRule.ANSWER] += case.timed
     slack_us = case.header.limits.answer_slack_us

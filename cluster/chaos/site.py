@@ -45,11 +45,11 @@ if TYPE_CHECKING:
 LOOPBACK: Final = "127.0.0.1"
 ANY_PORT: Final = f"{LOOPBACK}:0"
 _STOP_S: Final = 5.0
-_LAWFUL_ENDS: Final = frozenset(
+_EXPECTED_EXITS: Final = frozenset(
     {-signal.SIGKILL, ExitCode.PORT_IN_USE, ExitCode.FOLDER_IN_USE, ExitCode.LOST_CHAIN}
 )
 """Expected exit codes: a fault killed or wiped the node, or its children still hold a resource."""
-_ENDS_OF_FULL_DISKS: Final = frozenset({ExitCode.DISK_FAILED, ExitCode.FOLDER_UNWRITABLE})
+_FULL_DISK_EXITS: Final = frozenset({ExitCode.DISK_FAILED, ExitCode.FOLDER_UNWRITABLE})
 
 
 def launch_command(data_dir: Path, world: Path) -> Sequence[str]:
@@ -121,7 +121,7 @@ class Process(Protocol):
         """Kill the process without waiting."""
 
 
-class Ways(Protocol):
+class LinkControl(Protocol):
     """The link operations that network faults use, implemented by proxies or namespaces."""
 
     def put(self, fault: int, pairs: Iterable[tuple[str, str]], condition: Condition) -> None: ...
@@ -144,9 +144,9 @@ class Site:
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
         """Send one line to `report` for each process event."""
         self.options = options
-        self.links: Ways = Links(Random(f"{options.seed}/links"))
+        self.links: LinkControl = Links(Random(f"{options.seed}/links"))
         self.nodes: dict[str, SiteNode] = {}
-        self.strangers: dict[str, SupervisedProcess] = {}
+        self.impostors: dict[str, SupervisedProcess] = {}
         """Temporary processes that are not members of the cluster."""
         self.is_stopping = False
         self.crashes: Counter[str] = Counter()
@@ -205,14 +205,14 @@ class Site:
         self.is_stopping = True
         for name in self.nodes:
             self._signal(name, signal.SIGCONT)
-        processes = [*self.strangers.values(), *(node.process for node in self.nodes.values())]
+        processes = [*self.impostors.values(), *(node.process for node in self.nodes.values())]
         async with asyncio.TaskGroup() as group:
             for process in processes:
                 group.create_task(process.stop(deadline_s=_STOP_S))
 
     def kill_now(self) -> None:
         self.is_stopping = True
-        for process in (*self.strangers.values(), *(one.process for one in self.nodes.values())):
+        for process in (*self.impostors.values(), *(one.process for one in self.nodes.values())):
             process.kill_now()
         if self.database is not None:
             self.database.kill_now()
@@ -314,17 +314,17 @@ class Site:
         taken = {split_address(address)[1] for address in addresses}
         return free_ports(LOOPBACK, 2, taken=taken)
 
-    async def run_stranger(self, name: str, data_dir: Path) -> SupervisedProcess:
+    async def run_impostor(self, name: str, data_dir: Path) -> SupervisedProcess:
         """Start a non-member node process from its own data directory."""
         world = World(self.path(f"{name}.world"))
         world.close()
         process = self._process(name, data_dir, world)
-        self.strangers[name] = process
+        self.impostors[name] = process
         await process.start()
         return process
 
-    async def end_stranger(self, name: str) -> None:
-        await self.strangers.pop(name).stop(deadline_s=_STOP_S)
+    async def end_impostor(self, name: str) -> None:
+        await self.impostors.pop(name).stop(deadline_s=_STOP_S)
 
     def _open_folder(self) -> ClusterFolder:
         """Create a cluster directory with free ports, or raise ClusterError."""
@@ -352,9 +352,9 @@ class Site:
     def _note_end(self, name: str, code: int) -> None:
         """Count a member's exit if no fault explains it. Exits of non-members are ignored."""
         node = self.nodes.get(name)
-        if node is None or code in _LAWFUL_ENDS:
+        if node is None or code in _EXPECTED_EXITS:
             return
-        if code in _ENDS_OF_FULL_DISKS and node.world is not None and node.world.was_full:
+        if code in _FULL_DISK_EXITS and node.world is not None and node.world.was_full:
             return
         self.crashes[f"{name} {describe_exit(code)}"] += 1
 
@@ -399,7 +399,7 @@ class Site:
 
     def _pids(self) -> dict[int, str]:
         """Return the names of all running nodes and non-members by process id."""
-        processes = {name: node.process for name, node in self.nodes.items()} | self.strangers
+        processes = {name: node.process for name, node in self.nodes.items()} | self.impostors
         return {one.pid: name for name, one in processes.items() if one.pid is not None}
 
     def _signal(self, name: str, number: signal.Signals) -> None:

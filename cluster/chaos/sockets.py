@@ -99,11 +99,11 @@ def _question(source: tuple[str, int], target: tuple[str, int]) -> bytes:
 
 
 def _holds(pid: int, wanted: str) -> bool:
-    folder = f"/proc/{pid}/fd"
+    directory = f"/proc/{pid}/fd"
     try:
-        for name in os.listdir(folder):  # noqa: PTH208 - faster, and needs only names
+        for name in os.listdir(directory):  # noqa: PTH208 - faster, and needs only names
             try:
-                if os.readlink(f"{folder}/{name}") == wanted:  # noqa: PTH115 - no path is needed
+                if os.readlink(f"{directory}/{name}") == wanted:  # noqa: PTH115 - no path is needed
                     return True
             except OSError:
                 continue  # closed meanwhile

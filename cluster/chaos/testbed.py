@@ -24,7 +24,7 @@ from bitnexus.cluster.chaos.kinds import FAULT_DEFAULTS, FaultKind
 from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.recording import RecordingClient, RecordingLedger
 from bitnexus.cluster.chaos.run import HISTORY_FILE, Run, RunOptions
-from bitnexus.cluster.chaos.scenario import Fault, Scenario, injection
+from bitnexus.cluster.chaos.scenario import FaultSpec, Scenario, injection
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
@@ -64,19 +64,19 @@ class SessionOptions:
 
 
 @dataclass(slots=True)
-class Strike:
+class ActiveFault:
     targets: tuple[str, ...]
     ending: asyncio.Event
     task: asyncio.Task[None]
 
 
-class Trouble:
+class FaultHandle:
     """A handle that starts a fault once: with `await`, `async with`, `with` or `now()`."""
 
-    def __init__(self, cluster: LedgerCluster, fault: Fault) -> None:
+    def __init__(self, cluster: LedgerCluster, fault: FaultSpec) -> None:
         self._cluster = cluster
         self._fault = fault
-        self._strike: Strike | None = None
+        self._strike: ActiveFault | None = None
 
     def now(self) -> tuple[str, ...]:
         """Start the fault from synchronous code, and return the names of its targets."""
@@ -107,12 +107,14 @@ class Trouble:
     async def _begin(self) -> tuple[str, ...]:
         return self._keep(await asyncio.wrap_future(self._cluster.begin(self._fault)))
 
-    def _keep(self, strike: Strike) -> tuple[str, ...]:
+    def _keep(self, strike: ActiveFault) -> tuple[str, ...]:
         self._strike = strike
         return strike.targets
 
 
-def _begin(kind: FaultKind, target: Target = "leader", **defaults: float) -> Callable[..., Trouble]:
+def _begin(
+    kind: FaultKind, target: Target = "leader", **defaults: float
+) -> Callable[..., FaultHandle]:
     """Build a `ClusterNemesis` method that takes a target, `for_s` and the kind's parameters."""
 
     def begin(
@@ -121,7 +123,7 @@ def _begin(kind: FaultKind, target: Target = "leader", **defaults: float) -> Cal
         *,
         for_s: float | None = None,
         **numbers: Any,  # noqa: ANN401 - see `fault`
-    ) -> Trouble:
+    ) -> FaultHandle:
         return self.fault(kind, target, for_s=for_s, **(defaults | numbers))
 
     return begin
@@ -158,7 +160,7 @@ class ClusterNemesis:
     transfer = _begin(FaultKind.TRANSFER, "random")
     """Transfer leadership, to the target if the target is a node name."""
 
-    def cut_between(self, *nodes: str, for_s: float | None = None) -> Trouble:
+    def cut_between(self, *nodes: str, for_s: float | None = None) -> FaultHandle:
         """Cut every link between the named nodes."""
         return self.fault(FaultKind.CUT_LINK, list(nodes), for_s=for_s)
 
@@ -169,10 +171,10 @@ class ClusterNemesis:
         *,
         for_s: float | None = None,
         **numbers: Any,  # noqa: ANN401 - the parameters depend on the kind; `Scenario` checks them
-    ) -> Trouble:
+    ) -> FaultHandle:
         """Return a fault of any scenario kind. Starting it raises ValueError if it is invalid."""
-        fault = Fault(kind=FaultKind(kind), at_s=0.0, for_s=for_s, target=target, **numbers)
-        return Trouble(self._cluster, fault)
+        fault = FaultSpec(kind=FaultKind(kind), at_s=0.0, for_s=for_s, target=target, **numbers)
+        return FaultHandle(self._cluster, fault)
 
     async def heal(self) -> None:
         await asyncio.wrap_future(self._cluster.heal())
@@ -257,7 +259,7 @@ class LedgerCluster:
         self._began = threading.Event()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ledger under test")
         self._life: Future[tuple[str, ...]] | None = None
-        self._strikes: list[Strike] = []
+        self._strikes: list[ActiveFault] = []
         self._numbers = 0
         self._pid = os.getpid()
         self._has_unrecorded_clients = mmap.mmap(-1, 1)
@@ -318,7 +320,7 @@ class LedgerCluster:
             self._life.result()
         return self
 
-    def begin(self, fault: Fault) -> Future[Strike]:
+    def begin(self, fault: FaultSpec) -> Future[ActiveFault]:
         """Start a fault, and return a future that completes once the fault is active.
 
         An invalid fault raises ValueError. The future raises SkippedError if injection is
@@ -326,7 +328,7 @@ class LedgerCluster:
         """
         return self.call(self._begin(self._injection(fault)))
 
-    def end(self, strike: Strike) -> Future[None]:
+    def end(self, strike: ActiveFault) -> Future[None]:
         return self.call(self._end(strike))
 
     def heal(self) -> Future[None]:
@@ -388,7 +390,7 @@ class LedgerCluster:
             context.journal.has_unrecorded_clients = bool(self._has_unrecorded_clients[0])
             await self._heal()
 
-    def _injection(self, fault: Fault) -> Injection:
+    def _injection(self, fault: FaultSpec) -> Injection:
         self._numbers += 1
         defaults = FAULT_DEFAULTS[fault.kind]
         for_s = fault.for_s
@@ -399,7 +401,7 @@ class LedgerCluster:
         msgspec.structs.replace(self._scenario, duration_s=_LONGEST_S, fault=[fault])
         return injection(fault, number=self._numbers, seed=self.options.seed, last_s=_LONGEST_S)
 
-    async def _begin(self, planned: Injection) -> Strike:
+    async def _begin(self, planned: Injection) -> ActiveFault:
         ending = asyncio.Event()
         begun: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
         nemesis = Nemesis(replace(self.context, healing=ending))
@@ -408,11 +410,11 @@ class LedgerCluster:
         await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         if not begun.done():
             task.result()
-        strike = Strike(begun.result().targets, ending, task)
+        strike = ActiveFault(begun.result().targets, ending, task)
         self._strikes.append(strike)
         return strike
 
-    async def _end(self, strike: Strike) -> None:
+    async def _end(self, strike: ActiveFault) -> None:
         strike.ending.set()
         await strike.task
 

@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.history import (
-    Fault,
+    FaultRecord,
     HistoryError,
     Observation,
     Operation,
@@ -46,7 +46,7 @@ class Figures:
     """Latencies of successful operations that overlapped no fault, by operation type."""
     troubled: dict[str, array[int]]
     """Latencies of successful operations that overlapped a fault, by operation type."""
-    faults: list[Fault] = field(default_factory=list)
+    faults: list[FaultRecord] = field(default_factory=list)
     observations: list[Observation] = field(default_factory=list)
 
     def place(self, time_us: int) -> int:
@@ -58,7 +58,7 @@ def gather(lines: Iterable[AnyLine]) -> Figures:
     faults, observations, last_us = [], [], 0
     for line in lines:
         match line:
-            case Fault():
+            case FaultRecord():
                 faults.append(line)
                 last_us = max(last_us, line.end_us or line.start_us)
             case Observation():
@@ -75,7 +75,7 @@ def gather(lines: Iterable[AnyLine]) -> Figures:
         faults=sorted(faults, key=lambda each: each.start_us),
         observations=observations,
     )
-    trouble = _Trouble(figures.faults, figures.run_us)
+    trouble = _FaultIntervals(figures.faults, figures.run_us)
     for line in lines:
         if isinstance(line, Operation):
             _count(figures, line, trouble)
@@ -97,10 +97,10 @@ def kind_of(line: Operation) -> str:
     return f"{line.consistency} {tag}" if isinstance(line, Read) else tag
 
 
-class _Trouble:
+class _FaultIntervals:
     """The intervals in which faults were active. The faults must be sorted by start time."""
 
-    def __init__(self, faults: Sequence[Fault], run_us: int) -> None:
+    def __init__(self, faults: Sequence[FaultRecord], run_us: int) -> None:
         self._starts = [fault.start_us for fault in faults]
         ends = (run_us if fault.end_us is None else fault.end_us for fault in faults)
         self._ends = list(accumulate(ends, max))
@@ -110,7 +110,7 @@ class _Trouble:
         return place > 0 and self._ends[place - 1] >= start_us
 
 
-def _count(figures: Figures, line: Operation, trouble: _Trouble) -> None:
+def _count(figures: Figures, line: Operation, trouble: _FaultIntervals) -> None:
     end_us = line.start_us if line.end_us is None else line.end_us
     slot = figures.place(end_us)
     figures.rates[line.outcome][slot] += 1
@@ -161,7 +161,7 @@ def draw_timeline(figures: Figures, nodes: tuple[str, ...]) -> str:
     return chart.svg(f"Timeline of {length(figures.run_us)}")
 
 
-def _bar_of(fault: Fault, run_us: int) -> Bar:
+def _bar_of(fault: FaultRecord, run_us: int) -> Bar:
     end_us = run_us if fault.end_us is None else fault.end_us
     lasted = length(end_us - fault.start_us)
     title = f"{what(fault)}: {who(fault)}, at {moment(fault.start_us)} for {lasted}"

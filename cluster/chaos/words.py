@@ -11,7 +11,7 @@ from bitnexus.cluster.chaos.history import (
     ChainBlock,
     Change,
     Events,
-    Fault,
+    FaultRecord,
     Head,
     Observation,
     Operation,
@@ -38,7 +38,7 @@ _TEN_S: Final = 10_000_000
 def when(line: AnyLine) -> str:
     """Format the start and end time of a line, in seconds since the start of the run."""
     match line:
-        case Operation() | Fault():
+        case Operation() | FaultRecord():
             end = "never" if line.end_us is None else moment(line.end_us)
             return f"{moment(line.start_us)} to {end}"
         case Observation():
@@ -51,7 +51,7 @@ def who(line: AnyLine) -> str:
     match line:
         case Operation():
             return f"client {line.client} at {line.node}"
-        case Fault():
+        case FaultRecord():
             return ", ".join(line.targets) or "all"
         case Observation():
             return line.node
@@ -61,26 +61,26 @@ def who(line: AnyLine) -> str:
 
 def what(line: AnyLine) -> str:
     match line:
-        case Fault():
+        case FaultRecord():
             given = ", ".join(f"{name} {value}" for name, value in line.parameters.items())
             return f"{line.kind} ({given})" if given else line.kind
         case ChainBlock():
             return f"block {line.index} of term {line.term}, {short(line.hash)}"
         case Operation():
-            return _asked(line)
+            return _request(line)
         case _:
             return str(type(line).__struct_config__.tag)
 
 
-def heard(line: AnyLine) -> str:
+def result(line: AnyLine) -> str:
     if not isinstance(line, Operation):
         return ""
     if line.outcome is not Outcome.OK:
         return f"{line.outcome}: {line.problem}" if line.problem else line.outcome.value
-    return _answer(line)
+    return _response(line)
 
 
-def _asked(line: Operation) -> str:
+def _request(line: Operation) -> str:
     words = str(type(line).__struct_config__.tag)
     match line:
         case Write():
@@ -102,7 +102,7 @@ def _asked(line: Operation) -> str:
     return words
 
 
-def _answer(line: Operation) -> str:
+def _response(line: Operation) -> str:
     words = "ok"
     match line:
         case Write():
@@ -124,7 +124,7 @@ def _answer(line: Operation) -> str:
 
 
 def sentence(line: AnyLine) -> str:
-    parts = (when(line), who(line), what(line), heard(line))
+    parts = (when(line), who(line), what(line), result(line))
     return "; ".join(part for part in parts if part)
 
 

@@ -20,7 +20,7 @@ from typing import Final, Self
 
 _NUMBERS: Final = struct.Struct("=qq")
 """The wall clock offset in nanoseconds, and the free bytes to report (-1: the real value)."""
-_TRUTH: Final = -1
+_NO_LIMIT: Final = -1
 _OPTION: Final = "--world"
 
 
@@ -32,7 +32,7 @@ class World:
         self.file = file
         self.was_full = False
         """True if the free disk space has ever been limited."""
-        file.write_bytes(_NUMBERS.pack(0, _TRUTH))
+        file.write_bytes(_NUMBERS.pack(0, _NO_LIMIT))
         self._map = _mapped(file)
 
     def step_clock(self, offset_s: float) -> None:
@@ -41,7 +41,7 @@ class World:
     def limit_free(self, free_bytes: int | None) -> None:
         """Limit the free disk space that the node observes. None removes the limit."""
         self.was_full |= free_bytes is not None
-        self._map[8:16] = struct.pack("=q", _TRUTH if free_bytes is None else free_bytes)
+        self._map[8:16] = struct.pack("=q", _NO_LIMIT if free_bytes is None else free_bytes)
 
     def close(self) -> None:
         self._map.close()
@@ -53,18 +53,18 @@ class World:
         self.close()
 
 
-def obey(file: Path) -> None:
+def install_fakes(file: Path) -> None:
     """Patch this process's wall clock and `os.statvfs` to follow the values in `file`."""
-    told = _mapped(file)
+    mapped = _mapped(file)
     true_time_ns, true_statvfs = time.time_ns, os.statvfs
 
     def time_ns() -> int:
-        return true_time_ns() + int(_NUMBERS.unpack_from(told)[0])
+        return true_time_ns() + int(_NUMBERS.unpack_from(mapped)[0])
 
     def statvfs(path: os.PathLike[str] | str | int) -> os.statvfs_result:
         disk = true_statvfs(path)
-        free_bytes = int(_NUMBERS.unpack_from(told)[1])
-        if free_bytes == _TRUTH:
+        free_bytes = int(_NUMBERS.unpack_from(mapped)[1])
+        if free_bytes == _NO_LIMIT:
             return disk
         numbers = list(disk)
         numbers[3] = numbers[4] = min(disk.f_bavail, free_bytes // disk.f_frsize)
@@ -86,7 +86,7 @@ def main() -> int:
             f"usage: python -m bitnexus.cluster.chaos.world {_OPTION} FILE --data-dir DIR\n"
         )
         return 2
-    obey(Path(sys.argv[2]))
+    install_fakes(Path(sys.argv[2]))
     del sys.argv[1:3]
     # Import after patching, so that no module binds the real clock function.
     from bitnexus.node.__main__ import main as run  # noqa: PLC0415 - after the clock is set

@@ -59,7 +59,7 @@ class Rule(StrEnum):
 
 
 @unique
-class Fate(StrEnum):
+class WriteOutcome(StrEnum):
     ACKNOWLEDGED = "acknowledged"
     CONFLICT = "conflict"
     REFUSED = "refused"
@@ -85,7 +85,7 @@ class Write(Operation, kw_only=True, gc=False):
     user: str
     id: Id
     content: Id
-    fate: Fate = Fate.UNKNOWN
+    outcome: WriteOutcome = WriteOutcome.UNKNOWN
     place: tuple[int, int] | None = None
 
 
@@ -121,7 +121,7 @@ class Lookup(Operation, kw_only=True, gc=False):
     is_local: bool = False
 
 
-class Sight(Operation, kw_only=True, gc=False):
+class CommitObservation(Operation, kw_only=True, gc=False):
     """Any other response that shows that block `index` was committed."""
 
     index: int
@@ -190,7 +190,7 @@ def tally_history(
     writes = [each for each in every if isinstance(each, Write)]
     reads = [each for each in every if isinstance(each, Read) and each.rows is not None]
     lookups = [each for each in every if isinstance(each, Lookup)]
-    sights = [each for each in every if isinstance(each, Sight)]
+    sights = [each for each in every if isinstance(each, CommitObservation)]
     ledger = Ledger(chain, tally)
     conflicts = check_writes(tally, ledger, writes)
     if has_all_writes:
@@ -251,37 +251,37 @@ class Ledger:
 def check_writes(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> list[tuple[Write, int]]:
     """Check each write's outcome against the chain. Return the conflicts with their entries."""
     conflicts: list[tuple[Write, int]] = []
-    counts = dict.fromkeys(Fate, 0)
+    counts = dict.fromkeys(WriteOutcome, 0)
     for write in writes:
-        fate = write.fate
-        counts[fate] += 1
+        outcome = write.outcome
+        counts[outcome] += 1
         number = ledger.order.get(write.id)
         if number is None:
-            if fate is Fate.ACKNOWLEDGED:
+            if outcome is WriteOutcome.ACKNOWLEDGED:
                 tally.breach(Rule.ACKNOWLEDGED, f"{shown(write.id)} is not in the chain", write)
-            elif fate is Fate.CONFLICT:
+            elif outcome is WriteOutcome.CONFLICT:
                 tally.breach(Rule.CONFLICT_PRESENT, f"{shown(write.id)} is not in the chain", write)
             continue
         row = ledger.chain[number].row
         same = row.content == write.content
-        if fate is Fate.ACKNOWLEDGED:
+        if outcome is WriteOutcome.ACKNOWLEDGED:
             _check_receipt(tally, write, row)
             first = ledger.acknowledged[number]
             if first is None or write.complete_us < first.complete_us:
                 ledger.acknowledged[number] = write
-        elif fate is Fate.CONFLICT:
+        elif outcome is WriteOutcome.CONFLICT:
             conflicts.append((write, number))
             if same:
                 detail = f"{shown(write.id)} is in the chain with the content that was rejected"
                 tally.breach(Rule.CONFLICT, detail, write)
-        if same and fate in (Fate.ACKNOWLEDGED, Fate.UNKNOWN):
+        if same and outcome in (WriteOutcome.ACKNOWLEDGED, WriteOutcome.UNKNOWN):
             offer = ledger.offers[number]
             if offer is None or write.invoke_us < offer.invoke_us:
                 ledger.offers[number] = write
-    tally.looked[Rule.ACKNOWLEDGED] += counts[Fate.ACKNOWLEDGED]
-    tally.looked[Rule.KEPT] += counts[Fate.ACKNOWLEDGED]
+    tally.looked[Rule.ACKNOWLEDGED] += counts[WriteOutcome.ACKNOWLEDGED]
+    tally.looked[Rule.KEPT] += counts[WriteOutcome.ACKNOWLEDGED]
     for rule in (Rule.CONFLICT, Rule.CONFLICT_PRESENT):
-        tally.looked[rule] += counts[Fate.CONFLICT]
+        tally.looked[rule] += counts[WriteOutcome.CONFLICT]
     return conflicts
 
 
@@ -289,11 +289,15 @@ def check_order(tally: Tally, ledger: Ledger) -> None:
     """Check that a write acknowledged before another was submitted precedes it in the chain."""
     latest: Write | None = None
     for number, offer in enumerate(ledger.offers):
-        heard = ledger.acknowledged[number]
-        if heard is not None and latest is not None and heard.complete_us < latest.invoke_us:
-            before, after = shown(latest.id), shown(heard.id)
+        acknowledged = ledger.acknowledged[number]
+        if (
+            acknowledged is not None
+            and latest is not None
+            and acknowledged.complete_us < latest.invoke_us
+        ):
+            before, after = shown(latest.id), shown(acknowledged.id)
             detail = f"{before} precedes {after}, but was submitted after {after} was acknowledged"
-            tally.breach(Rule.ORDER, detail, heard, latest)
+            tally.breach(Rule.ORDER, detail, acknowledged, latest)
         if offer is not None and (latest is None or offer.invoke_us > latest.invoke_us):
             latest = offer
     tally.looked[Rule.ORDER] += len(ledger.chain)
@@ -320,24 +324,24 @@ def _check_conflicts(tally: Tally, ledger: Ledger, conflicts: list[tuple[Write, 
 
 def _check_offered(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> None:
     tally.looked[Rule.OFFERED] += len(ledger.chain)
-    strangers = {
+    unexplained = {
         entry.row.id: entry.row.place
         for entry, offer in zip(ledger.chain, ledger.offers, strict=True)
         if offer is None
     }
-    if not strangers:
+    if not unexplained:
         return
-    heard: dict[Id, Write] = {}
+    acknowledged: dict[Id, Write] = {}
     for write in writes:
-        if write.id in strangers:
-            heard.setdefault(write.id, write)
-    for transaction_id, place in strangers.items():
+        if write.id in unexplained:
+            acknowledged.setdefault(write.id, write)
+    for transaction_id, place in unexplained.items():
         detail = f"{shown(transaction_id)} is at {place}, but was rejected or never submitted"
-        witness = heard.get(transaction_id)
+        witness = acknowledged.get(transaction_id)
         tally.breach(Rule.OFFERED, detail, *(() if witness is None else (witness,)))
 
 
-class Known(NamedTuple):
+class Observed(NamedTuple):
     """A history length or block index that a client observed at `time_us`."""
 
     time_us: int
@@ -345,10 +349,10 @@ class Known(NamedTuple):
     witness: Operation
 
 
-class Floor:
+class HighWaterMark:
     """The highest value that any client had observed, as a function of time."""
 
-    def __init__(self, known: list[Known]) -> None:
+    def __init__(self, known: list[Observed]) -> None:
         known.sort(key=attrgetter("time_us"))
         self._known = known
         self._times = [each.time_us for each in known]
@@ -365,7 +369,7 @@ class Floor:
         return self._known[bisect_left(self._amounts, amount)].witness
 
 
-class Seen(NamedTuple):
+class ObservedRead(NamedTuple):
     """A completed read, and the length of the user's history that it observed."""
 
     read: Read
@@ -374,20 +378,20 @@ class Seen(NamedTuple):
 
 def check_reads(
     tally: Tally, ledger: Ledger, writes: Sequence[Write], reads: Iterable[Read]
-) -> list[Seen]:
+) -> list[ObservedRead]:
     """Check that each read observed a prefix of its user's history, neither stale nor future."""
-    seen: list[Seen] = []
+    seen: list[ObservedRead] = []
     for read in reads:
         length = _length_seen(ledger, read)
         if length is None:
             tally.breach(Rule.PIECE, f"the rows read for {read.user} do not match the chain", read)
         else:
-            seen.append(Seen(read, length))
+            seen.append(ObservedRead(read, length))
         tally.looked[Rule.PIECE] += 1
     floors = _floors(ledger, writes, seen)
     for read, length in seen:
         if not read.is_local and length < floors[read.user].before(read.invoke_us):
-            _tell_stale(tally, floors[read.user], read, length)
+            _report_stale(tally, floors[read.user], read, length)
         if length and ledger.last_offers(read.user)[length - 1] > read.complete_us:
             detail = f"a read of {read.user} returned a row that was submitted after the response"
             shows = () if tally.is_full(Rule.FUTURE) else _offered_late(ledger, read, length)
@@ -396,7 +400,9 @@ def check_reads(
     return seen
 
 
-def check_indexes(tally: Tally, ledger: Ledger, seen: Sequence[Seen], floor: Floor) -> None:
+def check_indexes(
+    tally: Tally, ledger: Ledger, seen: Sequence[ObservedRead], floor: HighWaterMark
+) -> None:
     """Check that each read is complete up to its read index, and that this index is recent."""
     indexes = {user: [row.place[0] for row in rows] for user, rows in ledger.rows.items()}
     for read, length in seen:
@@ -423,17 +429,17 @@ def check_indexes(tally: Tally, ledger: Ledger, seen: Sequence[Seen], floor: Flo
 
 
 def check_sessions(
-    tally: Tally, ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]
+    tally: Tally, ledger: Ledger, writes: Iterable[Write], seen: Iterable[ObservedRead]
 ) -> None:
     """Check read-your-writes and monotonic reads for each session.
 
     They apply to every linearizable read, and to a local read whose `min_index` is high enough.
     """
-    known: dict[tuple[int, str, Rule], list[Known]] = {}
+    known: dict[tuple[int, str, Rule], list[Observed]] = {}
     for user, each in _known_lengths(ledger, writes, seen):
         rule = Rule.OWN_WRITES if isinstance(each.witness, Write) else Rule.MONOTONIC
         known.setdefault((each.witness.client, user, rule), []).append(each)
-    floors = {session: Floor(each) for session, each in known.items()}
+    floors = {session: HighWaterMark(each) for session, each in known.items()}
     for read, length in seen:
         for rule in (Rule.OWN_WRITES, Rule.MONOTONIC):
             floor = floors.get((read.client, read.user, rule))
@@ -474,22 +480,22 @@ def check_lookups(
 
 def known_indexes(
     writes: Iterable[Write],
-    seen: Iterable[Seen],
+    seen: Iterable[ObservedRead],
     lookups: Iterable[Lookup],
-    sights: Iterable[Sight],
-) -> Floor:
+    sights: Iterable[CommitObservation],
+) -> HighWaterMark:
     """Return the highest block index that any response had shown as committed, over time."""
     known = [
-        Known(each.complete_us, each.place[0], each)
+        Observed(each.complete_us, each.place[0], each)
         for each in _placed(writes, lookups)
         if each.place is not None
     ]
     for read, length in seen:
         newest = read.rows[0].place[0] if length and read.rows else -1
         amount = max(newest, -1 if read.read_index is None else read.read_index)
-        known.append(Known(read.complete_us, amount, read))
-    known += [Known(sight.complete_us, sight.index, sight) for sight in sights]
-    return Floor(known)
+        known.append(Observed(read.complete_us, amount, read))
+    known += [Observed(sight.complete_us, sight.index, sight) for sight in sights]
+    return HighWaterMark(known)
 
 
 def _covers(read: Read, rows: list[Row], length: int) -> bool:
@@ -500,7 +506,7 @@ def _covers(read: Read, rows: list[Row], length: int) -> bool:
 
 
 def _placed(writes: Iterable[Write], lookups: Iterable[Lookup]) -> Iterator[Write | Lookup]:
-    yield from (write for write in writes if write.fate is Fate.ACKNOWLEDGED)
+    yield from (write for write in writes if write.outcome is WriteOutcome.ACKNOWLEDGED)
     yield from (lookup for lookup in lookups if lookup.place is not None)
 
 
@@ -517,28 +523,30 @@ def _check_place(tally: Tally, ledger: Ledger, lookup: Lookup) -> None:
         tally.breach(Rule.LOOKUP, detail, lookup, offer)
 
 
-def _floors(ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]) -> dict[str, Floor]:
+def _floors(
+    ledger: Ledger, writes: Iterable[Write], seen: Iterable[ObservedRead]
+) -> dict[str, HighWaterMark]:
     """Return the longest history of each user that any client had observed, over time."""
-    known: dict[str, list[Known]] = {}
+    known: dict[str, list[Observed]] = {}
     for user, each in _known_lengths(ledger, writes, seen):
         known.setdefault(user, []).append(each)
-    return {user: Floor(each) for user, each in known.items()}
+    return {user: HighWaterMark(each) for user, each in known.items()}
 
 
 def _known_lengths(
-    ledger: Ledger, writes: Iterable[Write], seen: Iterable[Seen]
-) -> Iterator[tuple[str, Known]]:
+    ledger: Ledger, writes: Iterable[Write], seen: Iterable[ObservedRead]
+) -> Iterator[tuple[str, Observed]]:
     """Yield the user and the history length that each response revealed."""
     for write in writes:
-        number = ledger.order.get(write.id) if write.fate is Fate.ACKNOWLEDGED else None
+        number = ledger.order.get(write.id) if write.outcome is WriteOutcome.ACKNOWLEDGED else None
         if number is not None:
             length = ledger.ranks[number] + 1
-            yield ledger.chain[number].user, Known(write.complete_us, length, write)
+            yield ledger.chain[number].user, Observed(write.complete_us, length, write)
     for read, length in seen:
-        yield read.user, Known(read.complete_us, length, read)
+        yield read.user, Observed(read.complete_us, length, read)
 
 
-def _tell_stale(tally: Tally, floor: Floor, read: Read, length: int) -> None:
+def _report_stale(tally: Tally, floor: HighWaterMark, read: Read, length: int) -> None:
     known = floor.before(read.invoke_us)
     detail = f"a read observed {length} rows of {read.user}, but {known} were already committed"
     tally.breach(Rule.STALE, detail, floor.witness(read.invoke_us), read)

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from bitnexus.cluster.simulation.faults import Fault
+from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.node.cli.node_options import JsonOption
 
 
@@ -129,7 +129,7 @@ class SimulateOptions:
         ),
     ] = None
     without: Annotated[
-        list[Fault] | None,
+        list[SimulatedFault] | None,
         typer.Option(metavar="KIND", help="Exclude this kind of fault. Repeatable."),
     ] = None
     workers: Annotated[

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from nacl.signing import SigningKey
 
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Fault
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.ready import Role
@@ -38,7 +38,7 @@ SET_UP_S: Final = 1.5
 
 
 @dataclass(slots=True)
-class Site:
+class MemberSlot:
     machine: Machine
     member: Member
     """The desired member entry for this machine."""
@@ -48,7 +48,7 @@ class Site:
 
 
 class Administrator:
-    def __init__(self, world: Cluster, sites: Sequence[Site]) -> None:
+    def __init__(self, world: Cluster, sites: Sequence[MemberSlot]) -> None:
         self.sites = sites
         self.on_change: Callable[[Machine, bytes], None] = lambda _leader, _other: None
         self._queue, self._trace, self._watch = world.queue, world.trace, world.watch
@@ -90,23 +90,23 @@ class Administrator:
     # The desired membership
 
     @property
-    def spare_sites(self) -> list[Site]:
+    def spare_sites(self) -> list[MemberSlot]:
         return [site for site in self.sites if not site.is_wanted and not site.machine.in_service]
 
-    def wipe(self, site: Site) -> None:
+    def wipe(self, site: MemberSlot) -> None:
         """Erase a machine's disk, and schedule a new data directory for it."""
         self._give_up(site, "disk wiped")
         delay_us = self._delay_us(SET_UP_S)
         self._queue.after(delay_us, partial(self._set_up, site))
 
-    def enlist(self, site: Site) -> None:
+    def enlist(self, site: MemberSlot) -> None:
         site.is_wanted = True
         self._set_up(site)
 
-    def retire(self, site: Site) -> None:
+    def retire(self, site: MemberSlot) -> None:
         site.is_wanted = False
 
-    def move(self, site: Site, *, restarts: bool) -> None:
+    def move(self, site: MemberSlot, *, restarts: bool) -> None:
         """Give a member a new HTTP address and, if `restarts` is set, a new peer address."""
         site.generation += 1
         peer = _address(site, 7000) if restarts else site.member.peer
@@ -119,7 +119,7 @@ class Administrator:
             delay_us = self._random.randrange(3_000)
             self._queue.after(delay_us, partial(machine.call, self._ask))
 
-    def is_at_rest(self, site: Site) -> bool:
+    def is_at_rest(self, site: MemberSlot) -> bool:
         """Return whether a site is a member as desired and listens on its advertised address."""
         machine = site.machine
         return (
@@ -158,7 +158,7 @@ class Administrator:
             self._trace.coverage[f"changes refused: {refusal.reason}"] += 1
             return
         now_us, text = self._queue.now_us, f"{machine.name}: {change.kind} {change.member.name}"
-        self._trace.fault(now_us, Fault.MEMBER_CHANGE, text)
+        self._trace.fault(now_us, SimulatedFault.MEMBER_CHANGE, text)
         self.on_change(machine, change.member.public_key)
 
     def _transfer_leadership(self, leader: Machine) -> None:
@@ -210,7 +210,7 @@ class Administrator:
 
     # Machines
 
-    def _give_up(self, site: Site, why: str) -> None:
+    def _give_up(self, site: MemberSlot, why: str) -> None:
         machine = site.machine
         machine.in_service = False
         if machine.replica is not None:
@@ -218,7 +218,7 @@ class Administrator:
         self._watch.wiped(machine)
         site.switch_off_us = None
 
-    def _set_up(self, site: Site) -> None:
+    def _set_up(self, site: MemberSlot) -> None:
         """Give a machine a new data directory and key, because its old key lost its state."""
         machine = site.machine
         if machine.in_service or not site.is_wanted:
@@ -316,7 +316,7 @@ def _start(machine: Machine) -> None:
         machine.start()
 
 
-def _address(site: Site, base: int) -> str:
+def _address(site: MemberSlot, base: int) -> str:
     """Return an address that no member has used before."""
     return f"127.0.0.1:{base + site.machine.number + 1 + 2_000 * site.generation}"
 

@@ -18,7 +18,7 @@ from bitnexus.cluster.simulation.world import Result, simulate
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from bitnexus.cluster.simulation.faults import Fault
+    from bitnexus.cluster.simulation.faults import SimulatedFault
 
 MAX_RUNS: Final = 100
 """The maximum number of runs spent on shrinking one failure."""
@@ -128,7 +128,7 @@ class _Search:
     def _scenario(self) -> Scenario:
         return self.best.scenario
 
-    def _kinds(self) -> list[Fault]:
+    def _kinds(self) -> list[SimulatedFault]:
         return [kind for kind, rate in self._scenario.rates().items() if rate > 0.0]
 
     def _shorten(self) -> None:
@@ -148,7 +148,7 @@ class _Search:
                 self._leave_out(kinds[start : start + size])
             size //= 2
 
-    def _leave_out(self, kinds: list[Fault]) -> None:
+    def _leave_out(self, kinds: list[SimulatedFault]) -> None:
         if kinds:
             self._fails(without=(*self._scenario.without, *kinds))
 

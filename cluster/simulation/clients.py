@@ -10,8 +10,8 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.checker.check import Fate, Read, Row, Write
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Fault
+from bitnexus.cluster.checker.check import Read, Row, Write, WriteOutcome
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.watch import Page
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.node.member.pending_submissions import Submission
@@ -31,7 +31,7 @@ THINK_S: Final = 0.7
 BURST_THINK_S: Final = 0.04
 BURST_US: Final = 1_200_000
 """How long clients stay busy after a fault, when bugs are most likely to show."""
-CURIOSITY: Final = 0.3
+READ_AFTER_WRITE: Final = 0.3
 """The probability that a client reads from a random node right after its write completes."""
 TRAVEL_US: Final = 300
 MAX_TRIES: Final = 4
@@ -53,13 +53,13 @@ class Clients:
         self.probes_open = 0
         self.unreachable: Counter[int] = Counter()
         """The number of active faults that drop requests, by machine."""
-        self.unheard: Counter[int] = Counter()
+        self.muted: Counter[int] = Counter()
         """The number of active faults that drop responses, by machine."""
         self.queue, self._trace, self._watch = world.queue, world.trace, world.watch
         self._network, self._machines = world.network, world.machines
         self.random = scenario.stream("clients")
         self._losses = scenario.stream("lost answers")
-        self._lost_answers = scenario.rates().get(Fault.LOST_ANSWER, 0.0)
+        self._lost_answers = scenario.rates().get(SimulatedFault.LOST_ANSWER, 0.0)
         self._known: list[tuple[str, bytes]] = []
         self._stopped = False
         self._burst_until_us = 0
@@ -75,7 +75,7 @@ class Clients:
         self._stopped = True
         self._lost_answers = 0.0
         self.unreachable.clear()
-        self.unheard.clear()
+        self.muted.clear()
 
     def call(self, machine: Machine, action: Callable[[Machine], None]) -> None:
         """Deliver a call to a machine, unless clients are cut off from it."""
@@ -141,13 +141,13 @@ class Clients:
         unknown = [
             offer
             for offer, write in zip(attempt.offers, attempt.writes, strict=True)
-            if write.fate is Fate.UNKNOWN
+            if write.outcome is WriteOutcome.UNKNOWN
         ]
         if self._stopped or attempt.tries == MAX_TRIES:
             self._think(attempt.client)
             return
         if not unknown:
-            if self.random.random() < CURIOSITY:
+            if self.random.random() < READ_AFTER_WRITE:
                 machine = self._anyone()
                 self._read(attempt.client, machine, attempt.offers[0][0])
             else:
@@ -167,23 +167,23 @@ class Clients:
         offered = ", ".join(wanted.hex()[:8] for wanted in submission.ids)
         self._say(machine, f"receives a submission of {offered}")
 
-    def fate_of(self, machine: Machine, raw: bytes, outcome: Outcome) -> Fate:
+    def classify(self, machine: Machine, raw: bytes, outcome: Outcome) -> WriteOutcome:
         """Check an outcome against the committed chain, and classify it for the history."""
         if isinstance(outcome, Receipt):
             self._say(machine, f"acknowledges {outcome.id.hex()[:8]} at {outcome.index}")
             self._watch.acknowledged(machine, raw, outcome)
-            return Fate.ACKNOWLEDGED
+            return WriteOutcome.ACKNOWLEDGED
         if isinstance(outcome, Refusal):
             if outcome.reason is RefusalReason.CONFLICT:
                 self._watch.refused_as_conflict(machine, outcome.id, raw)
-                return Fate.CONFLICT
+                return WriteOutcome.CONFLICT
             if outcome.reason in {RefusalReason.QUEUE_FULL, RefusalReason.NO_SPACE}:
                 self._trace.coverage[outcome.reason.replace("-", " ")] += 1
                 # The real transport never duplicates messages. If the simulated network did, the
                 # leader may have accepted one copy of a forwarded transaction and rejected the
                 # other.
-                return Fate.UNKNOWN if self._network.repeated else Fate.REFUSED
-        return Fate.UNKNOWN
+                return WriteOutcome.UNKNOWN if self._network.repeated else WriteOutcome.REFUSED
+        return WriteOutcome.UNKNOWN
 
     # Reading
 
@@ -236,10 +236,10 @@ class Clients:
         self._trace.coverage["reads answered"] += 1
         delay_us = self.random.randrange(1, TRAVEL_US)
         if not self._is_lost(machine):
-            told = tuple(
+            returned = tuple(
                 Row((place.index, place.position), transaction_id(raw), raw) for place, raw in rows
             )
-            self.queue.after(delay_us, partial(self._heard_read, read, told, read_index))
+            self.queue.after(delay_us, partial(self._complete_read, read, returned, read_index))
 
     def _page(self, machine: Machine, page: Page) -> list[tuple[Place, bytes]]:
         """Read a page as `Node.history` does. Raise DamagedBlockError for a damaged block."""
@@ -277,7 +277,7 @@ class Clients:
             self._watch.looked_up(machine, wanted, machine.lookup.places([wanted])[0])
         self._trace.coverage["further pages and ids looked up"] += 1
 
-    def _heard_read(self, read: Read, rows: tuple[Row, ...], read_index: int) -> None:
+    def _complete_read(self, read: Read, rows: tuple[Row, ...], read_index: int) -> None:
         if read.rows is None and read.client >= 0:
             read.complete_us = self.queue.now_us
             read.rows = rows
@@ -290,18 +290,18 @@ class Clients:
         self._think(read.client if read.client >= 0 else -1 - read.client)
 
     def _is_lost(self, machine: Machine) -> bool:
-        if self.unheard[machine.number] > 0:
+        if self.muted[machine.number] > 0:
             self._trace.coverage["answers cut off"] += 1
             return True
         lost = self._lost_answers > 0.0 and self._losses.random() < self._lost_answers
-        self._trace.faults[Fault.LOST_ANSWER] += lost
+        self._trace.faults[SimulatedFault.LOST_ANSWER] += lost
         return lost
 
-    def answer(self, attempt: _Attempt, fates: list[tuple[Fate, Outcome]]) -> None:
+    def answer(self, attempt: _Attempt, results: list[tuple[WriteOutcome, Outcome]]) -> None:
         """Send a response to the client, unless a fault drops it."""
         if not self._is_lost(attempt.machine):
             delay_us = self.random.randrange(1, TRAVEL_US)
-            self.queue.after(delay_us, partial(attempt.heard, fates))
+            self.queue.after(delay_us, partial(attempt.complete, results))
 
     # Liveness probes after healing
 
@@ -320,7 +320,7 @@ class Clients:
     def _probe_read(self, machine: Machine, life: int, answers: list[int]) -> None:
         """Start a probe read, and repeat it after a restart, which drops pending reads."""
 
-        def hear(read_index: int) -> None:
+        def on_index(read_index: int) -> None:
             self.probes_open -= not answers
             answers.append(read_index)
 
@@ -330,12 +330,12 @@ class Clients:
             elif not answers:
                 self.queue.after(PROBE_AGAIN_US, ask_again)
 
-        machine.call(lambda up: self._read_for(up, hear))
+        machine.call(lambda up: self._read_for(up, on_index))
         ask_again()
 
     @staticmethod
-    def _read_for(machine: Machine, hear: Callable[[int], None]) -> None:
-        machine.running.read(hear)
+    def _read_for(machine: Machine, on_index: Callable[[int], None]) -> None:
+        machine.running.read(on_index)
 
     def _probe_write(self, machine: Machine, offer: tuple[str, bytes]) -> None:
         attempt = _Attempt(self, 0, machine, [offer], MAX_TRIES)
@@ -344,7 +344,7 @@ class Clients:
 
     def probe_over(self, attempt: _Attempt) -> None:
         """Complete a probe write if it was acknowledged, and retry it otherwise."""
-        if attempt.writes[0].fate is Fate.ACKNOWLEDGED:
+        if attempt.writes[0].outcome is WriteOutcome.ACKNOWLEDGED:
             self.probes_open -= 1
         else:
             again = partial(self._probe_write, attempt.machine, attempt.offers[0])
@@ -402,12 +402,12 @@ class _Attempt:
                 self.machine.call(self._expire)
             self._end()
 
-    def heard(self, fates: list[tuple[Fate, Outcome]]) -> None:
+    def complete(self, results: list[tuple[WriteOutcome, Outcome]]) -> None:
         if self._is_over:
             return
         self._is_over = True
-        for write, (fate, outcome) in zip(self.writes, fates, strict=True):
-            write.fate = fate
+        for write, (result, outcome) in zip(self.writes, results, strict=True):
+            write.outcome = result
             write.complete_us = self._clients.queue.now_us
             if isinstance(outcome, Receipt):
                 write.place = (outcome.index, outcome.position)
@@ -425,11 +425,11 @@ class _Attempt:
         machine.driver.submit(self._submission)
 
     def _on_done(self, outcomes: list[Outcome]) -> None:
-        fates = [
-            (self._clients.fate_of(self.machine, raw, outcome), outcome)
+        results = [
+            (self._clients.classify(self.machine, raw, outcome), outcome)
             for (_, raw), outcome in zip(self.offers, outcomes, strict=True)
         ]
-        self.machine.answer(partial(self._clients.answer, self, fates))
+        self.machine.answer(partial(self._clients.answer, self, results))
 
     def _expire(self, machine: Machine) -> None:
         if machine.life == self._life and self._submission is not None:

@@ -47,7 +47,7 @@ LATE: Final = 0.1
 
 
 @unique
-class Room(IntEnum):
+class DiskFullness(IntEnum):
     """How full a disk is. Each level rejects one more kind of write than the previous level.
 
     The levels mirror the space reserves of the production chain and index stores.
@@ -119,7 +119,7 @@ class Disk:
         self.index = SimulatedIndex(self)
         self.save_us = SAVE_US
         self.stalled_until_us = 0
-        self.room = Room.PLENTY
+        self.room = DiskFullness.PLENTY
         self._name = name
         self._queue = queue
         self._random = random
@@ -129,10 +129,10 @@ class Disk:
 
     def begin(self, save: Save) -> int:
         """Start a save, and return the virtual time at which it will complete or fail."""
-        needed = Room.NONE_FOR_BLOCKS
+        needed = DiskFullness.NONE_FOR_BLOCKS
         if may_use_reserve(save.blocks):
             is_cheap = all(map(is_of_cluster, save.blocks))
-            needed = Room.NONE if is_cheap else Room.NONE_FOR_USERS
+            needed = DiskFullness.NONE if is_cheap else DiskFullness.NONE_FOR_USERS
         pending = None
         if self.room < needed:
             pending = self.chain.begin_save(
@@ -160,11 +160,11 @@ class Disk:
         if self._in_flight is not None:
             self._queue.after(SAVE_US, partial(self._end, self._in_flight))
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Clear all disk faults. A save that started without free space fails now."""
         if self._in_flight is not None and self._in_flight.pending is None:
             self._end(self._in_flight)
-        self.room = Room.PLENTY
+        self.room = DiskFullness.PLENTY
         self.chain.damaged.clear()
         self.quicken()
 
@@ -173,7 +173,7 @@ class Disk:
 
     def look_for_room(self) -> NoSpaceError | None:
         """Return the error that blocks new client transactions, or None if there is space."""
-        return self.no_space() if self.room >= Room.NONE_FOR_MORE else None
+        return self.no_space() if self.room >= DiskFullness.NONE_FOR_MORE else None
 
     def no_space(self) -> NoSpaceError:
         """Return the error that the real stores raise on a full disk."""
@@ -205,7 +205,7 @@ class SimulatedIndex:
 
     def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
         """Index the blocks after `applied_index`. Raise NoSpaceError if the disk is full."""
-        if self._disk.room >= Room.NONE_FOR_INDEX:
+        if self._disk.room >= DiskFullness.NONE_FOR_INDEX:
             raise self._disk.no_space()
         for block in blocks:
             assert block.index == self.applied_index + 1, "the index must have no gaps"

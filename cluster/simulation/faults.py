@@ -20,7 +20,7 @@ MICROS_PER_SECOND: Final = 1_000_000
 
 
 @unique
-class Fault(StrEnum):
+class SimulatedFault(StrEnum):
     """A kind of random fault. The values seed random streams, so they must not change.
 
     The first group affects single messages, and the second lasts for a time. No profile uses the
@@ -73,65 +73,69 @@ class Fault(StrEnum):
 # A rate is a probability for message faults, lost responses, CRASH_FRESH and CRASH_AMID. For
 # CLOCK_DRIFT it is the maximum drift as a fraction. All other rates are occurrences per minute.
 _CRASHES: Final = {
-    Fault.CRASH_ONE: 12.0,
-    Fault.CRASH_AT_SAVE: 16.0,
-    Fault.CRASH_AT_COMMIT: 6.0,
-    Fault.CRASH_AT_INDEX: 4.0,
-    Fault.CRASH_IN_RECOVERY: 5.0,
-    Fault.CRASH_FRESH: 0.3,
-    Fault.CRASH_MAJORITY: 2.0,
-    Fault.CRASH_ALL: 1.5,
+    SimulatedFault.CRASH_ONE: 12.0,
+    SimulatedFault.CRASH_AT_SAVE: 16.0,
+    SimulatedFault.CRASH_AT_COMMIT: 6.0,
+    SimulatedFault.CRASH_AT_INDEX: 4.0,
+    SimulatedFault.CRASH_IN_RECOVERY: 5.0,
+    SimulatedFault.CRASH_FRESH: 0.3,
+    SimulatedFault.CRASH_MAJORITY: 2.0,
+    SimulatedFault.CRASH_ALL: 1.5,
 }
 _NETWORK: Final = {
-    Fault.LOSS: 0.01,
-    Fault.DELAY: 0.01,
-    Fault.REORDER: 0.03,
-    Fault.DUPLICATE: 0.01,
-    Fault.REPLAY: 0.003,
-    Fault.PARTITION: 8.0,
-    Fault.ONE_WAY: 5.0,
-    Fault.LINK: 5.0,
-    Fault.FLAP: 2.0,
-    Fault.SWIZZLE: 2.0,
-    Fault.SLOW_NETWORK: 5.0,
+    SimulatedFault.LOSS: 0.01,
+    SimulatedFault.DELAY: 0.01,
+    SimulatedFault.REORDER: 0.03,
+    SimulatedFault.DUPLICATE: 0.01,
+    SimulatedFault.REPLAY: 0.003,
+    SimulatedFault.PARTITION: 8.0,
+    SimulatedFault.ONE_WAY: 5.0,
+    SimulatedFault.LINK: 5.0,
+    SimulatedFault.FLAP: 2.0,
+    SimulatedFault.SWIZZLE: 2.0,
+    SimulatedFault.SLOW_NETWORK: 5.0,
 }
 _DISK: Final = {
-    Fault.DISK_STALL: 8.0,
-    Fault.SLOW_DISK: 6.0,
-    Fault.FULL_DISK: 3.0,
-    Fault.CORRUPT_READ: 5.0,
+    SimulatedFault.DISK_STALL: 8.0,
+    SimulatedFault.SLOW_DISK: 6.0,
+    SimulatedFault.FULL_DISK: 3.0,
+    SimulatedFault.CORRUPT_READ: 5.0,
 }
 _MEMBERSHIP: Final = {
-    Fault.MEMBER_CHANGE: 20.0,
-    Fault.TRANSFER: 12.0,
-    Fault.WIPED_DISK: 6.0,
-    Fault.CRASH_AMID: 0.3,
+    SimulatedFault.MEMBER_CHANGE: 20.0,
+    SimulatedFault.TRANSFER: 12.0,
+    SimulatedFault.WIPED_DISK: 6.0,
+    SimulatedFault.CRASH_AMID: 0.3,
 }
-_CLOCKS: Final = {Fault.PAUSE: 8.0, Fault.CLOCK_STEP: 3.0, Fault.CLOCK_DRIFT: 0.2}
+_CLOCKS: Final = {
+    SimulatedFault.PAUSE: 8.0,
+    SimulatedFault.CLOCK_STEP: 3.0,
+    SimulatedFault.CLOCK_DRIFT: 0.2,
+}
 
-PROFILES: Final[Mapping[str, Mapping[Fault, float]]] = {
+PROFILES: Final[Mapping[str, Mapping[SimulatedFault, float]]] = {
     "calm": {},
     "chaos": {
         **_NETWORK,
         **_CRASHES,
         **_DISK,
         **_CLOCKS,
-        Fault.MEMBER_CHANGE: 4.0,
-        Fault.TRANSFER: 3.0,
-        Fault.WIPED_DISK: 1.0,
-        Fault.CRASH_AMID: 0.3,
-        Fault.FORGERY: 0.1,
-        Fault.LOST_ANSWER: 0.02,
+        SimulatedFault.MEMBER_CHANGE: 4.0,
+        SimulatedFault.TRANSFER: 3.0,
+        SimulatedFault.WIPED_DISK: 1.0,
+        SimulatedFault.CRASH_AMID: 0.3,
+        SimulatedFault.FORGERY: 0.1,
+        SimulatedFault.LOST_ANSWER: 0.02,
     },
     "disk": {
         **{kind: 2 * rate for kind, rate in _CRASHES.items()},
         **{kind: 2 * rate for kind, rate in _DISK.items()},
-        Fault.LOST_ANSWER: 0.05,
+        SimulatedFault.LOST_ANSWER: 0.05,
     },
     "network": {
         **{kind: 2 * rate for kind, rate in _NETWORK.items()},
-        Fault.PAUSE: 5.0,
-        Fault.LOST_ANSWER: 0.02,
+        SimulatedFault.PAUSE: 5.0,
+        SimulatedFault.LOST_ANSWER: 0.02,
     },
     "membership": {
         **_MEMBERSHIP,
@@ -139,12 +143,14 @@ PROFILES: Final[Mapping[str, Mapping[Fault, float]]] = {
         **{kind: 0.5 * rate for kind, rate in _CRASHES.items()},
         **{kind: 0.5 * rate for kind, rate in _DISK.items()},
         **_CLOCKS,
-        Fault.FORGERY: 0.1,
-        Fault.LOST_ANSWER: 0.02,
+        SimulatedFault.FORGERY: 0.1,
+        SimulatedFault.LOST_ANSWER: 0.02,
     },
 }
 
-REACHES_MEMBERS: Final = frozenset({Fault.MEMBER_CHANGE, Fault.TRANSFER, Fault.WIPED_DISK})
+REACHES_MEMBERS: Final = frozenset(
+    {SimulatedFault.MEMBER_CHANGE, SimulatedFault.TRANSFER, SimulatedFault.WIPED_DISK}
+)
 """The faults that require a simulated administrator."""
 _SWARM: Final = (0.0, 0.3, 1.0, 1.0, 1.0, 2.0)
 
@@ -158,7 +164,7 @@ class Scenario:
     seconds: float = 60.0
     profile: str = "chaos"
     clients: int = 6
-    without: tuple[Fault, ...] = field(default=())
+    without: tuple[SimulatedFault, ...] = field(default=())
     plan: tuple[Injection, ...] = ()
     """Scheduled faults, in addition to the profile's random faults."""
     source: str = ""
@@ -168,7 +174,7 @@ class Scenario:
         """Return an independent random stream, so that one purpose cannot disturb another."""
         return Random(f"{self.seed}/{purpose}")
 
-    def rates(self) -> dict[Fault, float]:
+    def rates(self) -> dict[SimulatedFault, float]:
         """Return this seed's rate for each fault in the profile."""
         mixture = {}
         for kind, rate in PROFILES[self.profile].items():
@@ -184,7 +190,7 @@ class Boundary(StrEnum):
     BEFORE_SENDING = "before sending"
     BEFORE_SAVE = "after sending, before the save"
     TORN = "in the middle of the save"
-    UNTOLD = "after the save, before its report"
+    SAVE_UNREPORTED = "after the save, before its report"
 
     COMMITTED = "committed, not applied"
     APPLIED = "applied, not acknowledged"
@@ -198,18 +204,22 @@ class Boundary(StrEnum):
     CATCHING_UP = "in the middle of the first blocks' save"
 
 
-BOUNDARIES: Final[Mapping[Fault, tuple[Boundary, ...]]] = {
-    Fault.CRASH_AT_SAVE: (
+BOUNDARIES: Final[Mapping[SimulatedFault, tuple[Boundary, ...]]] = {
+    SimulatedFault.CRASH_AT_SAVE: (
         Boundary.BEFORE_SENDING,
         Boundary.BEFORE_SAVE,
         Boundary.TORN,
-        Boundary.UNTOLD,
+        Boundary.SAVE_UNREPORTED,
     ),
-    Fault.CRASH_AT_COMMIT: (Boundary.COMMITTED, Boundary.APPLIED, Boundary.ACKNOWLEDGED),
-    Fault.CRASH_AT_INDEX: (Boundary.UNINDEXED, Boundary.UNREPORTED),
-    Fault.CRASH_IN_RECOVERY: (Boundary.INDEXING, Boundary.FIRST_SAVE, Boundary.CATCHING_UP),
+    SimulatedFault.CRASH_AT_COMMIT: (Boundary.COMMITTED, Boundary.APPLIED, Boundary.ACKNOWLEDGED),
+    SimulatedFault.CRASH_AT_INDEX: (Boundary.UNINDEXED, Boundary.UNREPORTED),
+    SimulatedFault.CRASH_IN_RECOVERY: (
+        Boundary.INDEXING,
+        Boundary.FIRST_SAVE,
+        Boundary.CATCHING_UP,
+    ),
 }
 
-KIND_OF: Final[Mapping[Boundary, Fault]] = {
+KIND_OF: Final[Mapping[Boundary, SimulatedFault]] = {
     boundary: kind for kind, boundaries in BOUNDARIES.items() for boundary in boundaries
 }

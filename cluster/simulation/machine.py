@@ -133,7 +133,7 @@ class Machine:
         self._has_other_input = True
         """True if anything but responses and saves has arrived since the last pump."""
         self.reads = DiskReads(self, world.watch, world.trace, random, later=self._later)
-        self._furnish()
+        self._create_disk()
 
     # Lifecycle
 
@@ -147,7 +147,7 @@ class Machine:
     def is_paused(self) -> bool:
         return self._queue.now_us < self.paused_until_us
 
-    def _furnish(self) -> None:
+    def _create_disk(self) -> None:
         """Create a disk that contains only the genesis block, and its indexer."""
         self.disk = Disk(
             self._world.genesis,
@@ -177,7 +177,7 @@ class Machine:
         self._world.numbers[self.member] = self.number
         self.invite(seeds, seeds_index)
         self.bind = bind
-        self._furnish()
+        self._create_disk()
         self.in_service = True
 
     def invite(self, seeds: Mapping[MemberId, Member], seeds_index: int) -> None:
@@ -348,7 +348,7 @@ class Machine:
             name = f"node{self._world.numbers[source] + 1}"
             text = f"{name} → {self.name} {describe(message)}"
             self._world.trace.line(self._queue.now_us, text)
-        self._world.watch.contacts.heard(self, source, message, term)
+        self._world.watch.contacts.on_message(self, source, message, term)
 
     def _disconnected(self, peer: MemberId) -> None:
         self._world.watch.contacts.lost(self, peer)
@@ -501,7 +501,7 @@ class Machine:
     def _durable(self, save: Save) -> None:
         """Report a finished save to the event loop. The disk finishes it even during a pause."""
         self._world.watch.saved(self, save)
-        if not self._crashes_at(Boundary.UNTOLD):
+        if not self._crashes_at(Boundary.SAVE_UNREPORTED):
             report = partial(self.when_awake, partial(self._saved, save))
             self._later(self._random.randrange(SAVE_REPORT_US), report)
 

@@ -44,7 +44,7 @@ class Watched(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Form:
+class MembershipState:
     """The membership in effect from the block at `index` on."""
 
     index: int
@@ -72,26 +72,26 @@ class MembersWatch:
         """`committed` is the committed chain, which grows during the run."""
         members = genesis_of(genesis).members
         voters = frozenset(member.public_key for member in members)
-        first = Form(0, members, frozenset(), voters, voters)
+        first = MembershipState(0, members, frozenset(), voters, voters)
         self.dead: set[MemberId] = set()
         """The keys of wiped or decommissioned machines, which must never send a message again."""
         self._committed = committed
         self._trace = trace
         self._forms = {genesis.hash: first}
-        self._open: dict[bytes, Form] = {}
-        self._agreed: dict[int, tuple[object, Form]] = {}
+        self._open: dict[bytes, MembershipState] = {}
+        self._agreed: dict[int, tuple[object, MembershipState]] = {}
 
     @property
-    def present(self) -> Form:
+    def present(self) -> MembershipState:
         """The membership according to the committed chain."""
         return self._forms[self._committed[-1].hash]
 
     @property
-    def possible(self) -> list[Form]:
+    def possible(self) -> list[MembershipState]:
         """The committed membership, and every uncommitted membership that may still commit."""
         return [self.present, *self._open.values()]
 
-    def after(self, log: Log, index: int) -> Form:
+    def after(self, log: Log, index: int) -> MembershipState:
         """Return the membership in effect after the block at `index` of `log`."""
         missing = []
         while (form := self._forms.get(log.hash_at(index))) is None:
@@ -102,7 +102,7 @@ class MembersWatch:
             self._forms[block.hash] = form
         return form
 
-    def look(self, machine: Watched) -> Form:
+    def look(self, machine: Watched) -> MembershipState:
         """Return the membership in a machine's log, and check that its roster matches."""
         log = machine.running.raft.log
         form = self.after(log, log.last_index)
@@ -143,7 +143,7 @@ class MembersWatch:
                 return False
         return True
 
-    def _next(self, form: Form, block: Block) -> Form:
+    def _next(self, form: MembershipState, block: Block) -> MembershipState:
         if len(block.transactions) != 1:
             return form
         transaction = decode_transaction(block.transactions[0])
@@ -159,7 +159,7 @@ class MembersWatch:
         )
         keys = frozenset(member.public_key for member in members)
         _check_single(form, members, learners)
-        return Form(
+        return MembershipState(
             index=block.index,
             members=members,
             learners=learners,
@@ -167,7 +167,7 @@ class MembersWatch:
             ever=form.ever | keys,
         )
 
-    def _check_sealed(self, machine: Watched, form: Form) -> None:
+    def _check_sealed(self, machine: Watched, form: MembershipState) -> None:
         """Check that the leader was allowed to make a change that is seen for the first time."""
         raft = machine.running.raft
         block = raft.log.block(form.index)
@@ -185,14 +185,14 @@ class MembersWatch:
         for key in sorted(form.keys - before.keys):
             assert key not in self.dead, f"{machine.name} adds the key of a wiped disk"
 
-    def _count(self, form: Form, before: Form, block: Block) -> None:
+    def _count(self, form: MembershipState, before: MembershipState, block: Block) -> None:
         for what in _differences(before, form):
             self._trace.coverage[f"members {what}"] += 1
         if block.header.sealer not in form.voters:
             self._trace.coverage["leaders that removed themselves"] += 1
 
 
-def _differences(before: Form, after: Form) -> Iterator[str]:
+def _differences(before: MembershipState, after: MembershipState) -> Iterator[str]:
     """Yield the kind of change for each member that differs between two memberships."""
     for key in before.keys | after.keys:
         if key not in before.keys:
@@ -207,14 +207,16 @@ def _differences(before: Form, after: Form) -> Iterator[str]:
             yield "moved"
 
 
-def _member(form: Form, key: MemberId) -> Member:
+def _member(form: MembershipState, key: MemberId) -> Member:
     return next(member for member in form.members if member.public_key == key)
 
 
-def _check_single(before: Form, members: tuple[Member, ...], learners: frozenset[MemberId]) -> None:
+def _check_single(
+    before: MembershipState, members: tuple[Member, ...], learners: frozenset[MemberId]
+) -> None:
     """Check that exactly one member is added, promoted, removed or moved, with no key reuse."""
     keys = frozenset(member.public_key for member in members)
-    after = Form(0, members, learners, frozenset(), frozenset())
+    after = MembershipState(0, members, learners, frozenset(), frozenset())
     done = list(_differences(before, after))
     assert len(done) == 1, f"a membership change affects {len(done)} members, not 1: {done}"
     assert done != ["demoted"], "a voter becomes a learner"

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.fault_context import SkippedError
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Fault
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.plans import name_of, random_plan
 from bitnexus.cluster.simulation.strikes import UNTIMED, strike_for
 from bitnexus.cluster.simulation.supervisor import Supervisor
@@ -40,12 +40,12 @@ class Nemesis:
         self._rates = scenario.rates()
         self._reactions = {
             kind: scenario.stream(f"nemesis {kind}")
-            for kind in (Fault.CRASH_FRESH, Fault.CRASH_AMID)
+            for kind in (SimulatedFault.CRASH_FRESH, SimulatedFault.CRASH_AMID)
         }
         for number, injection in enumerate((*scenario.plan, *random_plan(scenario))):
             due_us = int(injection.at_s * MICROS_PER_SECOND)
             world.queue.at(due_us, partial(self._begin, number, injection))
-        drift, random = self._rates.get(Fault.CLOCK_DRIFT, 0.0), scenario.stream("drift")
+        drift, random = self._rates.get(SimulatedFault.CLOCK_DRIFT, 0.0), scenario.stream("drift")
         for machine in world.machines:
             machine.clock.drift = random.uniform(-drift, drift)
 
@@ -57,19 +57,19 @@ class Nemesis:
         self._world.network.calm()
         for machine in self._world.machines:
             machine.crash_at = None
-            machine.disk.mend()
+            machine.disk.heal()
             machine.wake_up()
             if machine.replica is None:
                 machine.start()
 
     def on_elected(self, leader: Machine) -> None:
         """Sometimes crash a new leader before it has committed a block of its term."""
-        self._maybe_crash(Fault.CRASH_FRESH, [leader])
+        self._maybe_crash(SimulatedFault.CRASH_FRESH, [leader])
 
     def on_change(self, leader: Machine, member: bytes) -> None:
         """Sometimes crash the leader, or the member that its change or transfer concerns."""
         concerned = [machine for machine in self._world.machines if machine.member == member]
-        self._maybe_crash(Fault.CRASH_AMID, [leader, *concerned])
+        self._maybe_crash(SimulatedFault.CRASH_AMID, [leader, *concerned])
 
     def _begin(self, number: int, injection: Injection) -> None:
         world, name = self._world, name_of(injection)
@@ -90,7 +90,7 @@ class Nemesis:
         if undo is not None:
             undo()
 
-    def _maybe_crash(self, kind: Fault, candidates: list[Machine]) -> None:
+    def _maybe_crash(self, kind: SimulatedFault, candidates: list[Machine]) -> None:
         world, random = self._world, self._reactions[kind]
         if self.is_over or random.random() >= self._rates.get(kind, 0.0):
             return

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.simulation.faults import Fault
+from bitnexus.cluster.simulation.faults import SimulatedFault
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -35,7 +35,7 @@ Link = tuple[int, int]
 
 
 @dataclass(slots=True)
-class Hindrance:
+class LinkSlowdown:
     links: frozenset[Link]
     delay_us: int = 0
     jitter_us: int = 0
@@ -62,7 +62,7 @@ class Network:
         # Each kind has its own random stream, so removing one does not affect the others.
         self._draws = {kind: scenario.stream(f"network {kind}") for kind in self._rates}
         self._cuts: Counter[Link] = Counter()
-        self._hindrances: list[Hindrance] = []
+        self._hindrances: list[LinkSlowdown] = []
         self._hindered = scenario.stream("hindered links")
         self._last_due: dict[tuple[int, int, Channel], int] = {}
         self._old: deque[tuple[int, int, bytes]] = deque(maxlen=REMEMBERED)
@@ -78,7 +78,7 @@ class Network:
     def cut(self, links: Iterable[Link]) -> None:
         self._cuts.update(links)
 
-    def mend(self, links: Iterable[Link]) -> None:
+    def heal(self, links: Iterable[Link]) -> None:
         """Undo one `cut` of each link. It is safe to call after `calm`."""
         for link in links:
             if self._cuts[link] <= 1:
@@ -86,11 +86,11 @@ class Network:
             else:
                 self._cuts[link] -= 1
 
-    def hinder(self, hindrance: Hindrance) -> None:
+    def hinder(self, hindrance: LinkSlowdown) -> None:
         """Add delay or a bandwidth limit to some links."""
         self._hindrances.append(hindrance)
 
-    def ease(self, hindrance: Hindrance) -> None:
+    def ease(self, hindrance: LinkSlowdown) -> None:
         """Undo one `hinder`. Messages in flight keep their delay."""
         if hindrance in self._hindrances:
             self._hindrances.remove(hindrance)
@@ -104,11 +104,11 @@ class Network:
         if (source, target) in self._cuts:
             self._trace.coverage["messages cut off"] += 1
             return
-        if self._happens(Fault.LOSS):
+        if self._happens(SimulatedFault.LOSS):
             return
-        forged = self.forge(source, raw) if self._happens_quietly(Fault.FORGERY) else None
+        forged = self.forge(source, raw) if self._happens_quietly(SimulatedFault.FORGERY) else None
         if forged is not None:
-            self._trace.faults[Fault.FORGERY] += 1
+            self._trace.faults[SimulatedFault.FORGERY] += 1
             raw = forged
         late_us = self._late_us((source, target), len(raw)) if self._hindrances else 0
         if late_us is None:
@@ -116,21 +116,21 @@ class Network:
             return
         due_us = self._due_us(source, target, channel, late_us)
         self._queue.at(due_us, partial(self._arrive, source, target, raw))
-        if self._happens(Fault.DUPLICATE):
+        if self._happens(SimulatedFault.DUPLICATE):
             self.repeated = True
-            again_us = due_us + int(LATE_US * self._draws[Fault.DUPLICATE].random() ** 3)
+            again_us = due_us + int(LATE_US * self._draws[SimulatedFault.DUPLICATE].random() ** 3)
             self._queue.at(again_us, partial(self._arrive, source, target, raw))
-        if Fault.REPLAY in self._rates:
+        if SimulatedFault.REPLAY in self._rates:
             self._replay(source, target, raw)
 
     def _due_us(self, source: int, target: int, channel: Channel, late_us: int) -> int:
         draw = self._random.random()
         due_us = self._queue.now_us + MIN_DELAY_US + int(draw * draw * JITTER_US) + late_us
-        if self._happens(Fault.DELAY):
-            due_us += self._draws[Fault.DELAY].randrange(LATE_US)
+        if self._happens(SimulatedFault.DELAY):
+            due_us += self._draws[SimulatedFault.DELAY].randrange(LATE_US)
         wire = (source, target, channel)
-        if self._happens(Fault.REORDER):
-            return due_us + self._draws[Fault.REORDER].randrange(LATE_US // 10)
+        if self._happens(SimulatedFault.REORDER):
+            return due_us + self._draws[SimulatedFault.REORDER].randrange(LATE_US // 10)
         due_us = max(due_us, self._last_due.get(wire, 0))
         self._last_due[wire] = due_us
         return due_us
@@ -154,9 +154,9 @@ class Network:
     def _replay(self, source: int, target: int, raw: bytes) -> None:
         """Remember this message, and sometimes deliver an old message again."""
         self._old.append((source, target, raw))
-        if self._happens(Fault.REPLAY):
+        if self._happens(SimulatedFault.REPLAY):
             self.repeated = True
-            random = self._draws[Fault.REPLAY]
+            random = self._draws[SimulatedFault.REPLAY]
             old = random.choice(self._old)
             delay_us = random.randrange(10 * LATE_US)
             self._queue.after(delay_us, partial(self._arrive, *old))
@@ -167,12 +167,12 @@ class Network:
         else:
             self._deliver(source, target, raw)
 
-    def _happens(self, kind: Fault) -> bool:
+    def _happens(self, kind: SimulatedFault) -> bool:
         happens = self._happens_quietly(kind)
         if happens:
             self._trace.faults[kind] += 1
         return happens
 
-    def _happens_quietly(self, kind: Fault) -> bool:
+    def _happens_quietly(self, kind: SimulatedFault) -> bool:
         rate = self._rates.get(kind, 0.0)
         return rate > 0.0 and self._draws[kind].random() < rate

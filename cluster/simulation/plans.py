@@ -13,7 +13,7 @@ import msgspec
 
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import Injection, plan
-from bitnexus.cluster.simulation.faults import Fault, Scenario
+from bitnexus.cluster.simulation.faults import Scenario, SimulatedFault
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -33,7 +33,7 @@ USUALLY_ONE: Final = (*ONE * 9, "majority", "all")
 class RandomInjection(Injection, frozen=True, kw_only=True):
     """A fault that was drawn from a profile. `kind` is the closest kind in scenario files."""
 
-    fault: Fault
+    fault: SimulatedFault
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Recipe:
     is_skewed: bool = False
     """If True, short durations are much more likely than long durations."""
 
-    def draw(self, fault: Fault, at_s: float, random: Random) -> RandomInjection:
+    def draw(self, fault: SimulatedFault, at_s: float, random: Random) -> RandomInjection:
         shortest_s, longest_s = self.for_s
         if self.is_skewed:
             for_s = shortest_s * (longest_s / shortest_s) ** (random.random() ** 2)
@@ -69,33 +69,35 @@ class Recipe:
 _KILL: Final = (FaultKind.KILL,)
 _PAUSE: Final = (FaultKind.PAUSE,)
 _SIDE: Final = (*ONE, "minority", "majority")
-RECIPES: Final[Mapping[Fault, Recipe]] = {
-    Fault.CRASH_ONE: Recipe(_KILL, ONE, (0.02, 2.0)),
-    Fault.CRASH_AT_SAVE: Recipe(_KILL, USUALLY_ONE),
-    Fault.CRASH_AT_COMMIT: Recipe(_KILL, USUALLY_ONE),
-    Fault.CRASH_AT_INDEX: Recipe(_KILL, USUALLY_ONE),
-    Fault.CRASH_IN_RECOVERY: Recipe(_KILL, USUALLY_ONE),
-    Fault.CRASH_MAJORITY: Recipe(_KILL, ("majority",), (0.02, 2.0)),
-    Fault.CRASH_ALL: Recipe(_KILL, ("all",), (0.02, 2.0)),
-    Fault.PARTITION: Recipe((FaultKind.ISOLATE, FaultKind.SPLIT), _SIDE, (0.05, 6.0)),
-    Fault.ONE_WAY: Recipe((FaultKind.ONE_WAY,), _SIDE, (0.05, 4.0)),
-    Fault.LINK: Recipe((FaultKind.CUT_LINK,), ("random",), (0.05, 8.0)),
-    Fault.FLAP: Recipe((FaultKind.FLAP,), _SIDE, (1.0, 5.0), {"every_s": (0.05, 0.5)}),
-    Fault.SWIZZLE: Recipe((FaultKind.SWIZZLE,), ("minority", "majority", "all"), (1.0, 4.0)),
-    Fault.SLOW_NETWORK: Recipe(
+RECIPES: Final[Mapping[SimulatedFault, Recipe]] = {
+    SimulatedFault.CRASH_ONE: Recipe(_KILL, ONE, (0.02, 2.0)),
+    SimulatedFault.CRASH_AT_SAVE: Recipe(_KILL, USUALLY_ONE),
+    SimulatedFault.CRASH_AT_COMMIT: Recipe(_KILL, USUALLY_ONE),
+    SimulatedFault.CRASH_AT_INDEX: Recipe(_KILL, USUALLY_ONE),
+    SimulatedFault.CRASH_IN_RECOVERY: Recipe(_KILL, USUALLY_ONE),
+    SimulatedFault.CRASH_MAJORITY: Recipe(_KILL, ("majority",), (0.02, 2.0)),
+    SimulatedFault.CRASH_ALL: Recipe(_KILL, ("all",), (0.02, 2.0)),
+    SimulatedFault.PARTITION: Recipe((FaultKind.ISOLATE, FaultKind.SPLIT), _SIDE, (0.05, 6.0)),
+    SimulatedFault.ONE_WAY: Recipe((FaultKind.ONE_WAY,), _SIDE, (0.05, 4.0)),
+    SimulatedFault.LINK: Recipe((FaultKind.CUT_LINK,), ("random",), (0.05, 8.0)),
+    SimulatedFault.FLAP: Recipe((FaultKind.FLAP,), _SIDE, (1.0, 5.0), {"every_s": (0.05, 0.5)}),
+    SimulatedFault.SWIZZLE: Recipe(
+        (FaultKind.SWIZZLE,), ("minority", "majority", "all"), (1.0, 4.0)
+    ),
+    SimulatedFault.SLOW_NETWORK: Recipe(
         (FaultKind.SLOW_LINKS,), ("all",), (0.3, 8.0), {"jitter_ms": (2.0, 150.0)}
     ),
-    Fault.PAUSE: Recipe(_PAUSE, ONE, (0.1, 30.0), is_skewed=True),
-    Fault.DISK_STALL: Recipe(_PAUSE, ("random",), (0.1, 4.0)),
-    Fault.SLOW_DISK: Recipe(_PAUSE, ("random",), (0.0, 6.0)),
-    Fault.FULL_DISK: Recipe((FaultKind.DISK_FULL,), USUALLY_ONE, (0.2, 6.0)),
-    Fault.CORRUPT_READ: Recipe((FaultKind.WIPE,), ("random",), (0.3, 8.0)),
-    Fault.CLOCK_STEP: Recipe(
+    SimulatedFault.PAUSE: Recipe(_PAUSE, ONE, (0.1, 30.0), is_skewed=True),
+    SimulatedFault.DISK_STALL: Recipe(_PAUSE, ("random",), (0.1, 4.0)),
+    SimulatedFault.SLOW_DISK: Recipe(_PAUSE, ("random",), (0.0, 6.0)),
+    SimulatedFault.FULL_DISK: Recipe((FaultKind.DISK_FULL,), USUALLY_ONE, (0.2, 6.0)),
+    SimulatedFault.CORRUPT_READ: Recipe((FaultKind.WIPE,), ("random",), (0.3, 8.0)),
+    SimulatedFault.CLOCK_STEP: Recipe(
         (FaultKind.CLOCK_STEP,), ("random",), (1.0, 30.0), {"step_s": (-3600.0, 3600.0)}
     ),
-    Fault.MEMBER_CHANGE: Recipe((FaultKind.MEMBER_CHANGE,)),
-    Fault.TRANSFER: Recipe((FaultKind.TRANSFER,), ("none", "node1", "node2", "node3")),
-    Fault.WIPED_DISK: Recipe((FaultKind.WIPE,), (*ONE, "random")),
+    SimulatedFault.MEMBER_CHANGE: Recipe((FaultKind.MEMBER_CHANGE,)),
+    SimulatedFault.TRANSFER: Recipe((FaultKind.TRANSFER,), ("none", "node1", "node2", "node3")),
+    SimulatedFault.WIPED_DISK: Recipe((FaultKind.WIPE,), (*ONE, "random")),
 }
 
 
@@ -108,7 +110,7 @@ def random_plan(scenario: Scenario) -> Iterator[RandomInjection]:
                 yield RECIPES[fault].draw(fault, at_s, random)
 
 
-def name_of(injection: Injection) -> Fault | FaultKind:
+def name_of(injection: Injection) -> SimulatedFault | FaultKind:
     """Return the name under which a fault is traced and counted."""
     return injection.fault if isinstance(injection, RandomInjection) else injection.kind
 

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.chaos.fault_context import SkippedError, pairs_of, pick
 from bitnexus.cluster.chaos.kinds import FaultKind
-from bitnexus.cluster.simulation.disk import SLOW_SAVE_US, Room
-from bitnexus.cluster.simulation.faults import BOUNDARIES, MICROS_PER_SECOND, Fault
+from bitnexus.cluster.simulation.disk import SLOW_SAVE_US, DiskFullness
+from bitnexus.cluster.simulation.faults import BOUNDARIES, MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.machine import Cluster
-from bitnexus.cluster.simulation.network import Hindrance
+from bitnexus.cluster.simulation.network import LinkSlowdown
 from bitnexus.cluster.simulation.plans import RandomInjection, name_of
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.ready import Role
@@ -89,7 +89,7 @@ def crash_loop(world: Stage, injection: Injection) -> Undo:
             return
         for victim in victims:
             _crash(victim, FaultKind.CRASH_LOOP)
-            victim.crash_at = random.choice((None, *BOUNDARIES[Fault.CRASH_IN_RECOVERY]))
+            victim.crash_at = random.choice((None, *BOUNDARIES[SimulatedFault.CRASH_IN_RECOVERY]))
         world.queue.after(random.randrange(SHORTEST_LIFE_US, longest_us), partial(strike, left - 1))
 
     strike(times)
@@ -102,7 +102,7 @@ def crash_at_boundary(world: Stage, injection: Injection) -> Undo:
     random = injection.random
     boundary = random.choice(BOUNDARIES[injection.fault])
     for victim in _victims(world, injection, random):
-        if injection.fault is Fault.CRASH_IN_RECOVERY:
+        if injection.fault is SimulatedFault.CRASH_IN_RECOVERY:
             _crash(victim, injection.fault)
         victim.crash_at = boundary
     return _nothing
@@ -177,14 +177,14 @@ def disk_full(world: Stage, injection: Injection) -> Undo:
     """Fill the targets' disks to a random level."""
     random = injection.random
     victims = _victims(world, injection, random)
-    room = random.choice(list(Room)[1:])
+    room = random.choice(list(DiskFullness)[1:])
 
-    def fill(level: Room) -> None:
+    def fill(level: DiskFullness) -> None:
         for victim in victims:
             victim.disk.room = level
 
     fill(room)
-    return partial(fill, Room.PLENTY)
+    return partial(fill, DiskFullness.PLENTY)
 
 
 def stall_disk(world: Stage, injection: Injection) -> Undo:
@@ -217,7 +217,7 @@ def corrupt_reads(world: Stage, injection: Injection) -> Undo:
 def cut(world: Stage, injection: Injection) -> Undo:
     links = _links(world, injection)
     world.network.cut(links)
-    return partial(world.network.mend, links)
+    return partial(world.network.heal, links)
 
 
 def flap(world: Stage, injection: Injection) -> Undo:
@@ -227,7 +227,7 @@ def flap(world: Stage, injection: Injection) -> Undo:
 
     def turn() -> None:
         nonlocal is_cut
-        (world.network.mend if is_cut else world.network.cut)(links)
+        (world.network.heal if is_cut else world.network.cut)(links)
         is_cut = not is_cut
 
     stop_turning = _repeat(world, injection, turn)
@@ -263,7 +263,7 @@ def swizzle(world: Stage, injection: Injection) -> Undo:
     def unclog(number: int) -> None:
         if number in clogged:
             clogged.remove(number)
-            world.network.mend(links_of(number))
+            world.network.heal(links_of(number))
 
     def undo() -> None:
         for number in clogged[:]:
@@ -281,7 +281,7 @@ def hinder(world: Stage, injection: Injection) -> Undo:
     """Delay messages. A narrow link also drops the messages that exceed its queue."""
     links = _links(world, injection)
     numbers = injection.numbers
-    hindrance = Hindrance(
+    hindrance = LinkSlowdown(
         frozenset(links),
         delay_us=int(numbers.get("delay_ms", 0.0) * 1_000),
         jitter_us=int(numbers.get("jitter_ms", 0.0) * 1_000),
@@ -297,7 +297,7 @@ def reset_links(world: Stage, injection: Injection) -> Undo:
 
     def reset() -> None:
         world.network.cut(links)
-        world.queue.after(RESET_US, partial(world.network.mend, links))
+        world.queue.after(RESET_US, partial(world.network.heal, links))
         by_number = {machine.number: machine for machine in world.machines}
         for one, other in links:
             _disconnect(world, by_number[one], by_number[other])
@@ -409,12 +409,12 @@ STRIKES: Final[Mapping[FaultKind, Strike]] = {
     FaultKind.MEMBER_CHANGE: member_change,
     FaultKind.WIPE: wipe,
 }
-RANDOM_STRIKES: Final[Mapping[Fault, Strike]] = {
+RANDOM_STRIKES: Final[Mapping[SimulatedFault, Strike]] = {
     **dict.fromkeys(BOUNDARIES, crash_at_boundary),
-    Fault.DISK_STALL: stall_disk,
-    Fault.SLOW_DISK: slow_disk,
-    Fault.CORRUPT_READ: corrupt_reads,
-    Fault.MEMBER_CHANGE: random_member_change,
+    SimulatedFault.DISK_STALL: stall_disk,
+    SimulatedFault.SLOW_DISK: slow_disk,
+    SimulatedFault.CORRUPT_READ: corrupt_reads,
+    SimulatedFault.MEMBER_CHANGE: random_member_change,
 }
 """Random faults that scenario files cannot express, because real processes do not support them."""
 UNTIMED: Final = frozenset({FaultKind.ROLLING_RESTART})
@@ -533,7 +533,7 @@ def _count(world: Stage, victims: list[Machine], by: int, *, is_calls: bool) -> 
     """Adjust the number of faults that drop responses and, if `is_calls`, requests."""
     clients = world.clients
     for victim in victims:
-        clients.unheard[victim.number] += by
+        clients.muted[victim.number] += by
         if is_calls:
             clients.unreachable[victim.number] += by
 

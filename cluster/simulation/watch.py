@@ -17,7 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
-from bitnexus.cluster.simulation.members_watch import Form, MembersWatch
+from bitnexus.cluster.simulation.members_watch import MembershipState, MembersWatch
 from bitnexus.consensus.block import verify_block
 from bitnexus.consensus.invariants import Snapshot, check_cluster, check_state, check_step
 from bitnexus.consensus.leadership import NO_REPLY, RaftConfig
@@ -83,7 +83,7 @@ class Watch:
         self._highest: dict[int, int] = {}
         self._seen: dict[int, Seen] = {}
         self._before: dict[int, Snapshot] = {}
-        self._forms: dict[int, Form] = {}
+        self._forms: dict[int, MembershipState] = {}
         self._transfers: dict[int, object] = {}
         self._sound: dict[bytes, Block] = {genesis.hash: genesis}
 
@@ -135,7 +135,7 @@ class Watch:
         if after.commit_index > before.commit_index or last is None:
             if before.role is after.role is Role.LEADER:
                 self._check_counted(machine, raft)
-            self._write_down(machine)
+            self._record_commits(machine)
         if before.role is not after.role or before.term != after.term:
             self._check_role(machine, raft, before)
         if last is None or last[4] != seen[4]:
@@ -165,7 +165,7 @@ class Watch:
             f"{machine.name} committed block {index} of an older term by counting (paper §5.4.2)"
         )
 
-    def _write_down(self, machine: Watched) -> None:
+    def _record_commits(self, machine: Watched) -> None:
         """Record newly committed blocks. Check that all nodes agree and a majority stores them."""
         log = machine.running.raft.log
         commit_index = log.commit_index
@@ -395,7 +395,7 @@ class Watch:
 
         The node that issues the receipt must also have applied the block.
         """
-        self._write_down(machine)
+        self._record_commits(machine)
         assert receipt.index < len(self.committed), (
             "a block was acknowledged before it was committed"
         )
@@ -422,7 +422,7 @@ class Watch:
 
         This covers content, completeness and order. The applied index is at least the read index.
         """
-        self._write_down(machine)
+        self._record_commits(machine)
         places = self._histories.get(page.user.encode(), [])
         places = places[: bisect_left(places, Place(machine.running.applied_index + 1, 0))]
         if page.newest_first:
@@ -431,10 +431,10 @@ class Watch:
         else:
             start = 0 if page.after is None else bisect_right(places, page.after)
             expected = places[start : start + page.limit]
-        told = [place for place, _ in rows]
-        assert told == expected, (
+        actual = [place for place, _ in rows]
+        assert actual == expected, (
             f"a page from {machine.name} does not match the chain: "
-            f"{_first_difference(told, expected)}"
+            f"{_first_difference(actual, expected)}"
         )
         for (index, position), raw in rows:
             assert raw == self.committed[index].transactions[position], (
@@ -443,7 +443,7 @@ class Watch:
 
     def looked_up(self, machine: Watched, transaction_id: bytes, place: Place | None) -> None:
         """Check that a lookup returns an id's committed position if applied, and None otherwise."""
-        self._write_down(machine)
+        self._record_commits(machine)
         known = self.places.get(transaction_id)
         if known is not None and known.index > machine.running.applied_index:
             known = None
@@ -453,7 +453,7 @@ class Watch:
 
     def refused_as_conflict(self, machine: Watched, transaction_id: bytes, raw: bytes) -> None:
         """Check that a conflict is reported only for an id committed with different content."""
-        self._write_down(machine)
+        self._record_commits(machine)
         assert transaction_id in self.places, (
             "a conflict was reported for an id that is not committed"
         )
@@ -463,12 +463,12 @@ class Watch:
         self._trace.coverage["conflicts answered"] += 1
 
 
-def _first_difference(told: Sequence[Place], expected: Sequence[Place]) -> str:
+def _first_difference(actual: Sequence[Place], expected: Sequence[Place]) -> str:
     """Describe the first difference between two lists of positions."""
-    for number, (one, other) in enumerate(zip(told, expected, strict=False)):
+    for number, (one, other) in enumerate(zip(actual, expected, strict=False)):
         if one != other:
             return f"row {number} is at {tuple(one)}, expected {tuple(other)}"
-    return f"{len(told)} rows, not {len(expected)}"
+    return f"{len(actual)} rows, not {len(expected)}"
 
 
 class Contacts:
@@ -494,7 +494,9 @@ class Contacts:
         if self._heard.get(machine.number, (None,))[0] == peer:
             del self._heard[machine.number]
 
-    def heard(self, machine: Watched, source: MemberId, message: AnyMessage, term: int) -> None:
+    def on_message(
+        self, machine: Watched, source: MemberId, message: AnyMessage, term: int
+    ) -> None:
         raft = machine.running.raft
         if isinstance(message, PreVoteRequest | VoteRequest):
             self._check_removed(machine, source, term)

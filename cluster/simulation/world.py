@@ -15,7 +15,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS
 from bitnexus.cluster.checker.check import Entry, Row, check_history
-from bitnexus.cluster.simulation.administrator import Administrator, Site
+from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
 from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS
@@ -152,7 +152,7 @@ class World:
             rates.get(kind, 0.0) > 0.0 for kind in REACHES_MEMBERS
         )
 
-    def _make_machines(self) -> list[Site]:
+    def _make_machines(self) -> list[MemberSlot]:
         scenario, sites = self.scenario, []
         members = genesis_members(scenario.nodes)
         spares = SPARES if self._has_administrator else 0
@@ -164,7 +164,7 @@ class World:
             member = members[number] if is_member else _member(number, key)
             if is_member:
                 machine.set_up(key, seeds={}, seeds_index=0, bind=member.peer)
-            sites.append(Site(machine, member, is_wanted=is_member))
+            sites.append(MemberSlot(machine, member, is_wanted=is_member))
         return sites
 
     def _elected(self, leader: Watched) -> None:

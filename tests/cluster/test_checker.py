@@ -7,10 +7,10 @@ import pytest
 from bitnexus.cluster.checker.check import (
     NEVER_US,
     Entry,
-    Fate,
     Read,
     Row,
     Write,
+    WriteOutcome,
     check_history,
 )
 
@@ -25,7 +25,7 @@ def chain(*numbers, user="ada"):
     return [Entry(user, row(number)) for number in numbers]
 
 
-def write(number, start, end=NEVER_US, fate=Fate.ACKNOWLEDGED):
+def write(number, start, end=NEVER_US, outcome=WriteOutcome.ACKNOWLEDGED):
     """An offer of the transaction `number`."""
     return Write(
         client=1,
@@ -34,8 +34,8 @@ def write(number, start, end=NEVER_US, fate=Fate.ACKNOWLEDGED):
         user="ada",
         id=bytes([number]),
         content=bytes([number]),
-        fate=fate,
-        place=(number, 0) if fate is Fate.ACKNOWLEDGED else None,
+        outcome=outcome,
+        place=(number, 0) if outcome is WriteOutcome.ACKNOWLEDGED else None,
     )
 
 
@@ -54,9 +54,9 @@ def test_a_lawful_history_passes():
     """Acknowledged, unknown but present, unknown and absent, refused, and reads between them."""
     operations = [
         write(1, 0, 10),
-        write(2, 5, fate=Fate.UNKNOWN),
-        write(3, 6, fate=Fate.UNKNOWN),
-        write(4, 7, 8, fate=Fate.REFUSED),
+        write(2, 5, outcome=WriteOutcome.UNKNOWN),
+        write(3, 6, outcome=WriteOutcome.UNKNOWN),
+        write(4, 7, 8, outcome=WriteOutcome.REFUSED),
         read(11, 12, 1),
         read(13, 14, 2, 1),
         read(15, 16, 2, limit=1),
@@ -74,13 +74,13 @@ def test_a_lawful_history_passes():
             "acknowledged stays as it was",
         ),
         (
-            [write(1, 0, 10, Fate.CONFLICT), write(1, 0, fate=Fate.UNKNOWN)],
+            [write(1, 0, 10, WriteOutcome.CONFLICT), write(1, 0, outcome=WriteOutcome.UNKNOWN)],
             chain(1),
             "conflict means never present",
         ),
-        ([write(1, 0, 10, Fate.CONFLICT)], [], "conflict means present"),
+        ([write(1, 0, 10, WriteOutcome.CONFLICT)], [], "conflict means present"),
         (
-            [write(1, 0, 10, Fate.REFUSED)],
+            [write(1, 0, 10, WriteOutcome.REFUSED)],
             chain(1),
             "nothing is recorded that was refused or not offered",
         ),
@@ -105,7 +105,7 @@ def test_impossible_history_names_the_broken_rule(operations, committed, rule):
     """One lie in a history, and the rule it breaks."""
     for operation in operations:
         if isinstance(operation, Write) and operation.complete_us == NEVER_US:
-            operation.fate, operation.place = Fate.UNKNOWN, None
+            operation.outcome, operation.place = WriteOutcome.UNKNOWN, None
     assert [rule] == rules(operations, committed)
 
 
@@ -133,7 +133,7 @@ def test_a_long_history_is_checked_quickly():
                 user=user,
                 id=wanted,
                 content=wanted,
-                fate=Fate.ACKNOWLEDGED,
+                outcome=WriteOutcome.ACKNOWLEDGED,
                 place=one.place,
             )
         )

@@ -4,15 +4,15 @@ import pytest
 
 from bitnexus.cluster.checker.check import (
     MAX_KEPT,
+    CommitObservation,
     Entry,
-    Fate,
     Lookup,
     Read,
     Row,
     Rule,
-    Sight,
     Tally,
     Write,
+    WriteOutcome,
     check_history,
     tally_history,
 )
@@ -29,7 +29,7 @@ def write(number, start, end, *, client=1):
         user="ada",
         id=f"id-{number}",
         content="same",
-        fate=Fate.ACKNOWLEDGED,
+        outcome=WriteOutcome.ACKNOWLEDGED,
         place=(number, 0),
     )
 
@@ -73,7 +73,7 @@ def test_valid_session_reads_pass():
         lookup(1, 30, (1, 0)),
         lookup(9, 30, None),
         lookup(1, 30, None, is_local=True),
-        Sight(client=5, invoke_us=16, complete_us=17, index=2),
+        CommitObservation(client=5, invoke_us=16, complete_us=17, index=2),
         read(18, 2, read_index=2, client=6),
         read(25, 2, read_index=2, client=7),  # asked as the third was answered, not after
     )
@@ -86,7 +86,7 @@ def test_valid_session_reads_pass():
         ([read(30, 3, read_index=2)], Rule.READ_INDEX_STALE),
         (
             [
-                Sight(client=5, invoke_us=30, complete_us=31, index=9),
+                CommitObservation(client=5, invoke_us=30, complete_us=31, index=9),
                 read(32, 3, read_index=8),
             ],
             Rule.READ_INDEX_STALE,
@@ -125,7 +125,7 @@ def test_a_conflict_with_what_was_not_offered_yet():
         user="ada",
         id="id-3",
         content="other",
-        fate=Fate.CONFLICT,
+        outcome=WriteOutcome.CONFLICT,
     )
     assert [Rule.CONFLICT_FUTURE] == [breach.rule for breach in breaches(early)]
 

@@ -5,7 +5,7 @@ Relies on the checker's own types; `History` is the same in virtual and in real 
 
 import asyncio
 
-from bitnexus.cluster.checker.check import Fate, Write
+from bitnexus.cluster.checker.check import Write, WriteOutcome
 
 DEADLINE_S = 3.0
 """After this a client gives up and does not know."""
@@ -38,7 +38,7 @@ class History:
                 await node.write(name, value)
         except (TimeoutError, ValueError):  # ValueError: it cannot read its own log, of term 10
             return write
-        write.fate = Fate.ACKNOWLEDGED
+        write.outcome = WriteOutcome.ACKNOWLEDGED
         write.complete_us = self._now_us()
         write.place = next(((index, 0) for index, each, _ in view.entries() if each == name), None)
         return write

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from unittest import mock
 
 from bitnexus.cluster.simulation.events import Clock, EventQueue
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Fault, Scenario
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.record import Trace
@@ -28,7 +28,7 @@ from tests.control.raftos_watch import RaftosView, Watch
 from tests.control.virtual_time import VirtualLoop
 
 if TYPE_CHECKING:
-    from bitnexus.cluster.checker.check import Fate
+    from bitnexus.cluster.checker.check import WriteOutcome
     from tests.control.raftos_watch import Finding
 
 WRITE_BACK_US = 5 * MICROS_PER_SECOND
@@ -44,23 +44,23 @@ INBOX = 64
 call forth each other: a follower that lags gets one more endless exchange with each heartbeat."""
 FOR_RAFTOS = frozenset(
     {
-        Fault.LOSS,
-        Fault.DELAY,
-        Fault.REORDER,
-        Fault.DUPLICATE,
-        Fault.REPLAY,
-        Fault.CRASH_ONE,
-        Fault.CRASH_MAJORITY,
-        Fault.CRASH_ALL,
-        Fault.PARTITION,
-        Fault.ONE_WAY,
-        Fault.LINK,
-        Fault.FLAP,
-        Fault.SWIZZLE,
-        Fault.SLOW_NETWORK,
+        SimulatedFault.LOSS,
+        SimulatedFault.DELAY,
+        SimulatedFault.REORDER,
+        SimulatedFault.DUPLICATE,
+        SimulatedFault.REPLAY,
+        SimulatedFault.CRASH_ONE,
+        SimulatedFault.CRASH_MAJORITY,
+        SimulatedFault.CRASH_ALL,
+        SimulatedFault.PARTITION,
+        SimulatedFault.ONE_WAY,
+        SimulatedFault.LINK,
+        SimulatedFault.FLAP,
+        SimulatedFault.SWIZZLE,
+        SimulatedFault.SLOW_NETWORK,
     }
 )
-NOT_FOR_RAFTOS = tuple(kind for kind in Fault if kind not in FOR_RAFTOS)
+NOT_FOR_RAFTOS = tuple(kind for kind in SimulatedFault if kind not in FOR_RAFTOS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class Result:
 
     trace_hash: str
     findings: dict[str, Finding]
-    fates: Counter[Fate]
+    fates: Counter[WriteOutcome]
     elections: int
     faults: Counter[str]
     errors: Counter[str]
@@ -230,7 +230,7 @@ class _World:
         return Result(
             trace_hash=self.trace.digest,
             findings=self.watch.findings,
-            fates=Counter(write.fate for write in self.history.writes),
+            fates=Counter(write.outcome for write in self.history.writes),
             elections=self.watch.elections,
             faults=self.trace.faults,
             errors=self._errors,

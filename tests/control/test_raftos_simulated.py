@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.checker.check import Fate
-from bitnexus.cluster.simulation.faults import Fault
+from bitnexus.cluster.checker.check import WriteOutcome
+from bitnexus.cluster.simulation.faults import SimulatedFault
 from bitnexus.cluster.simulation.world import simulate as simulate_ours
 from tests.control import raftos_repaired
 from tests.control.raftos_node import Disk
@@ -35,7 +35,7 @@ SEEDS = (1, 2, 3, 8)
 FORGETFUL_SEEDS = (2,)
 CRASH_SEEDS = (3, 5, 21)
 """Power cuts after which two lead one term: twice since files lose it, once since raftos does."""
-CRASHES = {Fault.CRASH_ONE, Fault.CRASH_MAJORITY, Fault.CRASH_ALL}
+CRASHES = {SimulatedFault.CRASH_ONE, SimulatedFault.CRASH_MAJORITY, SimulatedFault.CRASH_ALL}
 
 
 def campaign(raftos, profile, folder, seeds=SEEDS):
@@ -58,8 +58,8 @@ def test_a_calm_raftos_breaks_nothing(raftos, tmp_path, seed, nodes):
 
     assert {} == result.findings
     assert 1 == result.elections
-    assert {Fate.ACKNOWLEDGED} == set(result.fates)
-    assert result.fates[Fate.ACKNOWLEDGED] > 50
+    assert {WriteOutcome.ACKNOWLEDGED} == set(result.fates)
+    assert result.fates[WriteOutcome.ACKNOWLEDGED] > 50
     assert {} == result.errors
 
 

@@ -10,7 +10,7 @@ from uuid import UUID
 from bitnexus.cluster.chaos.caller import Caller, Offer
 from bitnexus.cluster.chaos.history import Outcome
 from bitnexus.cluster.chaos.nemesis import Nemesis
-from bitnexus.cluster.chaos.scenario import Fault, injection
+from bitnexus.cluster.chaos.scenario import FaultSpec, injection
 from bitnexus.cluster.chaos.workloads import ClientGroup
 
 DRIVER = 700_000
@@ -47,7 +47,7 @@ class Driver:
     async def strike(self, kind, target=None, *, for_s=LONG_S):
         """Begin a fault, and return when it is at work: with the task that ends when it does."""
         self._faults += 1
-        fault = Fault(kind=kind, at_s=0.0, for_s=for_s, target=target)
+        fault = FaultSpec(kind=kind, at_s=0.0, for_s=for_s, target=target)
         begun = asyncio.get_running_loop().create_future()
         planned = injection(fault, number=self._faults, seed=0, last_s=LONG_S)
         task = self.nemesis.begin(planned, begun=begun)

@@ -21,7 +21,7 @@ from bitnexus.cluster.chaos.history import (
     Consistency,
     End,
     Events,
-    Fault,
+    FaultRecord,
     Head,
     Header,
     Observation,
@@ -359,7 +359,7 @@ class Model:
     def finish(self, end_us, operations):
         """The faults, the observations and the chain."""
         self.lines += [
-            Fault(
+            FaultRecord(
                 kind="kill",
                 targets=("node-1",),
                 start_us=end_us // 4,
@@ -367,7 +367,7 @@ class Model:
                 down=("node-1",),
                 leader="node-1",
             ),
-            Fault(kind="delay", start_us=end_us // 2, end_us=end_us, parameters={"ms": 20}),
+            FaultRecord(kind="delay", start_us=end_us // 2, end_us=end_us, parameters={"ms": 20}),
         ]
         for step in range(0, 200, 2):
             for node in NODES:

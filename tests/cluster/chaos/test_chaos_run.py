@@ -14,12 +14,11 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.chaos.case import RunRule
-from bitnexus.cluster.chaos.history import Fault as FaultLine
-from bitnexus.cluster.chaos.history import HistoryReader, Outcome, Write
+from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader, Outcome, Write
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
-from bitnexus.cluster.chaos.scenario import Fault, Mix, Scenario, Workload
+from bitnexus.cluster.chaos.scenario import FaultSpec, Mix, Scenario, Workload
 from tests.cluster.chaos.driver import among_clients
 
 pytestmark = pytest.mark.cluster
@@ -35,19 +34,19 @@ LOAD = [
     Workload(kind="bursts", clients=1, rate_per_s=1),
 ]
 SELDOM = [
-    Fault(kind=FaultKind.CLOCK_STEP, at_s=0.3, for_s=3.0),
-    Fault(kind=FaultKind.RING, at_s=0.3, for_s=1.5),
-    Fault(kind=FaultKind.ONE_WAY, at_s=2.0, for_s=1.0),
-    Fault(kind=FaultKind.FLAP, at_s=3.2, for_s=1.2),
-    Fault(kind=FaultKind.NARROW_LINKS, at_s=4.6, for_s=0.8),
-    Fault(kind=FaultKind.RESET_LINKS, at_s=5.6, for_s=0.5),
-    Fault(kind=FaultKind.CUT_CLIENTS, at_s=0.3, for_s=1.5, target=["node1", "node4"]),
-    Fault(kind=FaultKind.LOST_ANSWERS, at_s=2.2, for_s=2.4, target=["node2", "node3"]),
-    Fault(kind=FaultKind.RESET_CLIENTS, at_s=4.8, for_s=1.0),
-    Fault(kind=FaultKind.POSTGRES_PAUSE, at_s=0.3, for_s=1.0),
-    Fault(kind=FaultKind.POSTGRES_STOP, at_s=1.8, for_s=1.0),
-    Fault(kind=FaultKind.POSTGRES_LOCK, at_s=6.0, for_s=1.5),
-    Fault(kind=FaultKind.DISK_FULL, at_s=6.3, for_s=2.2, target="all"),
+    FaultSpec(kind=FaultKind.CLOCK_STEP, at_s=0.3, for_s=3.0),
+    FaultSpec(kind=FaultKind.RING, at_s=0.3, for_s=1.5),
+    FaultSpec(kind=FaultKind.ONE_WAY, at_s=2.0, for_s=1.0),
+    FaultSpec(kind=FaultKind.FLAP, at_s=3.2, for_s=1.2),
+    FaultSpec(kind=FaultKind.NARROW_LINKS, at_s=4.6, for_s=0.8),
+    FaultSpec(kind=FaultKind.RESET_LINKS, at_s=5.6, for_s=0.5),
+    FaultSpec(kind=FaultKind.CUT_CLIENTS, at_s=0.3, for_s=1.5, target=["node1", "node4"]),
+    FaultSpec(kind=FaultKind.LOST_ANSWERS, at_s=2.2, for_s=2.4, target=["node2", "node3"]),
+    FaultSpec(kind=FaultKind.RESET_CLIENTS, at_s=4.8, for_s=1.0),
+    FaultSpec(kind=FaultKind.POSTGRES_PAUSE, at_s=0.3, for_s=1.0),
+    FaultSpec(kind=FaultKind.POSTGRES_STOP, at_s=1.8, for_s=1.0),
+    FaultSpec(kind=FaultKind.POSTGRES_LOCK, at_s=6.0, for_s=1.5),
+    FaultSpec(kind=FaultKind.DISK_FULL, at_s=6.3, for_s=2.2, target="all"),
 ]
 """What no other run here is sure to have; faults of different things overlap."""
 
@@ -140,7 +139,7 @@ def test_members_are_wiped_and_replaced_and_strangers_are_kept_out(tmp_path):
     (wiped,) = (
         line
         for line in HistoryReader(out / "history.jsonl")
-        if isinstance(line, FaultLine) and line.kind == FaultKind.WIPE
+        if isinstance(line, FaultRecord) and line.kind == FaultKind.WIPE
     )
     assert 23 == wiped.parameters["old_identity_ended_with"]
 
@@ -190,7 +189,7 @@ def test_a_full_folder_and_a_wrong_scenario_are_refused(tmp_path):
 def writes_during(out, kind):
     """How many were offered to a fault's target while it lasted, and how many recorded by then."""
     lines = list(HistoryReader(out / "history.jsonl"))
-    (fault,) = (line for line in lines if isinstance(line, FaultLine) and line.kind == kind)
+    (fault,) = (line for line in lines if isinstance(line, FaultRecord) and line.kind == kind)
     assert fault.end_us is not None, "it was healed"
     last_us = fault.end_us
     asked = [

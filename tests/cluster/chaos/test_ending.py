@@ -125,7 +125,7 @@ async def test_no_verdict_if_no_node_serves_the_blocks(tmp_path, monkeypatch):
     site.nodes["node1"] = SimpleNamespace(url="http://one:8001")
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)
-        journal.highest_told = 1
+        journal.highest_reported = 1
         context = FaultContext(site, Observer(site, journal), journal)
         with pytest.raises(ClusterError, match=r"no node sent a block for 0\.05 s"):
             await ending.dump_served(context, timeout_s=0.05)
@@ -142,7 +142,7 @@ class Ticking:
         self._times = count()
 
     @property
-    def had_s(self):
+    def effective_s(self):
         """The time."""
         return next(self._times)
 
@@ -215,7 +215,7 @@ def test_chain_is_read_up_to_every_block_an_answer_names(tmp_path, line):
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)
         journal.add(line)
-        assert 6 == journal.highest_told
+        assert 6 == journal.highest_reported
 
 
 @pytest.mark.parametrize(("waited", "had"), [(None, 4.0), (0, 4.0), (3_000_000_000, 1.0)])
@@ -228,4 +228,4 @@ async def test_timeouts_count_the_time_that_the_machine_left(tmp_path, monkeypat
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         looking = Observer(site, Journal(writer))
         await looking.look()
-        assert had == looking.had_s
+        assert had == looking.effective_s

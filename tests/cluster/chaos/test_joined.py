@@ -21,7 +21,7 @@ from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.observer import Observer
 from bitnexus.cluster.chaos.run import Run, RunOptions
-from bitnexus.cluster.chaos.scenario import Fault, Mix, Scenario, Workload, fitting, plan
+from bitnexus.cluster.chaos.scenario import FaultSpec, Mix, Scenario, Workload, fitting, plan
 from bitnexus.cluster.chaos.site import SiteOptions
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.folder import FREE_PORT, Shape
@@ -47,7 +47,7 @@ def scenario(faults, duration_s=2.5):
             Workload(kind="events", clients=1),
         ],
         fault=[
-            Fault(kind=kind, at_s=at_s, for_s=for_s, target=target)
+            FaultSpec(kind=kind, at_s=at_s, for_s=for_s, target=target)
             for kind, at_s, for_s, target in faults
         ],
     )
@@ -160,9 +160,9 @@ def test_pausing_a_node_that_just_exited_is_no_failure(tmp_path, monkeypatch):
     """Faults overlap, and another one may have killed it."""
     with subprocess.Popen(["/bin/true"]) as process:
         process.wait()
-    monkeypatch.setattr(joined.OthersProcess, "pid", process.pid)
+    monkeypatch.setattr(joined.ExternalProcess, "pid", process.pid)
     site = joined.JoinedSite("data", SiteOptions(data_dir=tmp_path), report=lambda _: None)
-    site.nodes["node1"] = joined.OthersNode(
+    site.nodes["node1"] = joined.ExternalNode(
         name="node1",
         public_key=b"",
         data_dir=tmp_path,
@@ -171,7 +171,7 @@ def test_pausing_a_node_that_just_exited_is_no_failure(tmp_path, monkeypatch):
         http="",
         client_bind="",
         world=None,
-        process=joined.OthersProcess("node1", None),
+        process=joined.ExternalProcess("node1", None),
     )
     site.pause("node1")
     site.resume("node1")
@@ -181,7 +181,7 @@ def test_a_process_is_known_by_the_lock_that_it_holds(tmp_path):
     """A number that is left in the file of a node that has ended may be anybody's by now."""
     file = tmp_path / "lock"
     file.write_text(f"{os.getpid()}\n")
-    process = joined.OthersProcess("node1", file)
+    process = joined.ExternalProcess("node1", file)
     assert process.pid is None
     file.unlink()
     with FolderLock(file):
@@ -193,7 +193,7 @@ def test_a_process_that_closes_files_is_there_all_the_same(tmp_path, monkeypatch
     files_of = joined._files_of
     monkeypatch.setattr(joined, "_files_of", lambda pid: ["999999999", *files_of(pid)])
     with FolderLock(tmp_path / "lock"):
-        assert os.getpid() == joined.OthersProcess("node1", tmp_path / "lock").pid
+        assert os.getpid() == joined.ExternalProcess("node1", tmp_path / "lock").pid
 
 
 def test_unsupported_fault_is_refused_or_left_out():

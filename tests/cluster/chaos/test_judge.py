@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.cluster.chaos import words
 from bitnexus.cluster.chaos.case import RunRule, rule_title
-from bitnexus.cluster.chaos.conditions import Pace, Period, find_periods, is_connected
+from bitnexus.cluster.chaos.conditions import EffectiveClock, Period, find_periods, is_connected
 from bitnexus.cluster.chaos.history import (
     CLIENTS,
     FORMAT,
@@ -17,7 +17,7 @@ from bitnexus.cluster.chaos.history import (
     ChainTransaction,
     End,
     Events,
-    Fault,
+    FaultRecord,
     Head,
     Header,
     HistoryError,
@@ -114,7 +114,7 @@ def true_history():
             proofs=(PROOF,),
         ),
         "timed": BlockRead(**asked(9.6, 9.7, timeout_us=S), index=3, hash=HASHES[3]),
-        "fault": Fault(
+        "fault": FaultRecord(
             kind="kill", targets=("b",), start_us=2 * S, end_us=5 * S, down=("b",), leader="b"
         ),
     }
@@ -282,7 +282,7 @@ def test_delay_from_cpu_load_breaks_no_limit(lines, broken):
 
 def test_time_that_the_cluster_had():
     """Of the second second half was withheld, of the third all."""
-    pace = Pace(
+    pace = EffectiveClock(
         Machine(at_us=at * S, withheld_us=int(withheld * S))
         for at, withheld in ((1, 0), (2, 0.5), (3, 1.5), (4, 1.5))
     )
@@ -297,7 +297,7 @@ def test_time_that_the_cluster_had():
 
 def test_commits_that_stop_after_a_heal():
     """The gap is the majority's, and the heal is the fault's: both rules name it."""
-    fault = Fault(kind="cut", start_us=30 * S, end_us=31 * S, cuts=(("a", "b"),))
+    fault = FaultRecord(kind="cut", start_us=30 * S, end_us=31 * S, cuts=(("a", "b"),))
     waits = write(1, 30, 40, outcome=Outcome.UNKNOWN, place=None, block_hash=None)
     broken = judge(with_lines(fault, waits)).broken
 
@@ -309,8 +309,8 @@ def test_a_heal_that_another_fault_follows_needs_no_excuse():
 
     Nor does the time until it came belong among those of heals.
     """
-    heal = Fault(kind="cut", start_us=30 * S, end_us=31 * S, cuts=(("a", "b"),))
-    kill = Fault(kind="kill", start_us=32 * S, end_us=41 * S, down=("a", "b"))
+    heal = FaultRecord(kind="cut", start_us=30 * S, end_us=31 * S, cuts=(("a", "b"),))
+    kill = FaultRecord(kind="kill", start_us=32 * S, end_us=41 * S, down=("a", "b"))
     waits = write(1, 30, 40, outcome=Outcome.UNKNOWN, place=None, block_hash=None)
     later = write(2, 41, 42)
     busy = [Machine(at_us=at * S, withheld_us=at * S * 3 // 4) for at in range(1, 201)]
@@ -322,9 +322,9 @@ def test_a_heal_that_another_fault_follows_needs_no_excuse():
 @pytest.mark.parametrize(
     "fault",
     [
-        Fault(kind="kill", start_us=29 * S, end_us=41 * S, down=("a", "b")),
-        Fault(kind="split", start_us=29 * S, cuts=(("a", "b"), ("b", "c"), ("c", "a"))),
-        Fault(kind="lost", start_us=29 * S, cuts=tuple((CLIENTS, node) for node in NODES)),
+        FaultRecord(kind="kill", start_us=29 * S, end_us=41 * S, down=("a", "b")),
+        FaultRecord(kind="split", start_us=29 * S, cuts=(("a", "b"), ("b", "c"), ("c", "a"))),
+        FaultRecord(kind="lost", start_us=29 * S, cuts=tuple((CLIENTS, node) for node in NODES)),
     ],
 )
 def test_nobody_expects_commits_without_a_majority(fault):
@@ -336,8 +336,8 @@ def test_nobody_expects_commits_without_a_majority(fault):
 @pytest.mark.parametrize(
     "fault",
     [
-        Fault(kind="pause", start_us=10 * S, end_us=11 * S, down=("a",)),
-        Fault(kind="cut", start_us=9 * S, cuts=(("a", CLIENTS),)),
+        FaultRecord(kind="pause", start_us=10 * S, end_us=11 * S, down=("a",)),
+        FaultRecord(kind="cut", start_us=9 * S, cuts=(("a", CLIENTS),)),
     ],
 )
 def test_a_hindered_node_owes_no_answer(fault):
@@ -364,7 +364,8 @@ def test_bursts_of_clients_are_no_leak():
 def test_growth_is_of_one_life():
     """A restart begins anew, and the beginning of a life is no leak."""
     restarts = [
-        Fault(kind="kill", start_us=at * S, end_us=at * S + 1, down=("a",)) for at in (60, 120)
+        FaultRecord(kind="kill", start_us=at * S, end_us=at * S + 1, down=("a",))
+        for at in (60, 120)
     ]
     assert 0 == rule(with_lines(*observations(rss=3_000_000), *restarts), RunRule.MEMORY).looked_at
 
@@ -383,9 +384,9 @@ def test_a_majority_is_connected_if_all_of_it_is():
 def test_periods_begin_where_something_breaks():
     """A fault that begins while another is at work begins a period; voters that change do too."""
     faults = [
-        Fault(kind="kill", start_us=10, end_us=30, down=("a",)),
-        Fault(kind="kill", start_us=20, end_us=40, down=("b",)),
-        Fault(kind="slow", start_us=50, end_us=60),
+        FaultRecord(kind="kill", start_us=10, end_us=30, down=("a",)),
+        FaultRecord(kind="kill", start_us=20, end_us=40, down=("b",)),
+        FaultRecord(kind="slow", start_us=50, end_us=60),
     ]
     members = [Members(at_us=70, voters=("a", "b", "c", "d"))]
     assert [

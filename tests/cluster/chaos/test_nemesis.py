@@ -15,7 +15,7 @@ from bitnexus.cluster.chaos.history import Header, HistoryReader, HistoryWriter
 from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.nemesis import Nemesis
-from bitnexus.cluster.chaos.scenario import Fault, injection
+from bitnexus.cluster.chaos.scenario import FaultSpec, injection
 from bitnexus.cluster.chaos.site import Site, SiteOptions
 
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))
@@ -23,7 +23,7 @@ HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now"
 
 def planned(kind):
     """A fault that lasts until it is ended."""
-    return injection(Fault(kind=kind, at_s=0, for_s=60), number=0, seed=0, last_s=60)
+    return injection(FaultSpec(kind=kind, at_s=0, for_s=60), number=0, seed=0, last_s=60)
 
 
 @pytest.mark.asyncio

@@ -28,14 +28,14 @@ class Looking(asyncio.Condition):
     def __init__(self, look_s):
         """No time has passed."""
         super().__init__()
-        self.had_s = 0.0
+        self.effective_s = 0.0
         self.news = self
         self._look_s = look_s
 
     async def wait(self):
         """The next look."""
         await asyncio.sleep(0)
-        self.had_s += self._look_s
+        self.effective_s += self._look_s
         return True
 
 
@@ -70,7 +70,7 @@ class Clients:
 
     async def stop(self):
         """Note the time."""
-        self.stopped_s = self.looking.had_s
+        self.stopped_s = self.looking.effective_s
 
 
 async def stopped_after(folder, *, are_heard):

@@ -10,7 +10,7 @@ from bitnexus.cluster.chaos.case import rule_title
 from bitnexus.cluster.chaos.history import (
     FORMAT,
     End,
-    Fault,
+    FaultRecord,
     Header,
     HistoryError,
     Observation,
@@ -123,7 +123,7 @@ def test_report_escapes_text_from_the_history():
             place=(1, 0),
             problem=HOSTILE,
         ),
-        Fault(kind=HOSTILE, targets=(HOSTILE,), parameters={HOSTILE: HOSTILE}, start_us=1),
+        FaultRecord(kind=HOSTILE, targets=(HOSTILE,), parameters={HOSTILE: HOSTILE}, start_us=1),
         Observation(node=HOSTILE, at_us=1, role=HOSTILE),
         *Model(Random(1)).run(1)[1:],
     ]
@@ -143,7 +143,7 @@ def test_an_empty_run_has_a_page():
 
 def test_latencies_inside_and_outside_faults():
     """An operation that meets a fault at any time of its own counts as under faults."""
-    fault = Fault(kind="kill", start_us=100, end_us=200, down=("a",))
+    fault = FaultRecord(kind="kill", start_us=100, end_us=200, down=("a",))
 
     def read(start_us, end_us):
         return Read(

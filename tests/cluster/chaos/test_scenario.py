@@ -15,7 +15,7 @@ from bitnexus.cluster.chaos.scenario import (
     BURST,
     DEFAULT_WORKLOADS,
     FOLDER,
-    Fault,
+    FaultSpec,
     Mix,
     Scenario,
     ScenarioError,
@@ -194,7 +194,7 @@ def test_a_file_that_cannot_be_read_is_refused(tmp_path):
 
 def test_every_kind_is_described_and_carried_out():
     """No kind of fault is a word alone, and every number of a kind is a key of scenarios."""
-    keys = set(Fault.__struct_fields__)
+    keys = set(FaultSpec.__struct_fields__)
 
     assert set(FaultKind) == set(FAULT_DEFAULTS) == set(KINDS)
     assert {key for defaults in FAULT_DEFAULTS.values() for key in defaults.numbers} <= keys

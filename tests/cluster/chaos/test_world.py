@@ -21,8 +21,8 @@ ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = """
 import json, os, sys, time
 from pathlib import Path
-from bitnexus.cluster.chaos.world import obey
-obey(Path(sys.argv[1]))
+from bitnexus.cluster.chaos.world import install_fakes
+install_fakes(Path(sys.argv[1]))
 for _ in sys.stdin:
     disk = os.statvfs("/")
     print(json.dumps([time.time_ns(), disk.f_bavail * disk.f_frsize]), flush=True)

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from bitnexus.cluster.simulation.disk import Disk, Room
+from bitnexus.cluster.simulation.disk import Disk, DiskFullness
 from bitnexus.cluster.simulation.events import EventQueue
 from bitnexus.cluster.simulation.world import genesis_of, keys_of
 from bitnexus.consensus.block import Sealer, encode_transaction, tip_after
@@ -59,11 +59,11 @@ def stage():
 @pytest.mark.parametrize(
     ("room", "takes_block", "takes_state", "takes_index"),
     [
-        (Room.PLENTY, True, True, True),
-        (Room.NONE_FOR_MORE, True, True, True),
-        (Room.NONE_FOR_BLOCKS, False, True, True),
-        (Room.NONE_FOR_INDEX, False, True, False),
-        (Room.NONE, False, False, False),
+        (DiskFullness.PLENTY, True, True, True),
+        (DiskFullness.NONE_FOR_MORE, True, True, True),
+        (DiskFullness.NONE_FOR_BLOCKS, False, True, True),
+        (DiskFullness.NONE_FOR_INDEX, False, True, False),
+        (DiskFullness.NONE, False, False, False),
     ],
 )
 def test_a_full_disk_refuses_by_stages(stage, room, *, takes_block, takes_state, takes_index):
@@ -84,9 +84,9 @@ def test_a_full_disk_refuses_by_stages(stage, room, *, takes_block, takes_state,
 
 def test_a_mended_disk_refuses_the_save_that_had_no_room(stage):
     """Its machine hears so at once, and the next one is saved."""
-    stage.disk.room = Room.NONE
+    stage.disk.room = DiskFullness.NONE
     stage.disk.begin(Save(HardState(term=1), None, ()))
-    stage.disk.mend()
+    stage.disk.heal()
     assert 1 == len(stage.refused)
     stage.save(stage.block())
     assert 1 == stage.disk.chain.last_index

@@ -11,7 +11,7 @@ import pytest
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import (
     FOLDER,
-    Fault,
+    FaultSpec,
     Scenario,
     ScenarioError,
     find_scenario,
@@ -19,7 +19,7 @@ from bitnexus.cluster.chaos.scenario import (
     names,
     parse_scenario,
 )
-from bitnexus.cluster.simulation.disk import Room
+from bitnexus.cluster.simulation.disk import DiskFullness
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
 from bitnexus.cluster.simulation.plans import from_file
 from bitnexus.cluster.simulation.strikes import ONLY_REAL, STRIKES
@@ -36,7 +36,7 @@ def one_fault(kind, *, nodes=5, **given):
     """Ten seconds, in which one fault lasts from 2 s to 5 s."""
     if kind not in {FaultKind.TRANSFER, FaultKind.WIPE, FaultKind.MEMBER_CHANGE}:
         given.setdefault("target", "node1")
-    fault = Fault(kind=kind, at_s=2.0, for_s=3.0, **given)
+    fault = FaultSpec(kind=kind, at_s=2.0, for_s=3.0, **given)
     return Scenario(name="one", story="One fault.", nodes=nodes, duration_s=10.0, fault=[fault])
 
 
@@ -96,7 +96,7 @@ BITES = {
     FaultKind.PAUSE: lambda machine, _: machine.is_paused,
     FaultKind.STOP: is_down,
     FaultKind.CLOCK_STEP: lambda machine, _: machine.clock.wall_offset_us != 0,
-    FaultKind.DISK_FULL: lambda machine, _: machine.disk.room > Room.PLENTY,
+    FaultKind.DISK_FULL: lambda machine, _: machine.disk.room > DiskFullness.PLENTY,
     FaultKind.ISOLATE: lambda machine, world: (
         is_cut_off(machine, world) and is_cut_from(machine, world)
     ),
@@ -117,10 +117,10 @@ BITES = {
     FaultKind.SLOW_LINKS: lambda _, world: bool(world.network._hindrances),
     FaultKind.NARROW_LINKS: lambda _, world: bool(world.network._hindrances),
     FaultKind.CUT_CLIENTS: lambda machine, world: (
-        world.clients.unreachable[machine.number] == world.clients.unheard[machine.number] == 1
+        world.clients.unreachable[machine.number] == world.clients.muted[machine.number] == 1
     ),
     FaultKind.LOST_ANSWERS: lambda machine, world: (
-        world.clients.unheard[machine.number] - world.clients.unreachable[machine.number] == 1
+        world.clients.muted[machine.number] - world.clients.unreachable[machine.number] == 1
     ),
 }
 
@@ -199,8 +199,8 @@ def test_a_rolling_restart_takes_each_node_once():
 def test_a_rolling_restart_waits_until_a_node_has_caught_up():
     """Who is cut off after its start holds up the ones after it."""
     order = ["node1", "node2", "node3"]
-    cut = Fault(kind=FaultKind.ISOLATE, at_s=1.9, for_s=4.0, target="node1")
-    restart = Fault(kind=FaultKind.ROLLING_RESTART, at_s=2.0, target=order)
+    cut = FaultSpec(kind=FaultKind.ISOLATE, at_s=1.9, for_s=4.0, target="node1")
+    restart = FaultSpec(kind=FaultKind.ROLLING_RESTART, at_s=2.0, target=order)
     world = world_of(
         Scenario(name="held-up", story="Held up.", duration_s=12.0, fault=[cut, restart])
     )
@@ -244,7 +244,7 @@ def test_reset_clients_go_unanswered_for_a_moment():
     seen = []
     for moment in (2.05, 2.3, 2.55, 5.5):
         until(world, moment)
-        seen.append(world.clients.unheard[VICTIM])
+        seen.append(world.clients.muted[VICTIM])
     assert [1, 0, 1, 0] == seen
 
 
@@ -264,7 +264,7 @@ def test_a_new_member_votes_and_leaves():
         name="long",
         story="It takes its time.",
         duration_s=20.0,
-        fault=[Fault(kind=FaultKind.MEMBER_CHANGE, at_s=2.0, for_s=8.0)],
+        fault=[FaultSpec(kind=FaultKind.MEMBER_CHANGE, at_s=2.0, for_s=8.0)],
     )
     assert scenario.nodes == long.nodes
     world = world_of(long)

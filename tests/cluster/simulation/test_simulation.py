@@ -14,7 +14,7 @@ from dataclasses import replace
 import pytest
 
 from bitnexus.cluster.simulation.campaign import run_campaign, shrink
-from bitnexus.cluster.simulation.faults import KIND_OF, PROFILES, Fault, Scenario
+from bitnexus.cluster.simulation.faults import KIND_OF, PROFILES, Scenario, SimulatedFault
 from bitnexus.cluster.simulation.world import simulate
 from tests.cluster.simulation.defects import DEFECTS
 from tests.house_rules import ROOT
@@ -63,10 +63,10 @@ KEPT = [
 """Seeds worth keeping, and what they came upon, some of them with a defect planted."""
 
 MEMBERSHIP_FAULTS = (
-    Fault.MEMBER_CHANGE,
-    Fault.TRANSFER,
-    Fault.WIPED_DISK,
-    Fault.CRASH_AMID,
+    SimulatedFault.MEMBER_CHANGE,
+    SimulatedFault.TRANSFER,
+    SimulatedFault.WIPED_DISK,
+    SimulatedFault.CRASH_AMID,
 )
 
 SAME_EVERYWHERE = (
@@ -170,7 +170,7 @@ def not_reached(wanted, scenario, *, seeds):
 def test_chaos_reaches_what_it_is_for():
     """Every kind of fault is injected, and the states that are hard to reach are reached."""
     wanted = {
-        *(kind for kind in PROFILES["chaos"] if kind != Fault.CLOCK_DRIFT),
+        *(kind for kind in PROFILES["chaos"] if kind != SimulatedFault.CLOCK_DRIFT),
         "contested elections",
         "tails truncated",
         "leaders deposed with uncommitted blocks",
