@@ -64,6 +64,8 @@ _PLAIN: Final = str.maketrans(
     | {chr(code + 0xFEE0): chr(code) for code in range(ord("!"), ord("~"))}  # fullwidth forms
 )
 _NUMBER: Final = re.compile(r"[0-9](?:[0-9.,' ]*[0-9])?(?:[.,]-{0,2})?|(?<!\w)[.,][0-9]+")
+_SIMPLE: Final = re.compile(r"(-?)([0-9]{1,40}([.,][0-9]{1,2})?)")
+"""Matches the most common amounts, which need no further checks."""
 _AFFIX: Final = re.compile(r"[-+()]|[^-+()\s]+")
 _SIGNS: Final = {
     "": "",
@@ -106,7 +108,12 @@ def split_amount(cell: str) -> WrittenAmount | None:
     """Split a cell into digits, sign and currency. Return None if the cell is not an amount."""
     if isinstance(cell, NumberCell):
         return WrittenAmount(cell.removeprefix("-"), "-" * cell.startswith("-"), "", "point")
-    text = cell.translate(_PLAIN).strip()
+    if simple := _SIMPLE.fullmatch(cell):
+        return WrittenAmount(simple[2], simple[1], "", _decimal_mark(simple[3] or ""))
+    return _split_formatted(cell.translate(_PLAIN).strip())
+
+
+def _split_formatted(text: str) -> WrittenAmount | None:
     found = _NUMBER.search(text) if len(text) <= _MAX_CHARACTERS else None
     if found is None:
         return None

@@ -62,6 +62,7 @@ class Columns:
             "balance", [at for at in self._named("balance") if self._has(at, split_amount)]
         )
         self._find_amount()
+        self.has_amount = any(role in self.roles | self.constants for role in AMOUNT_ROLES)
         if _MINOR_UNITS.search(self.name("amount")):
             raise TableError(
                 f"column {self.name('amount')!r} counts minor units, but an amount must be in the "
@@ -72,11 +73,6 @@ class Columns:
         self._find_currency()
         if self._questions:
             raise TableError(" ".join(self._questions))
-
-    @property
-    def has_amount(self) -> bool:
-        """Whether the rows have an amount."""
-        return any(role in self.roles or role in self.constants for role in AMOUNT_ROLES)
 
     def value(self, role: str, cells: list[str]) -> str:
         """Return the cell or the constant of a role, or an empty string if it is unassigned."""

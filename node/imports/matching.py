@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
@@ -74,6 +75,8 @@ async def match_rows(
         await _HistoryMatcher(table, staging, old, matches).run(ledger)
     else:
         await _match_by_receipts(ledger, staging, legacy, old, matches)
+    for skipped in staging.skipped:  # Version 0.2 also recorded rows such as totals.
+        matches.known.pop(skipped.row, None)
     if not table.is_dated:
         # Without a date, an equal row can be another sale of the same item.
         for row in staging:
@@ -194,7 +197,6 @@ class _HistoryMatcher:
         self._ignored |= {"amount", "currency", self._amount_key} if columns.has_amount else set()
         self._is_by_day = table.is_dated and columns.has_amount
         self._rows: dict[bytes, int] = {one: row for row, one in old.items() if one is not None}
-        self._wanted: set[int] = set()
         self._own: dict[int, tuple[Match, _Values] | None] = {}
         self._shapes: set[frozenset[str]] = set()
         """The sets of shared columns, for recorded transactions that have fewer columns."""
@@ -208,8 +210,6 @@ class _HistoryMatcher:
             users.add(row.entry.user_id)
             if row.has_own_id:
                 self._own[row.row] = None
-            if self._is_by_day or row.has_own_id:
-                self._wanted.update(self._near_keys(self._values(row.entry.as_new())))
         await scan_histories(ledger, users, self._visit)
         known = self._matches.known
         for row, values in self._open_rows():
@@ -229,6 +229,12 @@ class _HistoryMatcher:
         unseen = {row.entry.id_bytes: row.row for row in self._unmatched() if row.key is None}
         for identifier in await committed(ledger, unseen):
             self._matches.conflicts[unseen[identifier]] = Match(identifier)
+
+    @cached_property
+    def _wanted(self) -> set[int]:
+        """The keys of all rows. Recorded transactions without any of them are not kept."""
+        rows = (self._values(row.entry.as_new()) for row in self._staging)
+        return {key for values in rows for key in self._near_keys(values)}
 
     def _unmatched(self) -> Iterator[StagedRow]:
         known, conflicts = self._matches.known, self._matches.conflicts

@@ -89,18 +89,28 @@ UNSETTLED_WORDS: Final = frozenset(
         "vorgemerkt, Umsatz vorgemerkt, ausstehend, abgelehnt, en attente, в обработке"
     )
 )
-BALANCE_LABEL: Final = re.compile(
-    r"((opening|closing|beginning|starting|ending|previous|final)balance"
+_SUMMARY_LABEL: Final = re.compile(
+    r"(?P<balance>((opening|closing|beginning|starting|ending|previous|final)balance"
     r"|balance(brought|carried)?forward|balance[bc]f|(anfangs|end|schluss|begin|eind)saldo"
     r"|(alter|neuer)(kontostand|saldo)|(ancien|nouveau)solde|solde(initial|final)"
-    r"|saldo(inicial|iniziale|final|finale|anterior))((asof|on|at|am|vom|au)?[0-9]+|asof.*)?"
+    r"|saldo(inicial|iniziale|final|finale|anterior))((asof|on|at|am|vom|au)?[0-9]+|asof.*)?)"
+    r"|(?P<total>(grand|sub)?totals?(amount|debits|credits|for.*)?|sum|turnover|balance|saldo"
+    r"|kontostand|solde|(gesamt|zwischen|end)?summe|gesamt(betrag)?|totaal|totale|totalt"
+    r"|итого|всего|合计|总计|合計)"
 )
-"""Matches the folded label of a row that states a balance."""
-TOTAL_LABEL: Final = re.compile(
-    r"(grand|sub)?totals?(amount|debits|credits|for.*)?|sum|turnover|balance|saldo|kontostand|solde"
-    r"|(gesamt|zwischen|end)?summe|gesamt(betrag)?|totaal|totale|totalt|итого|всего|合计|总计|合計"
-)
-"""Matches the folded label of a row that states a sum. A payee can have the same name."""
+_LABEL_CHARACTERS: Final = 50
+
+
+def summary_labels(cells: list[str]) -> dict[str, str]:
+    """Return the cells that label a row as a `balance` or a `total`, under those keys."""
+    short = (cell for cell in cells if len(cell) <= _LABEL_CHARACTERS)
+    return {kind: cell.strip() for cell in short if (kind := _label_kind(cell))}
+
+
+@lru_cache(maxsize=4096)
+def _label_kind(cell: str) -> str | None:
+    found = _SUMMARY_LABEL.fullmatch(fold(cell)) if cell.lstrip()[:1].isalpha() else None
+    return None if found is None else found.lastgroup
 
 
 def sign_word(cell: str) -> str:

@@ -81,6 +81,9 @@ class Numbering:
         Raises:
             ChangedError: they are not those that were there when the file was first read.
         """
+        if not self._series.count and all(entry.has_id for entry in entries):
+            yield list(entries), False
+            return
         digests, self._digest = _digests(self._digest, entries)
         if self._series.digests(self._place, len(digests)) != b"".join(digests):
             raise ChangedError("the file was changed while it was being read")

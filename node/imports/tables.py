@@ -25,7 +25,7 @@ from bitnexus.node.imports.header import (
     used_width,
 )
 from bitnexus.node.imports.money import MoneyColumns
-from bitnexus.node.imports.names import BALANCE_LABEL, TOTAL_LABEL, UNSETTLED_WORDS, fold
+from bitnexus.node.imports.names import UNSETTLED_WORDS, fold, summary_labels
 from bitnexus.node.imports.rows import ErrorCell
 
 if TYPE_CHECKING:
@@ -40,7 +40,6 @@ ROLE_KEYS: Final = ("amount", "currency", "date", "memo", "reference")
 """The roles that the payload contains under their own names."""
 _SAMPLE_ROWS: Final = 1_100
 _SAMPLE_CHARACTERS: Final = 4 << 20
-_LABEL_CHARACTERS: Final = 50
 _SHOWN_CHARACTERS: Final = 60
 _ROW_RANGE: Final = re.compile(r" *([0-9]{1,12})(?:-([0-9]{1,12}))? *")
 _JOINED_CELLS: Final = re.compile(r"[;,\t|].*[;,\t|] *\"?-?[0-9][0-9.,]*\"? *(?:[;,\t|]|$)")
@@ -216,15 +215,17 @@ class Table:
     def _summary_reason(self, cells: list[str]) -> str | None:
         day = self.columns.value("date", cells)
         lacks_date = self.is_dated and split_date(day) is None
+        labels = summary_labels(cells)
+        if not (labels or lacks_date):
+            return None
+        # If the label is the row's kind, the author may mean it as a transaction.
+        kind = self.columns.value("kind", cells).strip()
+        if self.is_dated and labels.get("balance") not in {None, kind}:
+            return "a balance"
         amounts = "".join(cell for _, cell in self._money.amount_cells(cells))
         lacks_amount = not any(map(str.isdigit, amounts))
         lacks_user = not self.columns.value("user", cells).strip()
-        # If the label is the row's kind, the author may mean it as a transaction.
-        label = self._label(cells, BALANCE_LABEL)
-        if self.is_dated and label not in {None, self.columns.value("kind", cells).strip()}:
-            return "a balance"
-        label = label or self._label(cells, TOTAL_LABEL)
-        if label and (lacks_date or lacks_amount or lacks_user):
+        if labels and (lacks_date or lacks_amount or lacks_user):
             # A mistyped date does not turn a payment to a company named Total into a sum.
             return None if lacks_date and any(map(str.isdigit, day)) else "a total"
         is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])
@@ -249,7 +250,7 @@ class Table:
             )
         if not self.columns.has_amount:
             return
-        label = self._label(cells, BALANCE_LABEL) or self._label(cells, TOTAL_LABEL)
+        label = next(iter(summary_labels(cells).values()), None)
         if label or (is_sum and not self.is_dated and "" in cells[: self._width]):
             cause = f"{label!r} may mark a summary" if label else "the amount is the sum so far"
             raise CellError(
@@ -332,13 +333,6 @@ class Table:
                 )
                 keys[at] = unused_name(name, columns.names) if is_taken else name
         return keys
-
-    def _label(self, cells: list[str], pattern: re.Pattern[str]) -> str | None:
-        for cell in cells:
-            is_word = cell.lstrip()[:1].isalpha() and len(cell) <= _LABEL_CHARACTERS
-            if is_word and pattern.fullmatch(fold(cell)):
-                return cell.strip()
-        return None
 
     def _unsettled(self, cells: list[str]) -> str | None:
         """Return the status of a row that is pending or failed. Some banks put it in the date."""

@@ -254,6 +254,15 @@ def test_file_that_0_2_began_is_completed(done, node, load):
     assert shops(*range(1, 4 + (done > 1))) == recorded(node)
 
 
+@both_tokens
+def test_total_that_0_2_recorded_does_not_hide_a_new_row(node, load):
+    case = VECTORS["title, value dates and a total"]
+    record_as_0_2(load, case["transactions"])
+    result = load(case["text"] + "06.03.2026;06.03.2026;Tee;-2,00\n", *case["options"])
+    assert result.stdout.endswith(", 2 known, 2 skipped\n")
+    assert ["Tee"] == recorded(node)[3:]
+
+
 @pytest.mark.parametrize("name", ["plain", "amount not named", "debit and credit"])
 def test_rows_imported_by_0_2_are_known_by_value(name, node, load):
     record_as_0_2(load, VECTORS[name]["transactions"])
