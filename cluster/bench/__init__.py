@@ -1,1 +1,1 @@
-"""Measuring a cluster on this machine: workloads, the limits of the machine, results, reports."""
+"""Benchmarks of a local cluster and of the machine's limits, with result files and reports."""

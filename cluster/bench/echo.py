@@ -1,7 +1,7 @@
-"""A bare HTTP server on the loop of the nodes: `python -m bitnexus.cluster.bench.echo`.
+"""A minimal HTTP server on uvloop, for measuring the cost of HTTP alone.
 
-It answers on uvloop with as many bytes as a receipt has, and reads of a request where it ends: what
-HTTP alone costs. Prints its port and ends with its standard input.
+It parses only request boundaries and responds with a body of the size of a receipt. Run it with
+`python -m bitnexus.cluster.bench.echo`. It prints its port and exits when stdin is closed.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Final
 
 import uvloop
 
-from bitnexus.cluster.bench.processes import end_with_standard_input, tell
+from bitnexus.cluster.bench.processes import end_with_standard_input, print_json
 from bitnexus.node.http.listening import Acceptor, listen
 
 _HEAD_END: Final = b"\r\n\r\n"
 _LENGTH: Final = b"\r\ncontent-length:"
 _BODY: Final = b'"' + b"0" * 230 + b'"'
-_ANSWER: Final = (
+_RESPONSE: Final = (
     b"HTTP/1.1 201 Created\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
     % (len(_BODY), _BODY)
 )
@@ -28,7 +28,7 @@ class Echo(asyncio.Protocol):
     def __init__(self) -> None:
         self._parts = b""
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # as of sockets
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # always a socket
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
@@ -38,14 +38,14 @@ class Echo(asyncio.Protocol):
             size = body_bytes(head) if end else 0
             if not end or len(rest) < size:
                 break
-            self.transport.write(_ANSWER)
+            self.transport.write(_RESPONSE)
             data = rest[size:]
         self._parts = data
 
 
 @lru_cache
 def body_bytes(head: bytes) -> int:
-    """How long a body is by its head: remembered, since clients send the same again and again."""
+    """Return the Content-Length of a request head. Cached because clients repeat the same head."""
     value = head.lower().partition(_LENGTH)[2].partition(b"\r\n")[0]
     return int(value or b"0")
 
@@ -53,7 +53,7 @@ def body_bytes(head: bytes) -> int:
 async def _serve() -> None:
     listener = listen("HTTP", "127.0.0.1", 0)
     Acceptor(listener, lambda _: Echo())
-    tell(listener.getsockname()[1])
+    print_json(listener.getsockname()[1])
     await asyncio.Event().wait()
 
 

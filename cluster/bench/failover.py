@@ -1,7 +1,6 @@
-"""Measures a failover: from `kill -9` of the leader to the next acknowledged write, many times.
+"""Measures failover time: from `kill -9` of the leader to the next acknowledged write.
 
-The write is sent to a survivor right after the kill, and waits there until there is a leader again.
-Relies on `stage` for the cluster, whose supervisor starts the killed node again.
+The write is sent to a surviving node right after the kill and waits there for a new leader.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from bitnexus.cluster.bench.stage import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from bitnexus.cluster.bench.plan import Book, Plan
+    from bitnexus.cluster.bench.plan import Plan, Recorder
     from bitnexus.cluster.bench.stage import Stage
 
 TUNED_HEARTBEAT_MS: Final = 20
 TUNED_ELECTION_MS: Final = (100, 200)
 
 
-async def measure_failovers(folder: Path, plan: Plan, book: Book) -> None:
-    """Measure with the default timeouts and with short ones, as the plan asks for."""
-    for workload in book.wanted(plan, (Workload.FAILOVER, Workload.FAILOVER_TUNED)):
+async def measure_failovers(directory: Path, plan: Plan, recorder: Recorder) -> None:
+    """Measure failover with the default timeouts and with short timeouts, if the plan has them."""
+    for workload in recorder.wanted(plan, (Workload.FAILOVER, Workload.FAILOVER_TUNED)):
         is_tuned = workload is Workload.FAILOVER_TUNED
         options = options_for(
-            folder / ("tuned" if is_tuned else "default"),
+            directory / ("tuned" if is_tuned else "default"),
             nodes=3,
             heartbeat_ms=TUNED_HEARTBEAT_MS if is_tuned else None,
             election_timeout_ms=TUNED_ELECTION_MS if is_tuned else None,
@@ -44,7 +43,7 @@ async def measure_failovers(folder: Path, plan: Plan, book: Book) -> None:
         async with running(options) as stage:
             times_s = [await _fail_over(stage) for _ in range(plan.failovers)]
         values = {Measure.P50_MS: 1_000 * median(times_s), Measure.WORST_MS: 1_000 * max(times_s)}
-        book.add(LEDGER, workload, values, f"{plan.failovers} times kill -9 of the leader")
+        recorder.add(LEDGER, workload, values, f"{plan.failovers} times kill -9 of the leader")
 
 
 async def _fail_over(stage: Stage) -> float:

@@ -1,9 +1,8 @@
-"""What a benchmark measures, and the file that keeps it, so that the past stays comparable.
+"""The benchmark workloads and measures, and the JSON format of result files.
 
-A figure belongs to a subject (this ledger, a peer, the machine itself), a workload and a measure.
-Only figures of one run on one machine may be compared, as ratios; so a result tells on which
-machine, of which commit and with which libraries it was measured. Files of another format are
-refused: nothing is guessed. Relies on msgspec.
+A figure is one value for a subject (this ledger, another store or the machine), a workload and a
+measure. Figures are comparable only within one run on one machine, so a result records the machine,
+the commit and the library versions. Files of another format version are rejected.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ class Workload(StrEnum):
 
 
 class Measure(StrEnum):
-    """Which number it is; its unit is part of the name."""
+    """The quantity that a figure measures, including its unit."""
 
     P50_MS = "p50, ms"
     P99_MS = "p99, ms"
@@ -76,32 +75,31 @@ class Measure(StrEnum):
 
 
 class Figure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One measured value: the median of the run's rounds, unless the measure says otherwise."""
+    """One measured value: the median over the rounds, unless the measure specifies otherwise."""
 
     subject: str
     workload: Workload
     measure: Measure
     value: float
     note: str = ""
-    """What the reader must know to compare it fairly."""
+    """The conditions of the measurement. Runs are compared only if their notes are equal."""
 
 
 class Subject(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Something that was measured."""
+    """A system that was benchmarked."""
 
     name: str
     version: str
     acknowledgement: str
     """What an acknowledged write means, such as "on the disks of a majority, fsynced"."""
     is_durable: bool
-    """Whether an acknowledged write is on the disks of a majority of several: who has no such
-    disks promises less than this ledger."""
+    """True if an acknowledged write is on disk on a majority of nodes, as in this ledger."""
     own_protocol: tuple[Workload, ...] = ()
-    """What it was asked in a protocol of its own: held beside this ledger's client port as well."""
+    """Workloads run over the store's native protocol, and so also compared with the client port."""
 
 
 class BenchError(Exception):
-    """A workload, or a file of results, that is of no use; the message is one line."""
+    """A workload failed or a result file is unusable. The message is one line."""
 
 
 class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -110,40 +108,40 @@ class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     memory_mib: int
     kernel: str
     disk: str
-    """The file system that the ledgers were on."""
+    """The file system that held the data directories."""
 
 
 class LoadPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What became of load offered at a rate that nothing slows down, in transactions.
+    """The result of offering open-loop load at one rate, counted in transactions.
 
-    Latencies count from the moment at which a request was to be sent, not from when it could be.
-    The shares are of what was offered. No latency: nothing was accepted.
+    Latencies start at the scheduled send time of a request, and are None if nothing was accepted.
+    Shares are fractions of the offered load.
     """
 
     subject: str
     shape: str
-    """What one request holds."""
+    """Description of a request's contents."""
     multiple: float
-    """Of the capacity measured just before."""
+    """The offered rate as a multiple of the capacity measured just before."""
     offered_per_s: float
     goodput_per_s: float
-    """Accepted within the time of the load."""
+    """Transactions accepted per second during the measurement period."""
     p50_ms: float | None
     p99_ms: float | None
     refused_share: float
-    """Answered 429."""
+    """Rejected with status 429."""
     failed_share: float
-    """Answered with another error, or cut off."""
+    """Failed with another status or a broken connection."""
     unserved_share: float
-    """Not answered in time, mostly for want of a connection that was free to send it."""
+    """No response in time, usually because no connection was free to send the request."""
     answer_p99_ms: float | None = None
-    """Of accepted work from when it was sent: the part of its latency that is the server's."""
+    """p99 latency of accepted requests from the actual send time: the server's part."""
     stall_ms: float | None = None
-    """By how much the timer of any node's loop was late at worst meanwhile."""
+    """The worst event-loop timer delay on any node during the load."""
     elections: int | None = None
-    """How often the cluster had to elect a leader meanwhile."""
+    """Number of elections during the load."""
     memory_mib: float | None = None
-    """The leader's own, with its index process, at the end of the load."""
+    """Anonymous memory of the leader and its index process at the end of the load."""
 
 
 class Skipped(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -162,9 +160,9 @@ class Run(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
 class Result(Run, frozen=True, forbid_unknown_fields=True, kw_only=True):
     seconds: float
-    """The length of each measured load."""
+    """Duration of each round."""
     rounds: int
-    """How many of which a figure is the median."""
+    """Number of rounds that each median is taken over."""
     subjects: tuple[Subject, ...] = ()
     figures: tuple[Figure, ...] = ()
     load: tuple[LoadPoint, ...] = ()
@@ -174,39 +172,39 @@ class Result(Run, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class SizeFigures(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     transactions: int
     per_s: float
-    """Recorded and indexed a second, of the last 500,000."""
+    """Transactions committed and indexed per second, over the last 500,000."""
     fresh_per_s: float | None = None
-    """The same of half as many in a ledger that was empty, loaded half-way through those."""
+    """The same rate for half as many transactions on a new cluster, measured in the middle."""
     cpu_us_each: float
-    """Of all processes of all nodes meanwhile, for each transaction."""
+    """CPU time per transaction, summed over all processes of all nodes."""
     disk_bytes_each: float
-    """On one node's disk, chain and index, for each transaction."""
+    """Size of one node's chain and index, per transaction."""
     disk_ratio: float
-    """That to the size of a transaction."""
+    """`disk_bytes_each` divided by the encoded size of a transaction."""
     node_mib: float
     index_mib: float
-    """RssAnon of a node's main and of its index process, of the node where it is most."""
+    """The highest RssAnon of any node's main process and index process, respectively."""
     restart_s: float
-    """From the start of a follower's process until it is ready, after a kill."""
+    """Time from the restart of a killed follower until it is ready."""
     page_p50_ms: float
     page_p99_ms: float
     receipt_p50_ms: float
     receipt_p99_ms: float
-    """Of that follower, which has no block in memory yet."""
+    """Read latencies on the restarted follower, whose block cache is cold."""
     fresh_page_p50_ms: float | None = None
     fresh_page_p99_ms: float | None = None
     fresh_receipt_p50_ms: float | None = None
     fresh_receipt_p99_ms: float | None = None
-    """The same of the ledger that was empty, asked in turn."""
+    """The same latencies on the new cluster, measured with alternating requests."""
     bare_p50_ms: float | None = None
     bare_p99_ms: float | None = None
-    """Of a request that reads nothing, asked in turn with those: what is left is the look-up's."""
+    """Latency of a request that reads no data: the baseline for the lookups above."""
 
 
 class EndFigures(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     verify_mb_per_s: float
     sha256_mb_per_s: float
-    """One core, pieces of 1 MiB, just before."""
+    """SHA-256 throughput on one core in 1 MiB pieces, measured just before verification."""
     rebuild_s: float
     rebuild_per_s: float
     catch_up_s: float
@@ -214,7 +212,7 @@ class EndFigures(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class Growth(Run, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One ledger while it grew: a run of `bitnexus bench growth`."""
+    """The result of `bitnexus bench growth`."""
 
     time_ordered_ids: bool
     raw_bytes_each: int
@@ -223,7 +221,7 @@ class Growth(Run, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 def write_result(result: Result | Growth, path: Path) -> None:
-    """Keep a result as JSON; raises BenchError."""
+    """Write a result as JSON. Raises BenchError."""
     text = msgspec.json.format(msgspec.json.encode(result), indent=2)
     try:
         path.write_bytes(text + b"\n")
@@ -232,7 +230,7 @@ def write_result(result: Result | Growth, path: Path) -> None:
 
 
 def read_any(path: Path) -> Result | Growth:
-    """What a file holds; raises BenchError where that is nothing that can be read."""
+    """Read a result file of either kind. Raises BenchError if it is unreadable or invalid."""
     try:
         data = path.read_bytes()
         is_growth = "sizes" in msgspec.json.decode(data, type=dict[str, msgspec.Raw])
@@ -241,16 +239,16 @@ def read_any(path: Path) -> Result | Growth:
     except OSError as error:
         raise BenchError(f"cannot read {path}: {error.strerror}") from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise BenchError(f"{path} holds no results: {error}") from error
+        raise BenchError(f"{path} is not a benchmark result file: {error}") from error
     if result.format != FORMAT:
-        raise BenchError(f"{path} is of format {result.format}; this reads format {FORMAT}")
+        raise BenchError(f"{path} has unsupported format {result.format} (expected {FORMAT})")
     return result
 
 
 def read_result(path: Path) -> Result:
-    """The figures in a file; raises BenchError also where it tells of a ledger that grew."""
+    """Read a `bitnexus bench` result file. Raises BenchError, also for a growth result."""
     result = read_any(path)
     if isinstance(result, Growth):
-        words = "tells how a ledger grew: `bitnexus bench show` prints it, and nothing compares it"
-        raise BenchError(f"{path} {words}")
+        detail = "is a growth result, which cannot be compared: use `bitnexus bench show`"
+        raise BenchError(f"{path} {detail}")
     return result

@@ -1,9 +1,7 @@
-"""Offers load to a node in an open loop, by a JSON order.
+"""An open-loop HTTP load generator: `python -m bitnexus.cluster.bench.generator SPEC`.
 
-`python -m bitnexus.cluster.bench.generator` reads the order from its input.
-
-A process of its own on uvloop, with raw connections and a request made once, so that what it costs
-is small beside what a server does. Reads a `Order` as its argument, prints a `Report`.
+It takes a `LoadSpec` as JSON and prints a `Report`. It runs in its own process, with raw
+connections and a prebuilt request, to keep its cost small compared with the server's.
 """
 
 from __future__ import annotations
@@ -26,9 +24,9 @@ from urllib.parse import urlsplit
 import msgspec
 import uvloop
 
-from bitnexus.cluster.bench.connection import Answer, make_post, split_answer
+from bitnexus.cluster.bench.connection import Response, make_post, split_response
 from bitnexus.cluster.bench.figures import BenchError
-from bitnexus.cluster.bench.processes import tell
+from bitnexus.cluster.bench.processes import print_json
 from bitnexus.cluster.bench.stage import SUBMIT_PATH, batch_body, single_body
 from bitnexus.cluster.bench.timings import percentile, poisson
 
@@ -37,30 +35,29 @@ if TYPE_CHECKING:
 
 POOL_TIMEOUT_S: Final = 1.0
 _ENDLESS: Final = 1_000_000
-"""Requests of a closed loop: more than any server answers within a measured load."""
+"""Requests scheduled for a closed loop: more than any server can serve in one round."""
 
 
 @dataclass(slots=True)
 class Tally:
     accepted: int = 0
     refused: int = 0
-    """Answered 429."""
+    """Rejected with status 429."""
     failed: int = 0
-    """Answered otherwise, or cut off."""
+    """Failed with another status or a broken connection."""
 
 
 @dataclass(slots=True, kw_only=True)
 class OpenLoop:
-    """The requests of one load, and the connections that carry one of them at a time.
+    """Schedules requests onto connections and records their latencies. Does no I/O.
 
-    A latency counts from the moment a request fell due, not from when a connection was free to send
-    it: a server that stalls is charged for everyone who had to wait, and coordinated omission
-    cannot hide it. Pure: the clock comes in as an argument.
+    Latency is measured from a request's scheduled time, not its send time, which avoids coordinated
+    omission. Each connection carries one request at a time.
 
-    `due` are moments in seconds from the start, ascending; `transactions` is how many a request
-    holds. Only what is accepted after `ramp_s` and by `seconds` counts as goodput: a queue that
-    fills at first takes more than it gives. Whoever finds no connection free for `pool_timeout_s`
-    gives up, as any client does, and is never answered.
+    `due` lists the scheduled times in ascending seconds from the start. `transactions` is the
+    number per request. Goodput counts only responses between `ramp_s` and `seconds`, because queues
+    are still filling before that. A request that finds no free connection within `pool_timeout_s`
+    is dropped.
     """
 
     due: Sequence[float]
@@ -72,32 +69,32 @@ class OpenLoop:
     tally: Tally = field(default_factory=Tally)
     in_time: int = 0
     latencies_s: list[float] = field(default_factory=list)
-    """Of what was accepted, from when it fell due."""
+    """Latencies of accepted requests, from their scheduled time."""
     answer_times_s: list[float] = field(default_factory=list)
-    """The same from when it was sent: what the server alone has to answer for."""
+    """Latencies of accepted requests, from their send time."""
     given_up: int = 0
     """Requests that found no connection in time."""
     _place: int = 0
-    """How many are sent or given up."""
+    """Number of requests sent or dropped so far."""
     _idle: deque[int] = field(init=False)
-    _under_way: dict[int, tuple[float, float]] = field(init=False, default_factory=dict)
-    """Of each connection, when what it carries fell due and was sent."""
+    _in_flight: dict[int, tuple[float, float]] = field(init=False, default_factory=dict)
+    """Scheduled time and send time of the request in flight on each connection."""
 
     def __post_init__(self) -> None:
         self._idle = deque(range(self.connections))
 
     @property
     def next_due(self) -> float | None:
-        """When the next request falls due that is not sent; None after the last one."""
+        """The scheduled time of the next unsent request, or None if there is none."""
         return self.due[self._place] if self._place < len(self.due) else None
 
     @property
     def is_over(self) -> bool:
-        """Whether all that fell due has been sent and answered."""
-        return self._place == len(self.due) and not self._under_way
+        """True if no request is left to send or in flight."""
+        return self._place == len(self.due) and not self._in_flight
 
     def start_due(self, now: float) -> list[int]:
-        """Take what is due as far as connections are idle; those that must send one now."""
+        """Assign due requests to idle connections, and return those connections."""
         starting = []
         if self._idle:
             first = bisect_left(self.due, now - self.pool_timeout_s, self._place)
@@ -105,13 +102,13 @@ class OpenLoop:
             self._place = first
         while self._idle and self._place < len(self.due) and self.due[self._place] <= now:
             connection = self._idle.popleft()
-            self._under_way[connection] = self.due[self._place], now
+            self._in_flight[connection] = self.due[self._place], now
             self._place += 1
             starting.append(connection)
         return starting
 
     def answered(self, connection: int, now: float, tally: Tally) -> None:
-        due, sent = self._under_way.pop(connection)
+        due, sent = self._in_flight.pop(connection)
         self._idle.append(connection)
         self._count(tally)
         if tally.accepted:
@@ -121,21 +118,21 @@ class OpenLoop:
                 self.in_time += tally.accepted
 
     def broke(self, connection: int) -> None:
-        """A connection is gone: what was under way on it failed, and nothing more is sent on it."""
-        if connection in self._under_way:
-            del self._under_way[connection]
+        """Remove a broken connection, and count its in-flight request as failed."""
+        if connection in self._in_flight:
+            del self._in_flight[connection]
             self._count(Tally(failed=self.transactions))
         else:
             self._idle.remove(connection)
 
     def unanswered(self) -> int:
-        """Transactions that were not sent or not answered by now; nothing is sent any more."""
+        """Stop sending, and return the number of transactions that have no response."""
         unsent = len(self.due) - self._place
         self._place = len(self.due)
-        return (self.given_up + unsent + len(self._under_way)) * self.transactions
+        return (self.given_up + unsent + len(self._in_flight)) * self.transactions
 
     def percentile_ms(self, fraction: float) -> float | None:
-        """A percentile of the latencies of accepted requests; None where there is none."""
+        """Return a latency percentile of the accepted requests, or None if none was accepted."""
         return _percentile_ms(self.latencies_s, fraction)
 
     def _count(self, tally: Tally) -> None:
@@ -148,26 +145,26 @@ def _percentile_ms(values_s: list[float], fraction: float) -> float | None:
     return 1_000 * percentile(sorted(values_s), fraction) if values_s else None
 
 
-class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class LoadSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     url: str
-    """A node's."""
+    """The node's base URL."""
     seconds: float
     ramp_s: float = 0.0
-    """Of that, how long the load takes to settle: what is accepted meanwhile is no goodput."""
+    """Warm-up time at the start of `seconds`, which is excluded from goodput."""
     connections: int
     transactions: int = 1
-    """In one request."""
+    """Transactions per request."""
     rate_per_s: float | None = None
-    """Requests a second, independent of each other. None: each connection always has one."""
+    """Poisson arrival rate of requests. None runs a closed loop on every connection."""
     grace_s: float = 0.0
-    """How long answers are waited for after `seconds`."""
+    """How long to wait for outstanding responses after `seconds`."""
     pool_timeout_s: float = POOL_TIMEOUT_S
-    """How long a request waits for a connection that is free to send it."""
+    """How long a request waits for a free connection."""
     seed: int = 1
     certificate: str = ""
-    """Whom to trust, in PEM, where the node speaks TLS."""
+    """Path of the PEM certificate to trust, if the node uses TLS."""
     token: str = ""
-    """What the node lets in, where it does not let in everybody."""
+    """Bearer token, if the node requires one."""
 
 
 class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -182,39 +179,39 @@ class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     answer_p99_ms: float | None
 
 
-class _Judged(msgspec.Struct):
-    """One answer of a batch of which some are refused."""
+class _Outcome(msgspec.Struct):
+    """The outcome of one transaction in a 207 response."""
 
     block_hash: str | None = None
     status: int | None = None
 
 
 class _Batch(msgspec.Struct):
-    receipts: list[_Judged]
+    receipts: list[_Outcome]
 
 
-def judge(answer: Answer, transactions: int) -> Tally:
-    if answer.status == HTTPStatus.CREATED:
+def judge(response: Response, transactions: int) -> Tally:
+    if response.status == HTTPStatus.CREATED:
         return Tally(accepted=transactions)
-    if answer.status == HTTPStatus.TOO_MANY_REQUESTS:
+    if response.status == HTTPStatus.TOO_MANY_REQUESTS:
         return Tally(refused=transactions)
-    if answer.status != HTTPStatus.MULTI_STATUS:
+    if response.status != HTTPStatus.MULTI_STATUS:
         return Tally(failed=transactions)
-    outcomes = msgspec.json.decode(answer.body, type=_Batch).receipts
+    outcomes = msgspec.json.decode(response.body, type=_Batch).receipts
     accepted = sum(1 for one in outcomes if one.block_hash is not None)
     refused = sum(1 for one in outcomes if one.status == HTTPStatus.TOO_MANY_REQUESTS)
     return Tally(accepted, refused, len(outcomes) - accepted - refused)
 
 
-def make_due(order: Order) -> Sequence[float]:
-    """When the requests of an order fall due: made before, so that it takes no time of the load."""
-    if order.rate_per_s is None:
+def make_due(spec: LoadSpec) -> Sequence[float]:
+    """Precompute the scheduled times of all requests, so that this costs nothing under load."""
+    if spec.rate_per_s is None:
         return array("d", [0.0]) * _ENDLESS
-    return array("d", poisson(order.rate_per_s, order.seconds, Random(order.seed)))
+    return array("d", poisson(spec.rate_per_s, spec.seconds, Random(spec.seed)))
 
 
-class _Wire(asyncio.Protocol):
-    """One connection: sends the request when told, hands each answer on."""
+class _Connection(asyncio.Protocol):
+    """A connection that passes each complete response to its `_Load`."""
 
     def __init__(self, number: int, load: _Load) -> None:
         self._number = number
@@ -223,87 +220,87 @@ class _Wire(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._data = self._data + data if self._data else data
-        found = split_answer(self._data)
+        found = split_response(self._data)
         if found is not None:
             self._data = b""
-            self._load.on_answer(self._number, found[0])
+            self._load.on_response(self._number, found[0])
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's way to call it
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
         self._load.on_lost(self._number)
 
 
 class _Load:
-    def __init__(self, order: Order) -> None:
-        self._order = order
-        body = single_body() if order.transactions == 1 else batch_body(order.transactions)
-        self._request = make_post(order.url + SUBMIT_PATH, body, token=order.token)
+    def __init__(self, spec: LoadSpec) -> None:
+        self._spec = spec
+        body = single_body() if spec.transactions == 1 else batch_body(spec.transactions)
+        self._request = make_post(spec.url + SUBMIT_PATH, body, token=spec.token)
         self._tls = None
-        if order.certificate:
-            self._tls = ssl.create_default_context(cafile=order.certificate)
+        if spec.certificate:
+            self._tls = ssl.create_default_context(cafile=spec.certificate)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._wires: list[asyncio.Transport] = []
+        self._transports: list[asyncio.Transport] = []
         self._done = asyncio.Event()
-        self._done.set()  # until everybody is connected
+        self._done.set()  # ignore events until all connections are open
 
     async def run(self) -> OpenLoop:
-        """Connect, offer everything, and wait for the answers as long as the order allows."""
+        """Connect, send all requests and wait for the responses until the grace period ends."""
         try:
             await self._connect()
             return await self._offer()
         finally:
             self._done.set()
-            for wire in self._wires:
-                wire.abort()
+            for transport in self._transports:
+                transport.abort()
 
     async def _connect(self) -> None:
-        place = urlsplit(self._order.url)
+        place = urlsplit(self._spec.url)
         assert place.hostname is not None
         assert place.port is not None
-        wanted = self._order.connections
+        wanted = self._spec.connections
         for number in range(wanted):
             transport, _ = await self._loop.create_connection(
-                partial(_Wire, number, self), place.hostname, place.port, ssl=self._tls
+                partial(_Connection, number, self), place.hostname, place.port, ssl=self._tls
             )
-            self._wires.append(transport)
-        if any(wire.is_closing() for wire in self._wires):
+            self._transports.append(transport)
+        if any(transport.is_closing() for transport in self._transports):
             raise BenchError(f"the node closed some of {wanted} connections before they were used")
 
     async def _offer(self) -> OpenLoop:
-        order = self._order
+        spec = self._spec
         self._open = OpenLoop(
-            due=make_due(order),
-            connections=order.connections,
-            seconds=order.seconds,
-            ramp_s=order.ramp_s,
-            transactions=order.transactions,
-            pool_timeout_s=math.inf if order.rate_per_s is None else order.pool_timeout_s,
+            due=make_due(spec),
+            connections=spec.connections,
+            seconds=spec.seconds,
+            ramp_s=spec.ramp_s,
+            transactions=spec.transactions,
+            pool_timeout_s=math.inf if spec.rate_per_s is None else spec.pool_timeout_s,
         )
         self._done.clear()
         self._started = self._loop.time()
-        self._go_on()
+        self._send_due()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(order.seconds + order.grace_s):
+            async with asyncio.timeout(spec.seconds + spec.grace_s):
                 await self._done.wait()
         return self._open
 
-    def on_answer(self, number: int, answer: Answer) -> None:
+    def on_response(self, number: int, response: Response) -> None:
         if not self._done.is_set():
-            self._open.answered(number, self._now(), judge(answer, self._order.transactions))
-            self._go_on()
+            self._open.answered(number, self._now(), judge(response, self._spec.transactions))
+            self._send_due()
 
     def on_lost(self, number: int) -> None:
         if not self._done.is_set():
             self._open.broke(number)
-            self._go_on()
+            self._send_due()
 
     def _now(self) -> float:
         return self._loop.time() - self._started
 
-    def _go_on(self) -> None:
+    def _send_due(self) -> None:
         now = self._now()
         for number in self._open.start_due(now):
-            self._wires[number].write(self._request)
+            self._transports[number].write(self._request)
         due = self._open.next_due
         if self._open.is_over:
             self._done.set()
@@ -313,16 +310,16 @@ class _Load:
     def _on_time(self) -> None:
         self._timer = None
         if not self._done.is_set():
-            self._go_on()
+            self._send_due()
 
 
-async def offer(order: Order) -> Report:
-    """Offer a load and tell what became of it.
+async def offer(spec: LoadSpec) -> Report:
+    """Generate the load and return its report.
 
     Raises:
-        OSError, BenchError: not all connections can be made.
+        OSError, BenchError: a connection could not be opened.
     """
-    loop = await _Load(order).run()
+    loop = await _Load(spec).run()
     return Report(
         accepted=loop.tally.accepted,
         in_time=loop.in_time,
@@ -336,9 +333,9 @@ async def offer(order: Order) -> Report:
 
 
 def main() -> None:
-    order = msgspec.json.decode(sys.argv[1], type=Order)
+    spec = msgspec.json.decode(sys.argv[1], type=LoadSpec)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        tell(runner.run(offer(order)))
+        print_json(runner.run(offer(spec)))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Measures what grows with a ledger: memory, catch-up, verification, the checkpoint to PostgreSQL.
+"""Measures the costs that depend on chain size: memory, catch-up, verification and checkpoints.
 
-Each on as many transactions as the plan says. Verification and checkpoint run the shipped code in
-this process, on the chain of a node that was stopped, so that nothing else competes with them.
+Verification and checkpointing run the production code in this process, on the chain of a stopped
+node, so that nothing competes with them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from bitnexus.cluster.bench.plan import Book, Plan
+    from bitnexus.cluster.bench.plan import Plan, Recorder
     from bitnexus.cluster.bench.stage import Stage
     from bitnexus.consensus.block import Block
 
@@ -47,31 +47,31 @@ _TIMEOUT_S: Final = 300.0
 
 
 class WholeChain:
-    """How far a node that was stopped had applied its chain: to its end."""
+    """Reports the entire chain of a stopped node as applied."""
 
     def __init__(self, store: ChainStore) -> None:
         self.applied_index = store.last_index
 
     async def wait_applied(self, beyond: int) -> int:
-        assert beyond >= self.applied_index, "what is there needs no waiting"
+        assert beyond >= self.applied_index, "waiting for a block that is already applied"
         await asyncio.Event().wait()
         return self.applied_index
 
 
-async def measure_memory(stage: Stage, plan: Plan, book: Book) -> None:
-    """A node's memory after so many transactions, on nodes that were just started."""
-    for workload in book.wanted(plan, (Workload.MEMORY,)):
+async def measure_memory(stage: Stage, plan: Plan, recorder: Recorder) -> None:
+    """Measure the leader's memory after `plan.transactions` transactions on a new cluster."""
+    for workload in recorder.wanted(plan, (Workload.MEMORY,)):
         await stage.fill(plan.transactions)
         await stage.rest()
         used = own_memory_mib(stage.processes(await stage.leader()))
         note = f"leader and its index process, RssAnon, after {plan.transactions:,} transactions"
-        book.add(LEDGER, workload, {Measure.MIB: used}, note)
+        recorder.add(LEDGER, workload, {Measure.MIB: used}, note)
 
 
-async def measure_catch_up(folder: Path, plan: Plan, book: Book) -> None:
-    """A node that was stopped while it was empty comes back to a long chain."""
-    for workload in book.wanted(plan, (Workload.CATCH_UP,)):
-        async with running(options_for(folder, nodes=3)) as stage:
+async def measure_catch_up(directory: Path, plan: Plan, recorder: Recorder) -> None:
+    """Measure how fast a node that was stopped while empty catches up with a long chain."""
+    for workload in recorder.wanted(plan, (Workload.CATCH_UP,)):
+        async with running(options_for(directory, nodes=3)) as stage:
             leader = await stage.leader()
             away = next(name for name in stage.urls if name != leader)
             await stage.rest()
@@ -83,51 +83,51 @@ async def measure_catch_up(folder: Path, plan: Plan, book: Book) -> None:
             await wait_applied(stage.urls[away], target)
             elapsed_s = time.perf_counter() - started
         note = f"{plan.transactions:,} transactions, from the start of its process"
-        book.add(LEDGER, workload, {Measure.PER_S: plan.transactions / elapsed_s}, note)
+        recorder.add(LEDGER, workload, {Measure.PER_S: plan.transactions / elapsed_s}, note)
 
 
-async def measure_archive(folder: Path, plan: Plan, book: Book) -> None:
-    """Verify a node's chain, and copy it to PostgreSQL."""
+async def measure_archive(directory: Path, plan: Plan, recorder: Recorder) -> None:
+    """Measure how fast a node's chain is verified and copied to PostgreSQL."""
     copies = Workload.CHECKPOINT, Workload.BARE_COPY
     if not plan.wants(Workload.VERIFY, *copies):
         return
-    async with running(options_for(folder, nodes=1)) as stage:
+    async with running(options_for(directory, nodes=1)) as stage:
         await stage.fill(plan.transactions)
         await stage.rest()
         (data_dir,) = stage.cluster.data_dirs.values()
-    for workload in book.wanted(plan, (Workload.VERIFY,)):
+    for workload in recorder.wanted(plan, (Workload.VERIFY,)):
         speeds = [
             {Measure.MB_PER_S: await asyncio.to_thread(verify_mb_per_s, data_dir)}
             for _ in range(plan.rounds)
         ]
-        book.add_median(LEDGER, workload, speeds, "every rule of every block, read from disk")
-    if plan.wants(*copies):  # each says little without the other
-        book.report(" and ".join(copies))
+        recorder.add_median(LEDGER, workload, speeds, "every rule of every block, read from disk")
+    if plan.wants(*copies):  # either result is only meaningful next to the other
+        recorder.report(" and ".join(copies))
         try:
-            rows_per_s, bare_per_s = await _checkpoint(data_dir, folder / "postgres")
+            rows_per_s, bare_per_s = await _checkpoint(data_dir, directory / "postgres")
         except PostgresError as error:
-            book.skip(", ".join(copies), str(error))
+            recorder.skip(", ".join(copies), str(error))
             return
-        book.add(LEDGER, Workload.CHECKPOINT, {Measure.PER_S: rows_per_s}, "transactions")
+        recorder.add(LEDGER, Workload.CHECKPOINT, {Measure.PER_S: rows_per_s}, "transactions")
         note = "the same rows, packed beforehand, into the same tables"
-        book.add(MACHINE, Workload.BARE_COPY, {Measure.PER_S: bare_per_s}, note)
+        recorder.add(MACHINE, Workload.BARE_COPY, {Measure.PER_S: bare_per_s}, note)
 
 
 def verify_mb_per_s(data_dir: Path) -> float:
-    """Megabytes of blocks a second; raises BenchError where the chain does not hold."""
+    """Verify a node's chain and return the throughput in MB/s. Raises BenchError on damage."""
     with closing(ChainStore.open(data_dir / CHAIN_FOLDER, readonly=True)) as store:
         blocks = range(store.last_index + 1)
         size_bytes = sum(store.block(index).size_bytes for index in blocks)
         started = time.perf_counter()
         for step in audit_store(store):
             if step.finding is not None:
-                raise BenchError(f"the chain does not hold: {step.finding}")
+                raise BenchError(f"the chain failed verification: {step.finding}")
         elapsed_s = time.perf_counter() - started
     return size_bytes / 1_000_000 / elapsed_s
 
 
 async def _checkpoint(data_dir: Path, postgres_dir: Path) -> tuple[float, float]:
-    """Rows a second, from the first connection to the last row; and by a bare COPY."""
+    """Return the rows per second of the checkpointer, including connecting, and of a plain COPY."""
     database = KeptDatabase(
         postgres_dir, restart=False, backoff=Backoff(), report=lambda _line: None
     )
@@ -141,7 +141,7 @@ async def _checkpoint(data_dir: Path, postgres_dir: Path) -> tuple[float, float]
             started = time.perf_counter()
             task = asyncio.create_task(copier.run())
             async with asyncio.timeout(_TIMEOUT_S):
-                while copier.checkpointed_index < whole.applied_index:  # noqa: ASYNC110 - a number
+                while copier.checkpointed_index < whole.applied_index:  # noqa: ASYNC110 - no event
                     await asyncio.sleep(_POLL_S)
             elapsed_s = time.perf_counter() - started
             task.cancel()
@@ -153,10 +153,9 @@ async def _checkpoint(data_dir: Path, postgres_dir: Path) -> tuple[float, float]
 
 
 def measure_bare_copy(dsn: str, chain: ChainStore) -> float:
-    """What PostgreSQL itself can do: empty the tables and fill them again; rows a second.
+    """Truncate the tables, refill them with a plain COPY and return the rows per second.
 
-    They are packed beforehand, and as many are in an SQL transaction as the checkpointer puts
-    there. Raises psycopg.Error.
+    Packing the rows is not timed. Each SQL transaction has as many rows as the checkpointer uses.
     """
     rows, spent_s = 0, 0.0
     with psycopg.connect(dsn, autocommit=True) as connection:
@@ -177,7 +176,7 @@ def measure_bare_copy(dsn: str, chain: ChainStore) -> float:
 
 
 def _batches(chain: ChainStore) -> Iterator[list[Block]]:
-    """The chain in parts of as many rows as the checkpointer copies at once."""
+    """Yield the chain in batches of the size that the checkpointer copies at once."""
     batch: list[Block] = []
     rows = 0
     for index in range(chain.last_index + 1):

@@ -1,14 +1,12 @@
-"""Fails when a submit costs more CPU than it used to.
+"""Detects CPU regressions on the submit path: `python -m bitnexus.cluster.bench.guard [--renew]`.
 
-`python -m bitnexus.cluster.bench.guard [--renew]`
+The production path, from the leader's HTTP connections through three replicas to the responses,
+runs in many short rounds that alternate with a standard-library reference loop. The result is the
+ratio of the two minimum CPU times, which hardly depends on the machine's load or speed.
 
-The shipped path, from the connections of the leader through three replicas (`Members`) to the
-answers, is run in many short rounds, in turn with a reference loop of the standard library. The
-least CPU time of each counts, which a busy machine hardly changes, and only their ratio is kept,
-which a faster one hardly changes. A submit that comes alone is counted instead, in calls of
-functions: what it costs is mostly Python that is run once, with cold caches. Both are compared with
-`guard.json`, where each version of Python has its own; `--renew` writes it anew, for a change that
-is worth its price.
+A single submit is measured in function calls instead, because its cost is mostly Python code that
+runs once with cold caches. Both values are compared with the baseline for this Python version in
+`guard.json`. `--renew` updates the baseline.
 """
 
 from __future__ import annotations
@@ -65,13 +63,13 @@ if TYPE_CHECKING:
 BASELINE: Final = Path(__file__).with_name("guard.json")
 MARGIN: Final = 0.20
 ROUNDS: Final = 200
-"""So short, a few milliseconds each, that some are never interrupted on a busy machine."""
+"""A round takes a few milliseconds, so some run uninterrupted even on a busy machine."""
 CLIENTS: Final = 64
-"""Transactions of a round, which are submitted at once."""
-TURNS: Final = 2
-"""Of the loop, from a request to its answer: in the first the node is given what has arrived."""
+"""Concurrent submits per round."""
+LOOP_ITERATIONS: Final = 2
+"""Event-loop iterations from a request to its response."""
 REFERENCE_STEPS: Final = 60
-LONE_SUBMITS: Final = 32
+SINGLE_SUBMITS: Final = 32
 VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 _DOCUMENT: Final = transaction()
 _BODY: Final = single_body()
@@ -107,26 +105,23 @@ class Front:
 
 
 class Sink:
-    """The transport of a connection whose client reads everything at once."""
+    """A fake transport that collects the responses written to it."""
 
     def __init__(self) -> None:
-        """Nothing is written yet."""
-        self.answers: list[bytes] = []
+        self.responses: list[bytes] = []
 
     def write(self, data: bytes) -> None:
-        """Take an answer."""
-        self.answers.append(data)
+        self.responses.append(data)
 
     def get_extra_info(self, _name: str) -> None:
-        """Nothing is known of the client."""
+        """Return None, because there is no real peer."""
 
     def is_closing(self) -> bool:
-        """It stays open."""
         return False
 
 
 async def connections_to(front: Front) -> list[HttpConnection]:
-    """The server's ends of the clients' connections."""
+    """Create the server side of CLIENTS connections."""
     service = Service(cast("Node", front), Authentication("127.0.0.1"), max_connections=CLIENTS)
     service.responses.set_time(time.time())
     connections = [HttpConnection(service) for _ in range(CLIENTS)]
@@ -136,26 +131,26 @@ async def connections_to(front: Front) -> list[HttpConnection]:
 
 
 async def submit_round(connections: Sequence[HttpConnection]) -> None:
-    """One round of submits: each of the clients has one under way, and it must be recorded."""
+    """Submit one transaction on each connection and assert that all are committed."""
     for connection in connections:
         connection.data_received(_REQUEST)
-    for _ in range(TURNS):
+    for _ in range(LOOP_ITERATIONS):
         await asyncio.sleep(0)
     for connection in connections:
-        answers = cast("Sink", connection.transport).answers
-        assert [answer.startswith(_CREATED) for answer in answers] == [True], answers
-        answers.clear()
+        responses = cast("Sink", connection.transport).responses
+        assert [response.startswith(_CREATED) for response in responses] == [True], responses
+        responses.clear()
 
 
 def reference_round(steps: int = REFERENCE_STEPS) -> None:
-    """What a submit is made of, by the standard library: parsing, hashing, objects by their ids.
+    """Run a standard-library workload that resembles a submit: parsing, hashing and dict lookups.
 
-    Much of it is Python, and of many lines, so that a cache that others use as well slows it down
-    as it slows down a submit.
+    It executes many different lines of Python, so CPU cache contention slows it as much as a
+    submit.
     """
     table: dict[uuid.UUID, tuple[str, object]] = {}
     for step in range(steps):
-        text = json.dumps(_DOCUMENT, indent=1)  # with an indent, json writes in Python
+        text = json.dumps(_DOCUMENT, indent=1)  # an indent selects the pure-Python encoder
         digest = hashlib.sha256(text.encode() + step.to_bytes(8, "big")).digest()
         identifier = uuid.UUID(bytes=digest[:16])
         path = quote(urlsplit(f"http://127.0.0.1:8001/receipts/{identifier}").path)
@@ -165,10 +160,9 @@ def reference_round(steps: int = REFERENCE_STEPS) -> None:
 
 
 class NothingIndexed:
-    """An index store that holds nothing: what is recent is answered from memory alone."""
+    """An empty index store, so that all lookups are served from memory."""
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Know none of them."""
         return [None] * len(ids)
 
     def history(
@@ -180,7 +174,6 @@ class NothingIndexed:
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """Know nobody."""
         del user_id, after, limit, newest_first, kind
         return []
 
@@ -288,7 +281,7 @@ class Members:
 
 
 def measure_ratio(rounds: int = ROUNDS) -> float:
-    """CPU time of a submit round in units of a reference round, the least of each over all."""
+    """Return the minimum CPU time of a submit round divided by that of a reference round."""
     submits, references = [], []
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         front = Front()
@@ -302,8 +295,8 @@ def measure_ratio(rounds: int = ROUNDS) -> float:
     return min(submits) / min(references)
 
 
-def count_calls(submits: int = LONE_SUBMITS) -> int:
-    """Calls of functions, in Python and in C, for a submit that comes alone, over all members."""
+def count_calls(submits: int = SINGLE_SUBMITS) -> int:
+    """Return the number of Python and C function calls for a single submit, over all members."""
     calls = 0
 
     def count(_frame: FrameType, event: str, _argument: object) -> None:
@@ -311,7 +304,7 @@ def count_calls(submits: int = LONE_SUBMITS) -> int:
         calls += event in {"call", "c_call"}
 
     async def submit_alone(connections: Sequence[HttpConnection]) -> None:
-        await submit_round(connections)  # what only the first one does
+        await submit_round(connections)  # warm up
         sys.setprofile(count)
         try:
             for _ in range(submits):
@@ -326,58 +319,59 @@ def count_calls(submits: int = LONE_SUBMITS) -> int:
 
 
 class Costs(msgspec.Struct, frozen=True):
-    """What submits cost with one version of Python."""
+    """The cost of submits on one Python version."""
 
     ratio: float
-    """Of many at once, in references."""
+    """CPU time of a round of concurrent submits, relative to the reference round."""
     calls: int
-    """Of one that comes alone."""
+    """Function calls for a single submit."""
 
 
 def is_regression(cost: float, baseline: float) -> bool:
-    """Whether a submit costs more than the margin allows."""
+    """Return True if `cost` exceeds `baseline` by more than MARGIN."""
     return cost > baseline * (1 + MARGIN)
 
 
 def read_baselines() -> dict[str, Costs]:
-    """The costs kept for each version of Python."""
+    """Return the saved baselines by Python version."""
     return msgspec.json.decode(BASELINE.read_bytes(), type=dict[str, Costs])
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Compare with the baseline, or renew it; the exit code is 1 for a regression."""
+    """Compare with the baseline, or update it. Return 1 for a regression."""
     costs = Costs(round(measure_ratio(), 3), count_calls())
     baselines = read_baselines()
     if list(arguments) == ["--renew"]:
         kept = dict(sorted((baselines | {VERSION: costs}).items()))
         BASELINE.write_bytes(msgspec.json.format(msgspec.json.encode(kept), indent=2) + b"\n")
-        return _say(f"the baseline of Python {VERSION} is now {costs.ratio}, {costs.calls}", 0)
+        return _say(
+            f"new baseline for Python {VERSION}: ratio {costs.ratio}, {costs.calls} calls", 0
+        )
     if VERSION not in baselines:
         return _say(f"there is no baseline for Python {VERSION}: use --renew", _NO_BASELINE)
     baseline = baselines[VERSION]
     return max(
-        _judge("a submit costs {} references", costs.ratio, baseline.ratio),
-        _judge("one that comes alone makes {} calls", costs.calls, baseline.calls),
+        _judge("concurrent submits cost {} times the reference loop", costs.ratio, baseline.ratio),
+        _judge("a single submit makes {} function calls", costs.calls, baseline.calls),
     )
 
 
-def _judge(words: str, cost: float, baseline: float) -> int:
+def _judge(template: str, cost: float, baseline: float) -> int:
     percent = 100 * (cost / baseline - 1)
-    words = f"{words.format(cost)}, {percent:+.1f} % beside {baseline}"
+    line = f"{template.format(cost)}, {percent:+.1f} % from the baseline of {baseline}"
     if is_regression(cost, baseline):
-        return _say(f"{words}: more than {100 * MARGIN:.0f} % above", 1)
-    return _say(words, 0)
+        return _say(f"{line}: exceeds the {100 * MARGIN:.0f} % margin", 1)
+    return _say(line, 0)
 
 
 def _cpu_ns_of(work: Callable[[], None]) -> int:
-    """CPU time of this process for some work."""
     started = time.process_time_ns()
     work()
     return time.process_time_ns() - started
 
 
-def _say(words: str, code: int) -> int:
-    sys.stdout.write(f"{words}\n")
+def _say(line: str, code: int) -> int:
+    sys.stdout.write(f"{line}\n")
     return code
 
 

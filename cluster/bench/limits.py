@@ -1,7 +1,6 @@
-"""Measures what the machine can do at best, and says which of it bounds which figure of the ledger.
+"""Measures the machine's limits, and maps each of the ledger's figures to the limit that bounds it.
 
-Every limit is measured in the same run as the ledger, each by a process of its own (`probe`,
-`echo`), so that a figure also stands as a fraction of what is physically possible.
+Each limit is measured in the same run as the ledger, in a separate process (`probe` or `echo`).
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from bitnexus.cluster.bench.plan import Book, Plan, Trial
+    from bitnexus.cluster.bench.plan import Plan, Recorder, Trial
     from bitnexus.cluster.bench.wrk import Wrk
 
 ECHO_CLIENTS: Final = 64
@@ -33,12 +32,12 @@ _ECHO: Final = "bitnexus.cluster.bench.echo"
 _ENVIRONMENTS: Final = {Workload.LMDB_1: 1, Workload.LMDB_3: 3}
 
 _BOUNDS: Final[Mapping[tuple[Workload, Measure], tuple[Workload, ...]]] = {
-    # A lone write waits for one exchange over HTTP, one round trip between members and one durable
+    # A single write waits for one HTTP exchange, one round trip between members and one durable
     # commit while the other members commit too.
     (Workload.SEQUENTIAL, Measure.P50_MS): (Workload.HTTP_ECHO, Workload.ZEROMQ, Workload.LMDB_3),
     (Workload.VERIFY, Measure.MB_PER_S): (Workload.SHA256,),
     (Workload.CHECKPOINT, Measure.PER_S): (Workload.BARE_COPY,),
-    # Many clients are bounded by what the server stack answers in one process.
+    # Concurrent clients are bounded by the HTTP throughput of one process.
     **{
         (workload, Measure.PER_S): (Workload.HTTP_ECHO,)
         for workload in (
@@ -48,46 +47,52 @@ _BOUNDS: Final[Mapping[tuple[Workload, Measure], tuple[Workload, ...]]] = {
         )
     },
 }
-"""What each figure cannot be better than: the sum of these."""
+"""For each figure, the machine limits whose sum is its best possible value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """What a figure cannot be better than, and what that is made of."""
+    """The best possible value of a figure, and the names of the limits that add up to it."""
 
     value: float
     made_of: str
 
 
-async def measure_limits(folder: Path, plan: Plan, book: Book, wrk: Wrk | None) -> None:
-    for workload in book.wanted(plan, (Workload.FDATASYNC,)):
+async def measure_limits(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
+    for workload in recorder.wanted(plan, (Workload.FDATASYNC,)):
         trials = [
-            await _probe(plan, "fdatasync", _fresh(folder, f"fdatasync{number}"))
+            await _probe(plan, "fdatasync", _fresh(directory, f"fdatasync{number}"))
             for number in range(plan.rounds)
         ]
-        book.add_median(MACHINE, workload, trials, "4 KiB into a file that has its room already")
-    for workload in book.wanted(plan, _ENVIRONMENTS):
+        recorder.add_median(
+            MACHINE, workload, trials, "4 KiB into a file that has its room already"
+        )
+    for workload in recorder.wanted(plan, _ENVIRONMENTS):
         trials = [
-            await _probe_lmdb(folder / f"{workload.name}-{number}", plan, _ENVIRONMENTS[workload])
+            await _probe_lmdb(
+                directory / f"{workload.name}-{number}", plan, _ENVIRONMENTS[workload]
+            )
             for number in range(plan.rounds)
         ]
-        book.add_median(MACHINE, workload, trials, "a record of 4 KiB, each environment by itself")
-    for workload in book.wanted(plan, (Workload.ZEROMQ,)):
+        recorder.add_median(
+            MACHINE, workload, trials, "a record of 4 KiB, each environment by itself"
+        )
+    for workload in recorder.wanted(plan, (Workload.ZEROMQ,)):
         async with serving(_PROBE, ["zeromq-server"]) as line:
             endpoint, key = msgspec.json.decode(line, type=tuple[str, str])
             trials = [await _probe(plan, "zeromq", endpoint, key) for _ in range(plan.rounds)]
-        book.add_median(MACHINE, workload, trials, "256 B, two processes, CURVE")
-    for workload in book.wanted(plan, (Workload.SHA256,)):
+        recorder.add_median(MACHINE, workload, trials, "256 B, two processes, CURVE")
+    for workload in recorder.wanted(plan, (Workload.SHA256,)):
         speeds = [await _probe(plan, "sha256") for _ in range(plan.rounds)]
         scale = HASHED_BYTES / 1_000_000
         trials = [{Measure.MB_PER_S: scale * one[Measure.PER_S]} for one in speeds]
-        book.add_median(MACHINE, workload, trials, "one core")
-    for workload in book.wanted(plan, (Workload.HTTP_ECHO,)):
-        await _measure_echo(plan, book, workload, wrk)
+        recorder.add_median(MACHINE, workload, trials, "one core")
+    for workload in recorder.wanted(plan, (Workload.HTTP_ECHO,)):
+        await _measure_echo(plan, recorder, workload, wrk)
 
 
 def bound_of(figure: Figure, figures: Sequence[Figure]) -> Bound | None:
-    """What bounds a figure, from the limits measured in the same run; None where nothing does."""
+    """Return a figure's bound from the limits of the same run, or None if it has none."""
     limits = {(one.workload, one.measure): one.value for one in figures if one.subject == MACHINE}
     parts = _BOUNDS.get((figure.workload, figure.measure), ())
     measure = figure.measure
@@ -101,36 +106,38 @@ async def _probe(plan: Plan, what: str, *arguments: str) -> Trial:
     return probed.measures()
 
 
-async def _probe_lmdb(folder: Path, plan: Plan, environments: int) -> Trial:
-    """Environments that commit at the same time, each in its process; the mean of theirs."""
+async def _probe_lmdb(directory: Path, plan: Plan, environments: int) -> Trial:
+    """Commit to several LMDB environments in parallel processes, and return the mean results."""
     trials = await asyncio.gather(
-        *(_probe(plan, "lmdb", _fresh(folder, str(number))) for number in range(environments))
+        *(_probe(plan, "lmdb", _fresh(directory, str(number))) for number in range(environments))
     )
     return {
         measure: sum(trial[measure] for trial in trials) / environments for measure in trials[0]
     }
 
 
-def _fresh(folder: Path, name: str) -> str:
-    (folder / name).mkdir(parents=True)
-    return str(folder / name)
+def _fresh(directory: Path, name: str) -> str:
+    (directory / name).mkdir(parents=True)
+    return str(directory / name)
 
 
-async def _measure_echo(plan: Plan, book: Book, workload: Workload, wrk: Wrk | None) -> None:
+async def _measure_echo(
+    plan: Plan, recorder: Recorder, workload: Workload, wrk: Wrk | None
+) -> None:
     async with serving(_ECHO) as port:
         url, body = f"http://127.0.0.1:{port}", single_body()
         latencies = [
             Timings.of(await asyncio.to_thread(submit_for, url, body, plan.seconds))
             for _ in range(plan.rounds)
         ]
-        lone = [{Measure.P50_MS: one.p50_ms, Measure.P99_MS: one.p99_ms} for one in latencies]
-        book.add_median(MACHINE, workload, lone, "one client, without ASGI")
+        single = [{Measure.P50_MS: one.p50_ms, Measure.P99_MS: one.p99_ms} for one in latencies]
+        recorder.add_median(MACHINE, workload, single, "one client, without ASGI")
         if wrk is None:
-            book.skip(f"{workload}, {ECHO_CLIENTS} clients", MISSING)
+            recorder.skip(f"{workload}, {ECHO_CLIENTS} clients", MISSING)
             return
         loads = [
             await wrk.post(url, body, clients=ECHO_CLIENTS, seconds=plan.seconds)
             for _ in range(plan.rounds)
         ]
     trials = [{Measure.PER_S: load.per_s} for load in loads]
-    book.add_median(MACHINE, workload, trials, f"{ECHO_CLIENTS} clients, without ASGI")
+    recorder.add_median(MACHINE, workload, trials, f"{ECHO_CLIENTS} clients, without ASGI")

@@ -1,8 +1,8 @@
-"""Measures how a running ledger answers clients: over HTTP and the client port, writes and reads.
+"""Measures the write and read performance of a running cluster over HTTP and the client port.
 
-Each workload is a row of `LOADS`: what clients do again and again, and which measures of it say
-something. The CPU time is that of all servers. Many clients over HTTP are wrk's; the callers of the
-client port are coroutines in a thread of this process, and what they cost is part of the figure.
+`LOADS` defines each workload and its measures. CPU time is summed over all servers. wrk generates
+concurrent HTTP load. Client port callers are coroutines in a thread of this process, so their
+overhead affects the results.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from bitnexus.node.outcomes import Wait
 from bitnexus.node.zmq_port.messages import Recorded, Submit
 
 if TYPE_CHECKING:
-    from bitnexus.cluster.bench.plan import Book, Plan, Trial
+    from bitnexus.cluster.bench.plan import Plan, Recorder, Trial
     from bitnexus.cluster.bench.stage import Stage
     from bitnexus.cluster.bench.wrk import Wrk
 
@@ -55,20 +55,20 @@ _CURVE_KEY_BYTES: Final = 32
 _TIMEOUT_MS: Final = 10_000
 
 Run = Callable[["Stage", "Wrk | None", float], Awaitable[Timings]]
-"""Load a cluster for so many seconds."""
+"""Applies load to a cluster for the given number of seconds."""
 Call = Callable[[], Awaitable[object]]
 
 
-async def measure_loads(stage: Stage, plan: Plan, book: Book, wrk: Wrk | None) -> None:
-    """Measure every load that the plan asks for; raises BenchError."""
+async def measure_loads(stage: Stage, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
+    """Measure each workload of `LOADS` that the plan includes. Raises BenchError."""
     if plan.wants(Workload.STALL) and not plan.wants(Workload.BATCHED):
-        await _measure(stage, plan, book, wrk, Workload.BATCHED)
-    for workload in book.wanted(plan, LOADS):
-        await _measure(stage, plan, book, wrk, workload)
+        await _measure(stage, plan, recorder, wrk, Workload.BATCHED)
+    for workload in recorder.wanted(plan, LOADS):
+        await _measure(stage, plan, recorder, wrk, workload)
 
 
 async def _measure(
-    stage: Stage, plan: Plan, book: Book, wrk: Wrk | None, workload: Workload
+    stage: Stage, plan: Plan, recorder: Recorder, wrk: Wrk | None, workload: Workload
 ) -> None:
     load = LOADS[workload]
     trials: list[Trial] = []
@@ -78,23 +78,25 @@ async def _measure(
         used_s = cpu_s(stage.all_processes())
         timings = await load.run(stage, wrk, plan.seconds)
         if load.batch > 1:
-            # An index falls behind under batches: a rate that leaves it work could not be kept up.
+            # The index lags under batches. A sustainable rate must include its catch-up time.
             answered = time.perf_counter()
-            stalls_ms.append(await _worst_stall_ms(stage))  # first: to read metrics forgets it
+            stalls_ms.append(
+                await _worst_stall_ms(stage)
+            )  # before rest(), which resets this metric
             await stage.rest()
             timings = timings.prolonged(time.perf_counter() - answered)
         used_s = cpu_s(stage.all_processes()) - used_s
         values = timings.measures(batch=load.batch, used_s=used_s)
         trials.append({measure: values[measure] for measure in load.measures})
     if plan.wants(workload):
-        book.add_median(LEDGER, workload, trials, load.note)
+        recorder.add_median(LEDGER, workload, trials, load.note)
     if workload is Workload.BATCHED and plan.wants(Workload.STALL):
         note = "the latest tick of any node's loop; ticks are 10 ms apart"
-        book.add(LEDGER, Workload.STALL, {Measure.WORST_MS: max(stalls_ms)}, note)
+        recorder.add(LEDGER, Workload.STALL, {Measure.WORST_MS: max(stalls_ms)}, note)
 
 
 async def _worst_stall_ms(stage: Stage) -> float:
-    """The worst of all nodes since they came to rest, when their metrics were last read."""
+    """Return the worst event-loop stall on any node since the metrics were last read."""
     metrics = [await stage.metrics(name) for name in stage.urls]
     return max(one["loop_stall_worst_us"] for one in metrics) / 1_000
 
@@ -103,7 +105,7 @@ async def _worst_stall_ms(stage: Stage) -> float:
 
 
 def _post(clients: int, memo: str = "benchmark transaction") -> Run:
-    """Clients that each post one transaction and wait for its receipt, at the leader."""
+    """Return a load in which each client posts one transaction at a time to the leader."""
     body = json.dumps(transaction(memo)).encode()
 
     async def run(stage: Stage, wrk: Wrk | None, seconds: float) -> Timings:
@@ -116,7 +118,7 @@ def _post(clients: int, memo: str = "benchmark transaction") -> Run:
 
 
 def _get(path: str) -> Run:
-    """64 clients that read, at the leader: a follower would ask it."""
+    """Return a load of 64 clients that read from the leader, to avoid a follower's extra hop."""
 
     async def run(stage: Stage, wrk: Wrk | None, seconds: float) -> Timings:
         if wrk is None:
@@ -131,15 +133,15 @@ def _get(path: str) -> Run:
 
 
 def _record_page(leader: str) -> str:
-    """Record as much as a page of a history shows; the id of one of them."""
+    """Record enough transactions for one history page, and return the id of the first."""
     with Connection(leader) as connection:
-        answer = connection.exchange(make_post(leader + SUBMIT_PATH, batch_body(PAGE_ROWS)))
-    identifier: str = json.loads(answer.body)["receipts"][0]["id"]
+        response = connection.exchange(make_post(leader + SUBMIT_PATH, batch_body(PAGE_ROWS)))
+    identifier: str = json.loads(response.body)["receipts"][0]["id"]
     return identifier
 
 
 def _sequential(url_of: Callable[[Stage], Awaitable[str]]) -> Run:
-    """One client that waits for each receipt."""
+    """Return a load of one client that waits for each receipt before it submits again."""
 
     async def run(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timings:
         url = await url_of(stage)
@@ -157,7 +159,7 @@ async def _submit_batches(stage: Stage, _wrk: Wrk | None, seconds: float) -> Tim
 
 
 async def _call_client(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timings:
-    """64 coroutines that record through one client."""
+    """Record transactions from 64 coroutines that share one LedgerClient."""
     async with LedgerClient([await stage.leader_url()]) as ledger:
         record = partial(
             ledger.record_transaction, user_id=USER, kind="deposit", payload={"amount": 1}
@@ -169,7 +171,7 @@ async def _call_client(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timing
 
 
 def _port(callers: int, connections: int, make_call: Callable[[LedgerClient], Call]) -> Run:
-    """Callers on some connections of the Python client, to the leader."""
+    """Return a load of `callers` coroutines on `connections` connections to the client port."""
 
     async def call_for(url: str, seconds: float) -> Timings:
         async with AsyncExitStack() as opened:
@@ -195,22 +197,22 @@ async def _call_all(calls: list[Call], callers: int, seconds: float) -> Timings:
 
 
 def _record_one(ledger: LedgerClient) -> Call:
-    return partial(ledger.record_transaction, **transaction())  # type: ignore[arg-type]  # its names
+    return partial(ledger.record_transaction, **transaction())  # type: ignore[arg-type]  # keys match
 
 
 def _record_batch(ledger: LedgerClient) -> Call:
-    new = NewTransaction(**transaction())  # type: ignore[arg-type]  # its names
+    new = NewTransaction(**transaction())  # type: ignore[arg-type]  # keys match
     return partial(ledger.record_transactions, [new] * BATCH)
 
 
 async def _submit_encoded(url: str, seconds: float) -> Timings:
-    """Batches of transactions that differ in their ids alone, as a load generator sends them.
+    """Submit pre-encoded batches whose transactions differ only in their ids.
 
-    `LedgerClient` checks, encodes and decodes each, which takes more than all of a node.
+    This bypasses `LedgerClient`, whose validation and encoding use more CPU than the node does.
     """
     link = PortLink(PortAddress.of(url), os.urandom(_CURVE_KEY_BYTES))
     no_id = bytes(TRANSACTION_ID_BYTES)
-    raw = encode_transaction(transaction_id=no_id, **transaction())  # type: ignore[arg-type]  # its names
+    raw = encode_transaction(transaction_id=no_id, **transaction())  # type: ignore[arg-type]  # keys match
     head, tail = raw.split(no_id, 1)
 
     async def call() -> None:
@@ -219,7 +221,7 @@ async def _submit_encoded(url: str, seconds: float) -> Timings:
             lambda number: Submit(number, Wait.COMMITTED, _TIMEOUT_MS, raws), _TIMEOUT_MS / 1_000
         )
         if {Recorded} != set(map(type, outcomes)) or len(outcomes) != BATCH:
-            raise BenchError(f"a batch was answered with {outcomes[0]}")
+            raise BenchError(f"a batch was not fully recorded; first outcome: {outcomes[0]}")
 
     try:
         return await _call_all([call], BATCHES_IN_FLIGHT, seconds)
@@ -229,12 +231,12 @@ async def _submit_encoded(url: str, seconds: float) -> Timings:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What is done, and on which terms."""
+    """A workload's load function, its note and the measures to report."""
 
     run: Run
     note: str = ""
     batch: int = 1
-    """Transactions in each request; where there are several, all count once they are indexed."""
+    """Transactions per request. If above 1, the elapsed time includes indexing them."""
     measures: tuple[Measure, ...] = (
         Measure.PER_S,
         Measure.P50_MS,
@@ -249,7 +251,7 @@ def _singly(callers: int, connections: int) -> Load:
 
 
 _OF_ONE: Final = (Measure.P50_MS, Measure.P99_MS, Measure.CPU_MS_PER_1000)
-"""Of one client the rate says what the latency does."""
+"""The measures for a single client, whose rate follows from its latency."""
 _NO_CPU: Final = (Measure.PER_S, Measure.P50_MS, Measure.P99_MS)
 _BATCHES: Final = f"{BATCHES_IN_FLIGHT} callers on 1 connections, {BATCH:,} at a time"
 LOADS: Final = {

@@ -1,7 +1,4 @@
-"""What a run was measured on: the machine, the libraries, the commit.
-
-Relies on Linux's /proc and, for the commit, on git where the project is a clone.
-"""
+"""Describes the environment of a benchmark run: machine, library versions and git commit."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ _PACKAGES: Final = (
 )
 
 
-def look_at_machine(folder: Path) -> Machine:
+def look_at_machine(directory: Path) -> Machine:
     cpu_info = Path("/proc/cpuinfo").read_text(encoding="utf-8")
     mounts = Path("/proc/mounts").read_text(encoding="utf-8")
     memory = _value_of(Path("/proc/meminfo").read_text(encoding="ascii"), "MemTotal")
@@ -40,7 +37,7 @@ def look_at_machine(folder: Path) -> Machine:
         cores=len(os.sched_getaffinity(0)),
         memory_mib=int(memory.split()[0]) // 1024,
         kernel=platform.release(),
-        disk=find_file_system(mounts, folder.resolve()),
+        disk=find_file_system(mounts, directory.resolve()),
     )
 
 
@@ -52,8 +49,8 @@ def look_at_versions() -> dict[str, str]:
     return versions
 
 
-def look_at_commit() -> str:
-    """The commit that is checked out, with "+" where files were changed since."""
+def describe_commit() -> str:
+    """Return the checked-out commit, followed by "+" if the working tree is dirty."""
     command = ("git", "-C", str(_ROOT), "describe", "--always", "--abbrev=40", "--dirty=+")
     try:
         found = subprocess.run(
@@ -64,12 +61,12 @@ def look_at_commit() -> str:
     return found.stdout.strip()
 
 
-def find_file_system(mounts: str, folder: Path) -> str:
-    """The type and the device of the mount that holds a folder, in a text of /proc/mounts."""
+def find_file_system(mounts: str, directory: Path) -> str:
+    """Return the type and device of the mount that contains a directory, given /proc/mounts."""
     best = ("", UNKNOWN)
     for line in mounts.splitlines():
         device, point, kind = line.split()[:3]
-        if folder.is_relative_to(point) and len(point) >= len(best[0]):
+        if directory.is_relative_to(point) and len(point) >= len(best[0]):
             best = point, f"{kind} on {device}"
     return best[1]
 

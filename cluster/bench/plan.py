@@ -1,7 +1,4 @@
-"""What a run is to measure and how much of it, and where its figures gather.
-
-Relies on nothing but the vocabulary.
-"""
+"""The plan of a benchmark run, and the recorder that collects its results."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
     Trial = Mapping[Measure, float]
-    """What one round measured."""
+    """The values measured in one round."""
 
 LEDGER: Final = "bitnexus"
 MACHINE: Final = "this machine"
@@ -23,18 +20,18 @@ MACHINE: Final = "this machine"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """How much to measure. The defaults are those of a whole run."""
+    """Which workloads to run and for how long. The defaults are for a full run."""
 
     seconds: float = 5.0
-    """The length of each measured load."""
+    """Duration of each round."""
     rounds: int = 3
-    """Loads of which the median counts."""
+    """Number of rounds to take the median of."""
     workloads: frozenset[Workload] = frozenset(Workload)
     failovers: int = 20
     transactions: int = 100_000
-    """In the ledger whose memory, catch-up, verification and checkpoint are measured."""
+    """Chain size for the memory, catch-up, verification and checkpoint workloads."""
     multiples: tuple[float, ...] = (0.25, 0.5, 1.0, 2.0, 10.0)
-    """Of the capacity, in the order in which that much load is offered."""
+    """Multiples of the measured capacity to offer, in this order."""
 
     def wants(self, *workloads: Workload) -> bool:
         return not self.workloads.isdisjoint(workloads)
@@ -43,7 +40,7 @@ class Plan:
 QUICK: Final = Plan(
     seconds=1.0, rounds=1, failovers=3, transactions=10_000, multiples=(0.5, 1.0, 2.0)
 )
-"""Enough to see that everything runs, too little to tell anything about speed."""
+"""A smoke test. It is too short for meaningful results."""
 
 
 def make_plan(
@@ -53,7 +50,7 @@ def make_plan(
     rounds: int | None,
     only: Collection[Workload] | None = None,
 ) -> Plan:
-    """A whole run or a quick one, with what the command line has in place of its own."""
+    """Return the full or quick plan with the command-line overrides applied."""
     plan = QUICK if quick else Plan()
     return replace(
         plan,
@@ -64,8 +61,8 @@ def make_plan(
 
 
 @dataclass(slots=True)
-class Book:
-    """What has been measured so far; says each step to `report`, one line each."""
+class Recorder:
+    """Collects the results of a run, and sends a progress line to `report` for each step."""
 
     report: Callable[[str], None]
     subjects: list[Subject] = field(default_factory=list)
@@ -82,7 +79,7 @@ class Book:
     def add_median(
         self, subject: str, workload: Workload, trials: Sequence[Trial], note: str = ""
     ) -> None:
-        """Note the median of the rounds, for each measure by itself."""
+        """Record the median of each measure over the rounds."""
         values = {measure: median(trial[measure] for trial in trials) for measure in trials[0]}
         self.add(subject, workload, values, note)
 
@@ -91,7 +88,7 @@ class Book:
         self.skipped.append(Skipped(what, why))
 
     def wanted(self, plan: Plan, workloads: Collection[Workload]) -> Iterator[Workload]:
-        """Those of the workloads that are to be measured, each said as its turn comes."""
+        """Yield the workloads that the plan includes, reporting each as it starts."""
         for workload in workloads:
             if plan.wants(workload):
                 self.report(workload.value)

@@ -1,10 +1,12 @@
-"""What this machine can do at best.
+"""Measures one primitive operation of the write path in a loop, and prints its latencies.
 
-`python -m bitnexus.cluster.bench.probe WHAT SECONDS [ARGUMENT...]`
+Usage: `python -m bitnexus.cluster.bench.probe PROBE`, with one of these probes:
 
-Each probe does one thing of the write path again and again, alone in its process, and prints its
-latencies. WHAT is fdatasync FOLDER, lmdb FOLDER, sha256, zeromq ENDPOINT SERVER_KEY, or
-zeromq-server, which serves until its standard input ends.
+    fdatasync SECONDS DIRECTORY
+    lmdb SECONDS DIRECTORY
+    sha256 SECONDS
+    zeromq SECONDS ENDPOINT SERVER_KEY
+    zeromq-server (serves until stdin is closed)
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 import lmdb
 import zmq
 
-from bitnexus.cluster.bench.processes import end_with_standard_input, tell
+from bitnexus.cluster.bench.processes import end_with_standard_input, print_json
 from bitnexus.cluster.bench.timings import Timings, repeat
 
 if TYPE_CHECKING:
@@ -34,11 +36,13 @@ _MAP_BYTES: Final = 1 << 30
 _RECORDS: Final = _FILE_BYTES // RECORD_BYTES
 
 
-def probe_fdatasync(seconds: float, folder: Path) -> Timings:
-    """Append a record to a file that has its room already, and make it durable."""
-    descriptor = os.open(folder / "fdatasync", os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+def probe_fdatasync(seconds: float, directory: Path) -> Timings:
+    """Time writing a record to a preallocated file, followed by fdatasync."""
+    descriptor = os.open(directory / "fdatasync", os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
     try:
-        for _ in range(_FILE_BYTES // HASHED_BYTES):  # written, not only reserved
+        for _ in range(
+            _FILE_BYTES // HASHED_BYTES
+        ):  # write the blocks instead of only reserving them
             os.write(descriptor, bytes(HASHED_BYTES))
         os.fsync(descriptor)
         record = os.urandom(RECORD_BYTES)
@@ -52,10 +56,10 @@ def probe_fdatasync(seconds: float, folder: Path) -> Timings:
         os.close(descriptor)
 
 
-def probe_lmdb(seconds: float, folder: Path) -> Timings:
-    """Put a record into an environment of default durability, and commit."""
+def probe_lmdb(seconds: float, directory: Path) -> Timings:
+    """Time committing one record to an LMDB environment with default durability."""
     record = os.urandom(RECORD_BYTES)
-    with closing(lmdb.open(str(folder / "lmdb"), map_size=_MAP_BYTES)) as environment:
+    with closing(lmdb.open(str(directory / "lmdb"), map_size=_MAP_BYTES)) as environment:
 
         def commit(number: int) -> None:
             with environment.begin(write=True) as transaction:
@@ -65,13 +69,13 @@ def probe_lmdb(seconds: float, folder: Path) -> Timings:
 
 
 def probe_sha256(seconds: float) -> Timings:
-    """Hash a mebibyte."""
+    """Time hashing 1 MiB with SHA-256."""
     data = os.urandom(HASHED_BYTES)
     return _repeat(lambda _number: hashlib.sha256(data).digest(), seconds)
 
 
 def probe_zeromq(seconds: float, endpoint: str, server_key: str) -> Timings:
-    """Send a message to another process and receive it back, encrypted both ways."""
+    """Time a CURVE-encrypted round trip to the ZeroMQ echo server."""
     message = os.urandom(MESSAGE_BYTES)
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.linger = 0
@@ -87,7 +91,7 @@ def probe_zeromq(seconds: float, endpoint: str, server_key: str) -> Timings:
 
 
 def serve_zeromq() -> None:
-    """Send back what comes; prints the endpoint and the key, and never returns."""
+    """Print the endpoint and public key, then echo messages until stdin is closed."""
     end_with_standard_input()
     public_key, secret_key = zmq.curve_keypair()
     with zmq.Context() as context, context.socket(zmq.ROUTER) as socket:
@@ -95,13 +99,13 @@ def serve_zeromq() -> None:
         socket.curve_server = True
         socket.curve_publickey, socket.curve_secretkey = public_key, secret_key
         port = socket.bind_to_random_port("tcp://127.0.0.1")
-        tell((f"tcp://127.0.0.1:{port}", public_key.decode("ascii")))
+        print_json((f"tcp://127.0.0.1:{port}", public_key.decode("ascii")))
         while True:
             socket.send_multipart(socket.recv_multipart())
 
 
 def _repeat(work: Callable[[int], object], seconds: float) -> Timings:
-    """Do it for so long; the first time, which makes connections and files, does not count."""
+    """Time `work` repeatedly for `seconds`, after one untimed warm-up call."""
     work(0)
     numbers = count(1)
     return Timings.of(repeat(lambda: work(next(numbers)), seconds))
@@ -109,14 +113,14 @@ def _repeat(work: Callable[[int], object], seconds: float) -> Timings:
 
 def main() -> None:
     match sys.argv[1:]:
-        case ["fdatasync", seconds, folder]:
-            tell(probe_fdatasync(float(seconds), Path(folder)))
-        case ["lmdb", seconds, folder]:
-            tell(probe_lmdb(float(seconds), Path(folder)))
+        case ["fdatasync", seconds, directory]:
+            print_json(probe_fdatasync(float(seconds), Path(directory)))
+        case ["lmdb", seconds, directory]:
+            print_json(probe_lmdb(float(seconds), Path(directory)))
         case ["sha256", seconds]:
-            tell(probe_sha256(float(seconds)))
+            print_json(probe_sha256(float(seconds)))
         case ["zeromq", seconds, endpoint, server_key]:
-            tell(probe_zeromq(float(seconds), endpoint, server_key))
+            print_json(probe_zeromq(float(seconds), endpoint, server_key))
         case ["zeromq-server"]:
             serve_zeromq()
         case _:

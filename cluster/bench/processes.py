@@ -1,8 +1,7 @@
-"""The benchmarks' own programs, and what the kernel has counted for processes.
+"""Runs the benchmark's helper processes, and reads CPU time and memory from Linux's /proc.
 
-Each program is a process of its own, so that nobody shares its time. Its first line on its standard
-output is its result, or the address it serves at; one that serves ends when its standard input
-does. CPU time and memory are from Linux's /proc, where a process that has ended counts as nothing.
+A helper prints its result, or the address that it serves, as its first line on stdout. A server
+exits when its stdin is closed. A process that has exited counts as zero CPU time and memory.
 """
 
 from __future__ import annotations
@@ -27,12 +26,11 @@ if TYPE_CHECKING:
     Shape = TypeVar("Shape")
 
 IDLE_LOADS: Final = 4
-"""Idle servers are watched for as long as so many loads take: the kernel counts in 10 ms."""
+"""Idle CPU use is measured over this many round lengths, because the kernel counts 10 ms ticks."""
 _PROC: Final = Path("/proc")
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _TIMES: Final = slice(11, 15)
-"""In /proc/PID/stat after the name in brackets, which may hold anything: user and system time, and
-those of children that have ended (proc(5))."""
+"""Positions of utime, stime, cutime and cstime after the comm field of /proc/PID/stat."""
 _ANON: Final = "RssAnon:"
 
 
@@ -41,7 +39,7 @@ def with_children(pids: Iterable[int]) -> list[int]:
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Seconds of user and system time of these processes, and of their children that have ended."""
+    """Return the user and system CPU seconds of these processes and their exited children."""
     ticks = 0
     for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):
@@ -50,7 +48,7 @@ def cpu_s(pids: Iterable[int]) -> float:
 
 
 async def idle_percent(pids: Sequence[int], load_s: float) -> float:
-    """The share of one core that processes use while nobody asks them for anything."""
+    """Return the CPU use of idle processes as a percentage of one core."""
     seconds = IDLE_LOADS * load_s
     before_s = cpu_s(pids)
     await asyncio.sleep(seconds)
@@ -58,7 +56,7 @@ async def idle_percent(pids: Sequence[int], load_s: float) -> float:
 
 
 def own_memory_mib(pids: Iterable[int]) -> float:
-    """Anonymous resident memory: their own, without mapped files and the page cache."""
+    """Return the total anonymous resident memory, which excludes mapped files and page cache."""
     kib = 0
     for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):
@@ -67,12 +65,12 @@ def own_memory_mib(pids: Iterable[int]) -> float:
 
 
 def parse_cpu_ticks(stat: str) -> int:
-    """User and system time in a text of /proc/PID/stat, in clock ticks."""
+    """Return the user and system time from the contents of /proc/PID/stat, in clock ticks."""
     return sum(map(int, stat.rpartition(")")[2].split()[_TIMES]))
 
 
 def parse_anonymous_kib(status: str) -> int:
-    """RssAnon in a text of /proc/PID/status; 0 where a process that has ended has none."""
+    """Return RssAnon from the contents of /proc/PID/status, or 0 if the process has exited."""
     for line in status.splitlines():
         if line.startswith(_ANON):
             return int(line.removeprefix(_ANON).split()[0])
@@ -88,13 +86,13 @@ def _tree(pid: int) -> Iterator[int]:
 
 
 async def run_program(module: str, arguments: Sequence[str], shape: type[Shape]) -> Shape:
-    """Run `python -m module` to its end and return what it printed; raises BenchError."""
+    """Run `python -m module` and decode its JSON output. Raises BenchError."""
     output = await output_of(sys.executable, "-m", module, *arguments)
     return msgspec.json.decode(output, type=shape)
 
 
 async def output_of(*command: str, environment: Mapping[str, str] | None = None) -> str:
-    """What a program prints. Raises BenchError, with its last lines, where it fails."""
+    """Run a command and return its stdout. On failure, raise BenchError with its last lines."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=asyncio.subprocess.DEVNULL,
@@ -115,16 +113,18 @@ async def output_of(*command: str, environment: Mapping[str, str] | None = None)
 
 
 def find_in(output: str, pattern: str) -> tuple[str, ...]:
-    """The groups of a pattern in what a program printed; raises BenchError without a match."""
+    """Return the groups of the first match of `pattern`, or raise BenchError if there is none."""
     found = re.search(pattern, output)
     if found is None:
-        raise BenchError(f"it printed no {pattern!r}: {' | '.join(output.splitlines()[-5:])}")
+        raise BenchError(
+            f"the output does not match {pattern!r}: {' | '.join(output.splitlines()[-5:])}"
+        )
     return found.groups()
 
 
 @asynccontextmanager
 async def serving(module: str, arguments: Sequence[str] = ()) -> AsyncIterator[str]:
-    """Run `python -m module` within the block; yields the line in which it says where it serves."""
+    """Run `python -m module` as a server during the block. Yield the address line it prints."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", module, *arguments),
         stdin=asyncio.subprocess.PIPE,
@@ -135,7 +135,7 @@ async def serving(module: str, arguments: Sequence[str] = ()) -> AsyncIterator[s
     try:
         line = (await process.stdout.readline()).decode().strip()
         if not line:
-            raise BenchError(f"{module} ended before it served")
+            raise BenchError(f"{module} exited before it started serving")
         yield line
     finally:
         process.stdin.close()
@@ -143,12 +143,12 @@ async def serving(module: str, arguments: Sequence[str] = ()) -> AsyncIterator[s
 
 
 def end_with_standard_input() -> None:
-    """End this process, at once, when nobody holds its standard input any more."""
+    """Make this process exit immediately when its stdin is closed."""
     threading.Thread(target=_wait_for_end, daemon=True, name="standard input").start()
 
 
-def tell(document: object) -> None:
-    """Print a result on one line."""
+def print_json(document: object) -> None:
+    """Print a value as one line of JSON."""
     sys.stdout.write(msgspec.json.encode(document).decode() + "\n")
     sys.stdout.flush()
 

@@ -1,7 +1,6 @@
-"""Ratios: of this ledger to its peers and to what is possible, and of one run to another.
+"""Computes ratios: this ledger against other stores and the machine's limits, and between runs.
 
-Only figures of the same workload, measure and terms are compared. Above 1 is always better,
-whichever way the measure goes. Pure.
+A ratio above 1 always means better, whether higher or lower values are better for the measure.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bench.figures import Figure, Result
 
 NOISE: Final = 0.05
-"""A difference that says nothing: two runs of the same commit differ by as much."""
+"""Relative differences up to this size also occur between two runs of the same commit."""
 
 AT_THE_PORT: Final = {
     Workload.SEQUENTIAL: Workload.PORT_SEQUENTIAL,
@@ -26,12 +25,12 @@ AT_THE_PORT: Final = {
     Workload.SINGLE_256: Workload.PORT_256,
     Workload.BATCHED: Workload.PORT_READY,
 }
-"""The same in this ledger's own protocol; its batches are made beforehand, as those for peers."""
+"""The client port equivalent of each HTTP workload. Batches are pre-encoded, as for peers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """A figure, and how much of what is possible it is: at most 1."""
+    """A figure and the fraction of its bound that it reaches, at most 1."""
 
     figure: Figure
     bound: Bound
@@ -40,7 +39,7 @@ class Share:
 
 @dataclass(frozen=True, slots=True)
 class PeerRatio:
-    """How many times better than a peer's this ledger's figure is."""
+    """The factor by which this ledger's figure is better than another store's."""
 
     ours: Figure
     theirs: Figure
@@ -52,18 +51,18 @@ class Comparison:
     before: Figure
     after: Figure
     ratio: float
-    """How many times better it is after."""
+    """The factor by which `after` is better than `before`."""
 
     @property
     def verdict(self) -> str:
-        """In one word."""
+        """The change in one word: better, worse or same."""
         if self.ratio > 1 + NOISE:
             return "better"
         return "worse" if self.ratio < 1 - NOISE else "same"
 
 
 def shares_of(result: Result) -> list[Share]:
-    """The figures of this ledger that something measured in the same run bounds."""
+    """Return this ledger's figures that have a bound in the same run, as fractions of it."""
     shares = []
     for figure in result.figures:
         bound = bound_of(figure, result.figures) if figure.subject == LEDGER else None
@@ -74,7 +73,7 @@ def shares_of(result: Result) -> list[Share]:
 
 
 def peers_of(result: Result) -> list[PeerRatio]:
-    """This ledger beside everyone else who did the same, by workload and measure."""
+    """Compare this ledger with each other store, sorted by workload and measure."""
     ours = {(one.workload, one.measure): one for one in result.figures if one.subject == LEDGER}
     own_protocol = {one.name: one.own_protocol for one in result.subjects}
     ratios = []
@@ -98,7 +97,7 @@ def peers_of(result: Result) -> list[PeerRatio]:
 
 
 def headlines(ratios: list[PeerRatio]) -> list[PeerRatio]:
-    """For each workload one measure: the rate where somebody has one, else the first."""
+    """Keep one measure per workload: throughput if available, otherwise the first."""
     chosen: dict[Workload, Measure] = {}
     for one in ratios:
         workload, measure = one.ours.workload, one.ours.measure
@@ -108,7 +107,7 @@ def headlines(ratios: list[PeerRatio]) -> list[PeerRatio]:
 
 
 def compare(before: Result, after: Result) -> list[Comparison]:
-    """What both runs measured on the same terms, in the order of the later one."""
+    """Compare the figures that both runs measured under the same conditions, in `after` order."""
     earlier = {_key(one): one for one in before.figures}
     return [
         Comparison(earlier[_key(one)], one, times_better(one, one.value, earlier[_key(one)].value))
@@ -118,7 +117,7 @@ def compare(before: Result, after: Result) -> list[Comparison]:
 
 
 def times_better(figure: Figure, value: float, other: float) -> float:
-    """How many times better a value of a figure's measure is than another; infinite beside 0."""
+    """Return the factor by which `value` is better than `other`. Division by 0 gives infinity."""
     above, below = (value, other) if figure.measure.is_better_higher else (other, value)
     if above == below:
         return 1.0

@@ -1,7 +1,4 @@
-"""Shows results: tables for a terminal, pictures for a page.
-
-Relies on `node.cli.output` for tables and on `cluster.drawing` for SVG.
-"""
+"""Presents benchmark results as terminal tables and SVG charts."""
 
 from __future__ import annotations
 
@@ -22,29 +19,29 @@ if TYPE_CHECKING:
 
 _SMALL, _LARGE = 10, 1_000
 _LABELS, _VALUES = 420, 90
-"""How wide the words beside the bars of a picture are."""
-_PROMISES_LESS = "*"
+"""Widths of the label and value columns of a chart."""
+_WEAKER_MARK = "*"
 _HEADERS = (
     "transactions",
     "per s",
-    "of first",
-    "of empty",
+    "vs first",
+    "vs new",
     "CPU us",
     "disk B",
-    "of raw",
+    "vs raw",
     "node MiB",
     "index MiB",
     "restart s",
     "page p50/p99 ms",
-    "of empty",
+    "vs new",
     "receipt p50/p99 ms",
-    "of empty",
+    "vs new",
     "bare request p50/p99 ms",
 )
 
 
 def print_result(result: Result) -> None:
-    """Print figures, ratios, the load curve, and what could not be run."""
+    """Print the figures, ratios, load curve and skipped workloads of a run."""
     print_fields(facts_of(result))
     if result.figures:
         say("")
@@ -54,7 +51,7 @@ def print_result(result: Result) -> None:
         _print_peers(result)
     if result.subjects:
         say("")
-        _print_promises(result)
+        _print_durability(result)
     if result.load:
         say("")
         _print_load(result.load)
@@ -63,7 +60,7 @@ def print_result(result: Result) -> None:
 
 
 def facts_of(result: Result | Growth) -> list[tuple[str, str]]:
-    """When, of what and on what it was measured."""
+    """Return the fields that describe a run: time, commit, machine and versions."""
     machine = result.machine
     versions = ", ".join(f"{name} {version}" for name, version in result.versions.items())
     rounds = "" if isinstance(result, Growth) else f", {result.rounds} x {result.seconds:g} s"
@@ -72,12 +69,12 @@ def facts_of(result: Result | Growth) -> list[tuple[str, str]]:
         ("commit", result.commit),
         ("machine", f"{machine.cpu}, {machine.cores} cores, {machine.memory_mib:,} MiB"),
         ("system", f"Linux {machine.kernel}, {machine.disk}"),
-        ("versions", versions or "not kept"),
+        ("versions", versions or "not recorded"),
     ]
 
 
 def print_comparison(before: Result, after: Result) -> None:
-    """Print how many times better each figure is after, and what the ratios rest on."""
+    """Print the ratio of each figure between two runs, with warnings if they are not comparable."""
     found = compare(before, after)
     rows = [
         (
@@ -93,18 +90,18 @@ def print_comparison(before: Result, after: Result) -> None:
     ]
     headers = ("subject", "workload", "measure", "before", "after", "ratio", "verdict")
     print_table(headers, rows, right="before after ratio")
-    say("A ratio above 1 is better, whichever way the measure goes.")
+    say("A ratio above 1 is an improvement, for both throughput and latency.")
     if before.machine != after.machine:
-        say("The machines differ: the ratios tell of them as well.")
+        say("The runs used different machines, which affects the ratios.")
     if (before.seconds, before.rounds) != (after.seconds, after.rounds):
-        say("The lengths or the rounds differ: the shorter run tells less.")
-    alone = len(before.figures) + len(after.figures) - 2 * len(found)
-    if alone:
-        say(f"{alone} figures are in one of the files alone, or on other terms.")
+        say("The runs differ in duration or rounds. The shorter run is less reliable.")
+    unmatched = len(before.figures) + len(after.figures) - 2 * len(found)
+    if unmatched:
+        say(f"{unmatched} figures are in only one file or have different conditions.")
 
 
 def comparison_rows(found: list[Comparison]) -> list[dict[str, object]]:
-    """The same for a machine."""
+    """Convert comparisons to rows for JSON output."""
     return [
         {
             "subject": one.after.subject,
@@ -120,18 +117,18 @@ def comparison_rows(found: list[Comparison]) -> list[dict[str, object]]:
     ]
 
 
-def write_pictures(result: Result | Growth, folder: Path) -> list[Path]:
-    """Draw what there is to draw into a folder, made where there is none; raises BenchError."""
+def write_pictures(result: Result | Growth, directory: Path) -> list[Path]:
+    """Write a result's SVG charts to a directory, creating it if needed. Raises BenchError."""
     if isinstance(result, Growth):
-        raise BenchError("there are no pictures of how a ledger grew")
+        raise BenchError("charts are not available for growth results")
     paths = []
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         for name, picture in _pictures(result):
-            paths.append(folder / f"{name}.svg")
+            paths.append(directory / f"{name}.svg")
             paths[-1].write_text(picture, encoding="utf-8")
     except OSError as error:
-        raise BenchError(f"cannot draw in {folder}: {error.strerror}") from error
+        raise BenchError(f"cannot write charts to {directory}: {error.strerror}") from error
     return paths
 
 
@@ -147,7 +144,7 @@ def _print_figures(result: Result) -> None:
         subject = _marked(figure.subject, weak)
         what = (subject, figure.workload.value, figure.measure.value)
         rows.append((*what, _number(figure.value), limit, percent, "; ".join(filter(None, terms))))
-    headers = ("subject", "workload", "measure", "value", "limit", "share", "on which terms")
+    headers = ("subject", "workload", "measure", "value", "limit", "share", "conditions")
     print_table(headers, rows, right="value limit share")
 
 
@@ -165,28 +162,28 @@ def _print_peers(result: Result) -> None:
         )
         for one in peers_of(result)
     ]
-    headers = ("workload", "measure", "ours", "peer", "theirs", "ratio", "on which terms")
+    headers = ("workload", "measure", "ours", "peer", "theirs", "ratio", "conditions")
     print_table(headers, rows, right="ours theirs ratio")
-    say("A ratio above 1 means that this ledger is better, whichever way the measure goes.")
-    say("Failover is of a killed process: its connections close, which this ledger takes for its")
-    say("end. A machine that falls silent costs it an election timeout, as it does most peers.")
+    say("A ratio above 1 means that this ledger is better, for both throughput and latency.")
+    say("Failover kills a process, which this ledger detects at once from the closed connections.")
+    say("If a machine stops responding, failover takes an election timeout, as in most peers.")
 
 
-def _print_promises(result: Result) -> None:
+def _print_durability(result: Result) -> None:
     for one in result.subjects:
-        mark = "" if one.is_durable else f"{_PROMISES_LESS} "
+        mark = "" if one.is_durable else f"{_WEAKER_MARK} "
         say(f"{mark}{one.name} {one.version} acknowledges a write when it is {one.acknowledgement}")
     if _weak(result):
-        say(f"Whoever has a {_PROMISES_LESS} promises less than this ledger.")
+        say(f"{_WEAKER_MARK} marks a store with weaker durability than this ledger.")
 
 
 def _weak(result: Result) -> set[str]:
-    """Who promises less than this ledger."""
+    """Return the names of the stores with weaker durability than this ledger."""
     return {one.name for one in result.subjects if not one.is_durable}
 
 
 def _marked(subject: str, weak: set[str]) -> str:
-    return subject + _PROMISES_LESS * (subject in weak)
+    return subject + _WEAKER_MARK * (subject in weak)
 
 
 def _print_load(points: tuple[LoadPoint, ...]) -> None:
@@ -214,21 +211,21 @@ def _print_load(points: tuple[LoadPoint, ...]) -> None:
         "from-sending,p99,ms stall,ms elections memory,MiB"
     )
     print_table(("subject", "shape", *numbers.split()), rows, right=numbers)
-    say("Load in an open loop: latency counts from the moment a request was to be sent; who finds")
-    say("no connection free for a second gives up, and is unserved.")
+    say("The load is open-loop: latency is measured from each request's scheduled send time.")
+    say("A request that finds no free connection within one second counts as unserved.")
 
 
 def _pictures(result: Result) -> Iterator[tuple[str, str]]:
     if shares_of(result):
-        yield "limits", _draw_limits(result).svg("Share of what is possible here", is_file=True)
+        yield "limits", _draw_limits(result).svg("Fraction of this machine's limit", is_file=True)
     if peers_of(result):
-        title = "How many times better this ledger is; pale: the peer promises less"
+        title = "Factor by which this ledger is better (pale: the peer has weaker durability)"
         yield "ratios", _draw_peers(result).svg(title, is_file=True)
     for shape in dict.fromkeys(one.shape for one in result.load):
         points = [one for one in result.load if one.shape == shape]
         chart = _draw_load(sorted(points, key=lambda one: one.offered_per_s))
         name = f"load-{shape.replace(' ', '-')}"
-        yield name, chart.svg(f"Load in an open loop: {shape}", is_file=True)
+        yield name, chart.svg(f"Open-loop load: {shape}", is_file=True)
 
 
 def _draw_limits(result: Result) -> Chart:
@@ -240,7 +237,7 @@ def _draw_limits(result: Result) -> Chart:
 
 
 def _draw_peers(result: Result) -> Chart:
-    """Bars from 1, to the right where this ledger is better; a group for each workload."""
+    """Draw bars grouped by workload. They start at 1 and point right if this ledger is better."""
     weak = _weak(result)
     ratios = [one for one in headlines(peers_of(result)) if 0 < one.ratio < math.inf]
     values = [1, *(one.ratio for one in ratios)]
@@ -278,7 +275,7 @@ def _label(figure: Figure) -> str:
 
 
 def _number(value: float) -> str:
-    """Three digits that count, and no more than a reader can compare."""
+    """Format a number with three significant digits, or as an integer from 1,000 up."""
     if value >= _LARGE:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= _SMALL else f"{value:.3g}"
@@ -317,13 +314,16 @@ def print_growth(found: Growth) -> None:
     print_fields(
         (
             ("ids", "time-ordered (UUIDv7)" if found.time_ordered_ids else "random"),
-            ("raw", f"{found.raw_bytes_each} bytes a transaction"),
+            ("raw", f"{found.raw_bytes_each} bytes per transaction"),
             (
                 "verify",
                 f"{end.verify_mb_per_s:.0f} MB/s; bare SHA-256 {end.sha256_mb_per_s:.0f} MB/s",
             ),
-            ("index rebuild", f"{end.rebuild_s:.1f} s, {end.rebuild_per_s:,.0f} a second"),
-            ("a new node", f"{end.catch_up_s:.1f} s, {end.catch_up_per_s:,.0f} a second"),
+            ("index rebuild", f"{end.rebuild_s:.1f} s, {end.rebuild_per_s:,.0f} transactions/s"),
+            (
+                "new node catch-up",
+                f"{end.catch_up_s:.1f} s, {end.catch_up_per_s:,.0f} transactions/s",
+            ),
         )
     )
 

@@ -1,6 +1,6 @@
-"""One run: the machine's limits, then this ledger; what needs an untouched ledger comes first.
+"""Runs a benchmark plan: the machine's limits first, then the ledger's workloads.
 
-What cannot be run is noted and the rest goes on. Relies on the modules that measure.
+A workload that fails is recorded as skipped, and the run continues.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from bitnexus.cluster.bench.figures import BenchError, Measure, Result, Subject,
 from bitnexus.cluster.bench.growth import measure_archive, measure_catch_up, measure_memory
 from bitnexus.cluster.bench.limits import measure_limits
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
-from bitnexus.cluster.bench.machine import look_at_commit, look_at_machine, look_at_versions
+from bitnexus.cluster.bench.machine import describe_commit, look_at_machine, look_at_versions
 from bitnexus.cluster.bench.overload import measure_overload
-from bitnexus.cluster.bench.plan import LEDGER, Book
+from bitnexus.cluster.bench.plan import LEDGER, Recorder
 from bitnexus.cluster.bench.processes import idle_percent
 from bitnexus.cluster.bench.stage import options_for, running
 from bitnexus.cluster.bench.wrk import find_wrk
@@ -52,7 +52,7 @@ _ON_CLUSTERS_OF_THEIR_OWN: Final = (
     {Workload.CATCH_UP},
     {Workload.VERIFY, Workload.CHECKPOINT, Workload.BARE_COPY},
 )
-"""Those that share a ledger stand together."""
+"""Each set of workloads shares one cluster."""
 _ON_THREE_NODES: Final = (
     {Workload.IDLE},
     {Workload.MEMORY},
@@ -63,40 +63,42 @@ _ON_THREE_NODES: Final = (
     ),
     {Workload.OVERLOAD},
 )
-"""In this order in one cluster, the first two while it is young; those of a load stand together."""
+"""Workloads that run in this order on one cluster. The first two need an empty chain."""
 _EXPECTED: Final = (BenchError, ClusterError, LedgerClientError, OSError, TimeoutError)
 
 
 async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
-    """Measure what the plan asks for; says each step to `report`, one line each."""
-    book = Book(report)
+    """Run the plan's workloads, sending a progress line to `report` for each step."""
+    recorder = Recorder(report)
     with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
-        folder = Path(name)
-        wrk = find_wrk(folder)
-        machine = look_at_machine(folder)
+        directory = Path(name)
+        wrk = find_wrk(directory)
+        machine = look_at_machine(directory)
         for limit in _LIMITS:
             part = _only(plan, {limit})
-            await _try(part, partial(measure_limits, folder, part, book, wrk), book)
+            await _try(part, partial(measure_limits, directory, part, recorder, wrk), recorder)
         part = _only(plan, set().union(*_ON_THREE_NODES))
-        await _try(part, partial(_measure_three, folder / "three", part, book, wrk), book)
+        await _try(
+            part, partial(_measure_three, directory / "three", part, recorder, wrk), recorder
+        )
         for workloads in _ON_CLUSTERS_OF_THEIR_OWN:
             part = _only(plan, workloads)
-            await _try(part, partial(_measure_alone, folder, part, book, wrk), book)
-    if any(one.subject == LEDGER for one in book.figures):
-        book.subjects.append(
+            await _try(part, partial(_measure_alone, directory, part, recorder, wrk), recorder)
+    if any(one.subject == LEDGER for one in recorder.figures):
+        recorder.subjects.append(
             Subject(LEDGER, VERSION, "on the disks of a majority, fsynced", is_durable=True)
         )
     return Result(
         measured_at=datetime.now(UTC).isoformat(timespec="seconds"),
-        commit=look_at_commit(),
+        commit=describe_commit(),
         machine=machine,
         versions=look_at_versions(),
         seconds=plan.seconds,
         rounds=plan.rounds,
-        subjects=tuple(book.subjects),
-        figures=tuple(book.figures),
-        load=tuple(book.load),
-        skipped=tuple(book.skipped),
+        subjects=tuple(recorder.subjects),
+        figures=tuple(recorder.figures),
+        load=tuple(recorder.load),
+        skipped=tuple(recorder.skipped),
     )
 
 
@@ -104,17 +106,17 @@ def _only(plan: Plan, workloads: AbstractSet[Workload]) -> Plan:
     return replace(plan, workloads=plan.workloads & workloads)
 
 
-async def _try(part: Plan, work: Callable[[], Awaitable[None]], book: Book) -> None:
-    """Measure a part of the plan, if there is any; note what it misses where it fails."""
+async def _try(part: Plan, work: Callable[[], Awaitable[None]], recorder: Recorder) -> None:
+    """Run part of the plan. If it fails, record its unmeasured workloads as skipped."""
     if not part.workloads:
         return
-    before = {one.workload for one in book.figures}
+    before = {one.workload for one in recorder.figures}
     try:
         await work()
     except* _EXPECTED as errors:
-        measured = {one.workload for one in book.figures} - before
+        measured = {one.workload for one in recorder.figures} - before
         causes = "; ".join(f"{type(one).__name__}: {one}" for one in _leaves(errors))
-        book.skip(", ".join(sorted(part.workloads - measured)), causes)
+        recorder.skip(", ".join(sorted(part.workloads - measured)), causes)
 
 
 def _leaves(group: BaseExceptionGroup[Exception]) -> list[BaseException]:
@@ -124,30 +126,30 @@ def _leaves(group: BaseExceptionGroup[Exception]) -> list[BaseException]:
     return found
 
 
-async def _measure_three(folder: Path, plan: Plan, book: Book, wrk: Wrk | None) -> None:
-    """Everything that is measured on one and the same cluster of three."""
-    async with running(options_for(folder, nodes=3)) as stage:
+async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
+    """Run the workloads that share one three-node cluster."""
+    async with running(options_for(directory, nodes=3)) as stage:
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)
-            await _try(part, partial(_measure_stage, stage, part, book, wrk), book)
+            await _try(part, partial(_measure_stage, stage, part, recorder, wrk), recorder)
 
 
-async def _measure_stage(stage: Stage, plan: Plan, book: Book, wrk: Wrk | None) -> None:
-    for workload in book.wanted(plan, (Workload.IDLE,)):
+async def _measure_stage(stage: Stage, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
+    for workload in recorder.wanted(plan, (Workload.IDLE,)):
         await stage.rest()
         used = await idle_percent(stage.all_processes(), plan.seconds)
-        book.add(LEDGER, workload, {Measure.CORE_PERCENT: used})
-    await measure_memory(stage, plan, book)
-    await measure_loads(stage, plan, book, wrk)
-    await measure_overload(stage, plan, book)
+        recorder.add(LEDGER, workload, {Measure.CORE_PERCENT: used})
+    await measure_memory(stage, plan, recorder)
+    await measure_loads(stage, plan, recorder, wrk)
+    await measure_overload(stage, plan, recorder)
 
 
-async def _measure_alone(folder: Path, plan: Plan, book: Book, wrk: Wrk | None) -> None:
+async def _measure_alone(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
     for workload, nodes in _OTHER_SIZES.items():
         if not plan.wants(workload):
             continue
-        async with running(options_for(folder / f"nodes-{nodes}", nodes=nodes)) as stage:
-            await measure_loads(stage, _only(plan, {workload}), book, wrk)
-    await measure_failovers(folder, plan, book)
-    await measure_catch_up(folder / "catch-up", plan, book)
-    await measure_archive(folder / "archive", plan, book)
+        async with running(options_for(directory / f"nodes-{nodes}", nodes=nodes)) as stage:
+            await measure_loads(stage, _only(plan, {workload}), recorder, wrk)
+    await measure_failovers(directory, plan, recorder)
+    await measure_catch_up(directory / "catch-up", plan, recorder)
+    await measure_archive(directory / "archive", plan, recorder)

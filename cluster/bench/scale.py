@@ -1,9 +1,8 @@
-"""Measures one ledger as it grows to millions of transactions: `bitnexus bench growth`.
+"""`bitnexus bench growth`: measures a cluster as its chain grows to millions of transactions.
 
-Three nodes take batches with ids in random order, or in the order of time. At each size the same
-questions are asked again, so that whatever grows with the ledger shows. At the end a new node
-joins, and the shipped code verifies the chain of a stopped node and rebuilds its index. Relies on
-Linux's /proc.
+Three nodes receive batches with random or time-ordered ids. The same measurements are repeated at
+each size. At the end, a new node joins, and a stopped node's chain is verified and its index
+rebuilt.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bench.connection import Connection, make_get, make_post
 from bitnexus.cluster.bench.figures import BenchError, EndFigures, Growth, SizeFigures
 from bitnexus.cluster.bench.growth import verify_mb_per_s
-from bitnexus.cluster.bench.machine import look_at_commit, look_at_machine, look_at_versions
+from bitnexus.cluster.bench.machine import describe_commit, look_at_machine, look_at_versions
 from bitnexus.cluster.bench.probe import HASHED_BYTES, probe_sha256
 from bitnexus.cluster.bench.processes import cpu_s, own_memory_mib
 from bitnexus.cluster.bench.stage import (
@@ -60,49 +59,49 @@ if TYPE_CHECKING:
 SIZES: Final = (100_000, 1_000_000, 5_000_000, 10_000_000)
 _NODES: Final = 3
 _LAST: Final = 500_000
-"""Throughput at a size is that of the last so many before it."""
-_QUESTIONS: Final = 400
+"""Throughput at each size is measured over this many of the latest transactions."""
+_LOOKUPS: Final = 400
 _PAGE: Final = 100
 _POLL_S: Final = 0.005
 CONNECTIONS: Final = 8
 USERS: Final = 100_000
 REGULARS: Final = 40
-"""The first so many users have a tenth of all transactions: long histories from the start on."""
+"""This many users get a tenth of all transactions, so they have long histories from the start."""
 _PAUSE_S: Final = 0.05
 _TEXT: Final = (
     '{"id":"%s","user_id":"user-%06d","kind":"deposit","payload":'
     '{"amount":12345,"currency":"EUR","memo":"benchmark transaction"}}'
 )
-_ASK_TIMEOUT_S: Final = 10.0
+_REQUEST_TIMEOUT_S: Final = 10.0
 _HASHING_S: Final = 1.0
 _STOP_S: Final = 10.0
 _JOINING: Final = "node-that-joins"
 
 
 async def measure_growth(
-    folder: Path, transactions: int, *, time_ordered: bool, report: Callable[[str], None]
+    directory: Path, transactions: int, *, time_ordered: bool, report: Callable[[str], None]
 ) -> Growth:
-    """Load so many transactions, a multiple of BATCH, and measure on the way.
+    """Load `transactions` (a multiple of BATCH) into a new cluster, measuring at each size.
 
     Raises:
-        BenchError, OSError: the cluster does not do what it should.
+        BenchError, OSError: the cluster failed.
     """
     reached = [size for size in SIZES if size < transactions] + [transactions]
     sizes: list[SizeFigures] = []
-    async with running(options_for(folder, nodes=_NODES)) as stage:
+    async with running(options_for(directory, nodes=_NODES)) as stage:
         grown = _Ledger(stage, Loader(await stage.leader_url() + SUBMIT_PATH, time_ordered))
         for size in reached:
             report(f"loading up to {size:,} transactions")
             count = min(size - grown.loader.recorded, _LAST)
             await asyncio.to_thread(grown.loader.load, size - grown.loader.recorded - count)
             await stage.rest()
-            sizes.append(await _measure_size(grown, count, folder))
+            sizes.append(await _measure_size(grown, count, directory))
             report(f"at {size:,}: {sizes[-1].per_s:,.0f} transactions/s")
-        end = await measure_end(stage, folder, transactions, report=report)
+        end = await measure_end(stage, directory, transactions, report=report)
     return Growth(
         measured_at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        commit=look_at_commit(),
-        machine=look_at_machine(folder),
+        commit=describe_commit(),
+        machine=look_at_machine(directory),
         versions=look_at_versions(),
         time_ordered_ids=time_ordered,
         raw_bytes_each=raw_bytes(),
@@ -117,7 +116,7 @@ class _Ledger:
     loader: Loader
 
     async def load(self, count: int) -> tuple[float, float]:
-        """Record so many more, until they are indexed; the seconds, and those of CPU of all."""
+        """Record and index `count` more transactions. Return the elapsed and total CPU seconds."""
         processes = self.stage.all_processes()
         used_s, started = cpu_s(processes), time.perf_counter()
         await asyncio.to_thread(self.loader.load, count)
@@ -125,16 +124,16 @@ class _Ledger:
         return time.perf_counter() - started, cpu_s(processes) - used_s
 
 
-async def _measure_size(grown: _Ledger, count: int, folder: Path) -> SizeFigures:
-    """Record `count` more, and hold the ledger beside one that was empty.
+async def _measure_size(grown: _Ledger, count: int, directory: Path) -> SizeFigures:
+    """Record `count` more transactions, and compare the grown cluster with a new cluster.
 
-    A machine may change by half from hour to hour. So the small one is loaded half-way through, and
-    both are asked in turn: nodes that have just started, which have no block in memory, be the
-    ledger small or large.
+    A machine's speed can vary by half from hour to hour. The new cluster is therefore loaded
+    halfway through, and reads alternate between the two. Both serve the reads from a restarted
+    follower with a cold block cache.
     """
     half = (count // BATCH + 1) // 2 * BATCH
     first_s, first_cpu_s = await grown.load(half)
-    with TemporaryDirectory(dir=folder) as own:
+    with TemporaryDirectory(dir=directory) as own:
         async with running(options_for(Path(own), nodes=_NODES)) as stage:
             url = await stage.leader_url() + SUBMIT_PATH
             small = _Ledger(stage, Loader(url, grown.loader.time_ordered))
@@ -159,13 +158,13 @@ async def _measure_size(grown: _Ledger, count: int, folder: Path) -> SizeFigures
 
 
 def _latencies(found: dict[str, Timings]) -> dict[str, float]:
-    """By the names of `SizeFigures`."""
+    """Return the percentiles keyed by their `SizeFigures` field names."""
     p50 = {f"{what}_p50_ms": timings.p50_ms for what, timings in found.items()}
     return p50 | {f"{what}_p99_ms": timings.p99_ms for what, timings in found.items()}
 
 
 def _sizes_of(ledger: _Ledger) -> dict[str, float]:
-    """What its nodes take of disk and memory, by the names of `SizeFigures`."""
+    """Return the nodes' disk and memory use, keyed by their `SizeFigures` field names."""
     stage = ledger.stage
     memory = [
         (own_memory_mib([main]), own_memory_mib(children))
@@ -181,19 +180,19 @@ def _sizes_of(ledger: _Ledger) -> dict[str, float]:
 
 
 def _disk_bytes(stage: Stage) -> int:
-    """What the nodes' folders take, holes not counted."""
+    """Return the allocated size of all nodes' LMDB files, excluding holes."""
     return sum(
         file.stat().st_blocks * 512
-        for folder in stage.cluster.data_dirs.values()
-        for file in folder.rglob("*.mdb")
+        for directory in stage.cluster.data_dirs.values()
+        for file in directory.rglob("*.mdb")
     )
 
 
 def _look_up(*asked: tuple[str, Loader]) -> list[dict[str, Timings]]:
-    """Ask nodes in turn for pages and receipts of what their loaders recorded, and for nothing.
+    """Time history pages, receipts and /livez, alternating between the given nodes.
 
-    Only the second half counts: a node reads its filters, and sums their pages, when it is first
-    asked for them after its start.
+    The first half is a warm-up, because a restarted node loads and verifies its filters on first
+    use.
     """
     latencies: list[dict[str, list[float]]] = [
         {"page": [], "receipt": [], "bare": []} for _ in asked
@@ -201,7 +200,7 @@ def _look_up(*asked: tuple[str, Loader]) -> list[dict[str, Timings]]:
     with ExitStack() as open_connections:
         connections = [open_connections.enter_context(Connection(url)) for url, _ in asked]
         random = Random(2)
-        for _ in range(2 * _QUESTIONS):
+        for _ in range(2 * _LOOKUPS):
             user = f"user-{random.randrange(REGULARS):06d}"
             for (url, loader), connection, its in zip(asked, connections, latencies, strict=True):
                 targets = (
@@ -211,23 +210,21 @@ def _look_up(*asked: tuple[str, Loader]) -> list[dict[str, Timings]]:
                 )
                 for target, of_one_kind in zip(targets, its.values(), strict=True):
                     of_one_kind.append(_ask(connection, url, target))
-    return [
-        {what: Timings.of(each[_QUESTIONS:]) for what, each in its.items()} for its in latencies
-    ]
+    return [{what: Timings.of(each[_LOOKUPS:]) for what, each in its.items()} for its in latencies]
 
 
 def _ask(connection: Connection, url: str, target: str) -> float:
     request = make_get(url + target)
     asked = time.perf_counter()
-    answer = connection.exchange(request)
+    response = connection.exchange(request)
     latency = time.perf_counter() - asked
-    if answer.status != HTTPStatus.OK:
-        raise BenchError(f"{target} was answered {answer.status}: {answer.body[:200]!r}")
+    if response.status != HTTPStatus.OK:
+        raise BenchError(f"{target} returned status {response.status}: {response.body[:200]!r}")
     return latency
 
 
 async def _restart_follower(stage: Stage) -> tuple[str, float]:
-    """Kill a node; where it is, and the seconds from its new start until it was ready again."""
+    """Kill a follower. Return its URL and the seconds from its restart until it was ready."""
     leader = await stage.leader()
     name = next(name for name in stage.urls if name != leader)
     before = stage.cluster.node(name).pid
@@ -236,24 +233,23 @@ async def _restart_follower(stage: Stage) -> tuple[str, float]:
     async def is_back() -> bool:
         return stage.cluster.node(name).pid not in {None, before}
 
-    await wait_until(is_back, what=f"{name} is started again", poll_s=_POLL_S)
+    await wait_until(is_back, what=f"{name} to restart", poll_s=_POLL_S)
     started = time.perf_counter()
-    await wait_until(partial(stage.is_ready, name), what=f"{name} is ready", poll_s=_POLL_S)
+    await wait_until(partial(stage.is_ready, name), what=f"{name} to be ready", poll_s=_POLL_S)
     return stage.urls[name], time.perf_counter() - started
 
 
 def raw_bytes() -> int:
-    """What a transaction takes in a block."""
+    """Return the encoded size of one benchmark transaction."""
     loaded = transaction() | {"user_id": "user-000000"}
-    return len(encode_transaction(transaction_id=bytes(16), **loaded))  # type: ignore[arg-type]  # its names
+    return len(encode_transaction(transaction_id=bytes(16), **loaded))  # type: ignore[arg-type]  # keys match
 
 
 @dataclass
 class Loader:
-    """Records transactions at one node, and remembers one id of each batch.
+    """Submits batches to one node from blocking threads, and remembers one id from each batch.
 
-    What it sends costs as little as can be, since it shares the machine with the nodes: a body is
-    put together from one text and fresh ids. It blocks, so it runs in threads.
+    Bodies are built from a text template, to take little CPU time away from the nodes.
     """
 
     url: str
@@ -267,12 +263,12 @@ class Loader:
         self._random = Random(1)
 
     def load(self, count: int) -> None:
-        """Record so many, which must be a multiple of BATCH.
+        """Record `count` transactions, which must be a multiple of BATCH.
 
         Raises:
-            OSError, BenchError: some are not recorded.
+            OSError, BenchError: a batch was not recorded.
         """
-        assert count % BATCH == 0, "batches are whole"
+        assert count % BATCH == 0, "count must be a multiple of BATCH"
         waiting = iter(range(count // BATCH))
         with ThreadPoolExecutor(CONNECTIONS) as pool:
             for sending in [pool.submit(self._send, waiting) for _ in range(CONNECTIONS)]:
@@ -280,16 +276,18 @@ class Loader:
         self.recorded += count
 
     def _send(self, waiting: Iterator[int]) -> None:
-        """Send batches as long as any of those that all threads share is left."""
+        """Send batches until the iterator that all threads share is exhausted."""
         with Connection(self.url) as connection:
             for _ in waiting:
                 request = make_post(self.url, self._make_body())
-                answer = connection.exchange(request)
-                while answer.status == HTTPStatus.TOO_MANY_REQUESTS:
+                response = connection.exchange(request)
+                while response.status == HTTPStatus.TOO_MANY_REQUESTS:
                     time.sleep(_PAUSE_S)
-                    answer = connection.exchange(request)
-                if answer.status != HTTPStatus.CREATED:
-                    raise BenchError(f"a batch was answered {answer.status}: {answer.body[:200]!r}")
+                    response = connection.exchange(request)
+                if response.status != HTTPStatus.CREATED:
+                    raise BenchError(
+                        f"a batch returned status {response.status}: {response.body[:200]!r}"
+                    )
 
     def _make_body(self) -> bytes:
         with self._lock:
@@ -305,11 +303,11 @@ class Loader:
 
 
 async def measure_end(
-    stage: Stage, folder: Path, transactions: int, *, report: Callable[[str], None]
+    stage: Stage, directory: Path, transactions: int, *, report: Callable[[str], None]
 ) -> dict[str, float]:
-    """Measure by name; raises BenchError."""
+    """Measure catch-up, verification and index rebuild, keyed by `EndFigures` field names."""
     report("a new node catches up")
-    catch_up_s = await _catch_up(stage, folder)
+    catch_up_s = await _catch_up(stage, directory)
     leader = await stage.leader()
     away = next(name for name in stage.urls if name != leader)
     await stage.cluster.stop_node(away)
@@ -329,18 +327,18 @@ async def measure_end(
     }
 
 
-async def _catch_up(stage: Stage, folder: Path) -> float:
-    """Add a new node; the seconds from then until it has applied what was committed."""
+async def _catch_up(stage: Stage, directory: Path) -> float:
+    """Add a new node, and return the seconds until it has applied all committed blocks."""
     url = await stage.leader_url()
     peer, http = free_ports("127.0.0.1", 2, taken=stage.cluster.folder.ports)
     new = NewNode(
-        data_dir=folder / _JOINING,
+        data_dir=directory / _JOINING,
         name=_JOINING,
         peer=f"127.0.0.1:{peer}",
         http=f"127.0.0.1:{http}",
     )
     await asyncio.to_thread(
-        lambda: init_node(new, introduce(url, cluster_id=None, timeout_s=_ASK_TIMEOUT_S))
+        lambda: init_node(new, introduce(url, cluster_id=None, timeout_s=_REQUEST_TIMEOUT_S))
     )
     program = Program(
         name=_JOINING, command=node_command(new.data_dir), log=new.data_dir / "log", restart=False

@@ -1,9 +1,10 @@
-"""Ordinary requests must not unseat the leader: `python -m bitnexus.cluster.bench.siege [--help]`.
+"""Checks that a request flood causes no election: `python -m bitnexus.cluster.bench.siege`.
 
-Many clients ask the leader of three real nodes for much at one moment: pages of 1,000 rows, calls
-that are refused, pages that nobody reads. Meanwhile somebody else submits single transactions. Each
-load has a line: whether the leader stayed, the worst stall of its loop, and how long the submits
-took. The exit code is 1 where a rule is broken; stalls and times count on a quiet machine alone.
+Many clients send expensive requests to the leader of three local nodes at once: pages of 1,000
+rows, unauthenticated calls, and pages that they never read. Meanwhile another client submits single
+transactions. Each load prints one line with the number of elections, the worst event-loop stall and
+the submit latency. The exit code is 1 if a check fails. Timings are only meaningful on an idle
+machine.
 """
 
 from __future__ import annotations
@@ -37,18 +38,18 @@ from bitnexus.node.rights import ALL_RIGHTS
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
 
-MOST_STALL_MS: Final = 100
-MOST_P99_MS: Final = 500
+MAX_STALL_MS: Final = 100
+MAX_P99_MS: Final = 500
 _PAGE: Final = f"{SUBMIT_PATH}/{USER}?limit=1000"
 _SUBMITS_PER_S: Final = 50.0
 _SUBMITTERS: Final = 16
 _GRACE_S: Final = 30.0
 _ROWS_OF_A_BLOCK: Final = 20
-"""So that a page is spread over as many blocks as one of a user who is one of many."""
+"""Spreads a page over many blocks, as for one user among many."""
 _BLOCKS: Final = 60
 _NODES: Final = 3
-_ASK_TIMEOUT_S: Final = 30.0
-"""Whoever is silent for longer is taken for hung."""
+_REQUEST_TIMEOUT_S: Final = 30.0
+"""A node that takes longer to respond is considered hung."""
 _START_TIMEOUT_S: Final = 60.0
 _STOP_S: Final = 10.0
 _POLL_S: Final = 0.05
@@ -74,12 +75,11 @@ LOADS: Final = (
     Load("unread", 800, requests=4, is_read=False),
     Load("unread", 4_000, requests=4, is_read=False),
 )
-"""The first shows how quiet the machine is. The largest are what a node takes, but for those who
-submit."""
+"""The first load is a baseline. The largest loads nearly reach a node's connection limit."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """How the leader fared under one load, and who submitted meanwhile."""
+    """The leader's metrics and the clients' reports for one load."""
 
     elections: int
     stall_ms: float
@@ -91,8 +91,8 @@ class Outcome(msgspec.Struct, frozen=True):
         p99_ms = self.submits.p99_ms
         rules = {
             "the leader changed": self.elections > 0,
-            f"a stall above {MOST_STALL_MS} ms": self.stall_ms > MOST_STALL_MS,
-            f"submits above {MOST_P99_MS} ms": p99_ms is None or p99_ms > MOST_P99_MS,
+            f"a stall above {MAX_STALL_MS} ms": self.stall_ms > MAX_STALL_MS,
+            f"submits above {MAX_P99_MS} ms": p99_ms is None or p99_ms > MAX_P99_MS,
             "submits without a receipt": self.submits.accepted == 0
             or self.submits.refused + self.submits.failed + self.submits.unanswered > 0,
         }
@@ -100,12 +100,12 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 async def _measure(nodes: Nodes, load: Load, *, seconds: float, sources: int) -> Outcome:
-    """Put one load on the leader; raises OSError and BenchError."""
+    """Apply one load to the leader. Raises OSError or BenchError."""
     leader = await nodes.leader()
     url = nodes.urls[leader]
     before = [await nodes.metrics(name) for name in nodes.urls]
     certificate = "" if nodes.certificate is None else str(nodes.certificate)
-    asked = siege_clients.Order(
+    asked = siege_clients.LoadSpec(
         url=url + load.target,
         clients=load.clients,
         requests=load.requests,
@@ -114,7 +114,7 @@ async def _measure(nodes: Nodes, load: Load, *, seconds: float, sources: int) ->
         sources=sources,
         certificate=certificate,
     )
-    submitted = generator.Order(
+    submitted = generator.LoadSpec(
         url=url,
         seconds=seconds,
         connections=_SUBMITTERS,
@@ -136,9 +136,9 @@ async def _measure(nodes: Nodes, load: Load, *, seconds: float, sources: int) ->
 
 
 async def _offer(
-    asked: siege_clients.Order, submitted: generator.Order
+    asked: siege_clients.LoadSpec, submitted: generator.LoadSpec
 ) -> tuple[siege_clients.Report, generator.Report]:
-    """Have both offered at a time, from when all clients are connected."""
+    """Run the flood and the submits concurrently, starting when all clients are connected."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", siege_clients.__name__, msgspec.json.encode(asked).decode()),
         stdin=asyncio.subprocess.PIPE,
@@ -161,59 +161,62 @@ async def _offer(
 
 
 class Nodes:
-    """The cluster: where each node's HTTP is, and how to ask it, also behind TLS."""
+    """An HTTP(S) client for the nodes of the cluster under test."""
 
     def __init__(self, urls: Mapping[str, str], *, certificate: Path | None, token: str) -> None:
-        """`certificate` and `token` are those of nodes behind TLS; else None and empty."""
+        """`certificate` and `token` are None and empty unless the nodes use TLS."""
         self.urls = urls
         self.certificate = certificate
         self.token = token
         self.http = httpx.AsyncClient(
             verify=ssl.create_default_context(cafile=certificate),
             headers={"Authorization": f"Bearer {token}"} if token else {},
-            timeout=_ASK_TIMEOUT_S,
+            timeout=_REQUEST_TIMEOUT_S,
             trust_env=False,
         )
 
     async def leader(self) -> str:
-        """The name of the node that says that it leads; raises BenchError where none does."""
+        """Wait for a node to report that it is the leader, and return its name."""
         try:
             async with asyncio.timeout(_START_TIMEOUT_S):
                 while True:
                     for name, url in self.urls.items():
                         with contextlib.suppress(httpx.HTTPError):
-                            answer = await self.http.get(f"{url}/api/v1/cluster")
-                            if answer.is_success and answer.json()["leader"] == name:
+                            response = await self.http.get(f"{url}/api/v1/cluster")
+                            if response.is_success and response.json()["leader"] == name:
                                 return name
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
-            raise BenchError(f"no node leads after {_START_TIMEOUT_S:g} s") from None
+            raise BenchError(f"the cluster has no leader after {_START_TIMEOUT_S:g} s") from None
 
     async def metrics(self, name: str) -> dict[str, float]:
-        answer = await self.http.get(f"{self.urls[name]}/metrics")
-        return parse_metrics(answer.raise_for_status().text)
+        response = await self.http.get(f"{self.urls[name]}/metrics")
+        return parse_metrics(response.raise_for_status().text)
 
     async def record(self, count: int) -> None:
         """Record one batch for the benchmark's user."""
         url = self.urls[await self.leader()] + SUBMIT_PATH
         headers = {"Content-Type": "application/json"}
-        answer = await self.http.post(url, content=batch_body(count), headers=headers)
-        answer.raise_for_status()
+        response = await self.http.post(url, content=batch_body(count), headers=headers)
+        response.raise_for_status()
 
 
 @asynccontextmanager
-async def nodes_in(folder: Path, *, is_secure: bool) -> AsyncIterator[Nodes]:
-    """Three nodes that run within the block and have a leader, in a folder of their own.
+async def nodes_in(directory: Path, *, is_secure: bool) -> AsyncIterator[Nodes]:
+    """Run three nodes during the block, which starts once they have elected a leader.
 
     Raises:
-        BenchError, ClusterError, OSError: they cannot.
+        BenchError, ClusterError, OSError: the nodes could not be started.
     """
-    certificate, token = _credentials(folder) if is_secure else (None, "")
+    certificate, token = _credentials(directory) if is_secure else (None, "")
     settings: dict[str, object] = {}
     if certificate is not None:
-        settings = {"tls_certificate": str(certificate), "access_file": str(folder / "access.toml")}
+        settings = {
+            "tls_certificate": str(certificate),
+            "access_file": str(directory / "access.toml"),
+        }
     async with AsyncExitStack() as opened:
-        cluster = open_folder(folder / "nodes", Shape(nodes=_NODES, http_port=FREE_PORT))
+        cluster = open_folder(directory / "nodes", Shape(nodes=_NODES, http_port=FREE_PORT))
         opened.callback(cluster.close)
         cluster.write_node_files(settings, postgres_dsn=None)
         for member in cluster.members:
@@ -235,12 +238,12 @@ async def nodes_in(folder: Path, *, is_secure: bool) -> AsyncIterator[Nodes]:
         yield nodes
 
 
-def _credentials(folder: Path) -> tuple[Path, str]:
-    """Make a certificate of loopback, its key in the same file, and a client with all rights."""
+def _credentials(directory: Path) -> tuple[Path, str]:
+    """Create a loopback certificate with its key in one file, and a token with all rights."""
     authority = Authority.create("bench")
-    certificate = folder / "certificate.pem"
+    certificate = directory / "certificate.pem"
     certificate.write_text(authority.certify("bench", "127.0.0.1") + authority.certificate_pem)
-    return certificate, add_client(folder / "access.toml", "bench", ALL_RIGHTS)
+    return certificate, add_client(directory / "access.toml", "bench", ALL_RIGHTS)
 
 
 async def _run(options: argparse.Namespace) -> int:
@@ -263,13 +266,13 @@ async def _run(options: argparse.Namespace) -> int:
 
 
 async def measure_alone(load: Load, *, seconds: float, sources: int = 1) -> Outcome:
-    """Put a load on nodes of its own: the load before it may have left them with work.
+    """Apply a load to a new cluster, so that no work is left over from the previous load.
 
     Raises:
-        BenchError, ClusterError, OSError: the nodes do not run, or do not answer any more.
+        BenchError, ClusterError, OSError: the nodes failed to start or stopped responding.
     """
-    with tempfile.TemporaryDirectory(prefix="siege-") as folder:
-        async with nodes_in(Path(folder), is_secure=load.is_secure) as nodes:
+    with tempfile.TemporaryDirectory(prefix="siege-") as directory:
+        async with nodes_in(Path(directory), is_secure=load.is_secure) as nodes:
             for _ in range(_BLOCKS):
                 await nodes.record(_ROWS_OF_A_BLOCK)
             return await _measure(nodes, load, seconds=seconds, sources=sources)
@@ -277,12 +280,14 @@ async def measure_alone(load: Load, *, seconds: float, sources: int = 1) -> Outc
 
 def _line(outcome: Outcome) -> str:
     submits, clients = outcome.submits, outcome.clients
-    answers = ", ".join(f"{count} x {status}" for status, count in sorted(clients.answers.items()))
+    responses = ", ".join(
+        f"{count} x {status}" for status, count in sorted(clients.responses.items())
+    )
     return (
         f"elections {outcome.elections}, stall {outcome.stall_ms:.0f} ms,"
         f" submits p50 {submits.p50_ms or 0:.0f} p99 {submits.p99_ms or 0:.0f} ms"
         f" ({submits.accepted} recorded, {submits.refused} refused, {submits.failed} failed,"
-        f" {submits.unanswered} unanswered), clients: {answers or 'read nothing'},"
+        f" {submits.unanswered} unanswered), clients: {responses or 'read nothing'},"
         f" {clients.closed} closed, slowest {clients.slowest_s:.1f} s"
         f" -> {'; '.join(outcome.faults) or 'good'}"
     )
@@ -291,11 +296,13 @@ def _line(outcome: Outcome) -> str:
 def _options(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     names = list(dict.fromkeys(load.name for load in LOADS))
-    parser.add_argument("--only", action="append", choices=names, help="may be repeated")
-    parser.add_argument("--clients", type=int, help="so many in each load")
-    parser.add_argument("--sources", type=int, default=1, help="addresses that they come from")
-    parser.add_argument("--seconds", type=float, default=8.0, help="of each load")
-    parser.add_argument("--runs", type=int, default=1, help="of each load")
+    parser.add_argument(
+        "--only", action="append", choices=names, help="run only this load (repeatable)"
+    )
+    parser.add_argument("--clients", type=int, help="override the number of clients in each load")
+    parser.add_argument("--sources", type=int, default=1, help="number of client source addresses")
+    parser.add_argument("--seconds", type=float, default=8.0, help="duration of each load")
+    parser.add_argument("--runs", type=int, default=1, help="number of runs of each load")
     return parser.parse_args(arguments)
 
 

@@ -1,7 +1,4 @@
-"""A ledger to be measured: a cluster of real processes in a folder of its own, and who leads it.
-
-Relies on `cluster.local.supervisor`; asks the nodes over HTTP, as an operator would.
-"""
+"""The local cluster under benchmark, with helpers that query and load its nodes over HTTP."""
 
 from __future__ import annotations
 
@@ -27,14 +24,14 @@ SUBMIT_PATH: Final = "/api/v1/ledger/transactions"
 USER: Final = "user-4711"
 BATCH: Final = 1_000
 _METRIC_PREFIX: Final = "bitnexus_"
-_ASK_TIMEOUT_S: Final = 5.0
+_REQUEST_TIMEOUT_S: Final = 5.0
 _REST_TIMEOUT_S: Final = 60.0
 _CATCH_UP_TIMEOUT_S: Final = 900.0
 _QUEUES: Final = ("transactions_queued", "transactions_waiting")
 
 
 def transaction(memo: str = "benchmark transaction") -> dict[str, object]:
-    """A transaction to submit, without an id: the node makes one."""
+    """Return a sample transaction. It has no id, so the node assigns one."""
     payload = {"amount": 12_345, "currency": "EUR", "memo": memo}
     return {"user_id": USER, "kind": "deposit", "payload": payload}
 
@@ -60,26 +57,26 @@ class Stage:
         return self.urls[await self.leader()]
 
     async def follower_url(self) -> str:
-        """Where the HTTP of one that does not lead is; the cluster has several nodes."""
+        """Return the HTTP URL of a follower. The cluster must have several nodes."""
         leader = await self.leader()
         return next(url for name, url in self.urls.items() if name != leader)
 
     def processes(self, name: str) -> list[int]:
         pid = self.cluster.node(name).pid
         if pid is None:
-            raise BenchError(f"{name} does not run")
+            raise BenchError(f"{name} is not running")
         return with_children([pid])
 
     def all_processes(self) -> list[int]:
         return [pid for name in self.urls for pid in self.processes(name)]
 
     async def metrics(self, name: str) -> dict[str, float]:
-        """What a node tells at /metrics; raises OSError and BenchError."""
+        """Fetch and parse a node's /metrics. Raises OSError or BenchError."""
         text = await asyncio.to_thread(get, f"{self.urls[name]}/metrics")
         return parse_metrics(text)
 
     async def is_ready(self, name: str) -> bool:
-        """Whether a node answers, follows a leader and has applied what is committed."""
+        """Return True if the node's /readyz succeeds."""
         try:
             await asyncio.to_thread(get, f"{self.urls[name]}/readyz")
         except (OSError, BenchError):
@@ -87,13 +84,13 @@ class Stage:
         return True
 
     async def rest(self) -> None:
-        """Wait until every node is ready, nobody's transaction is under way and all are indexed.
+        """Wait until every node is ready, has empty queues and has indexed all blocks.
 
-        What is indexed later takes the machine from the load that comes next. A follower is ready
-        while it is a few blocks behind, so each is held to what any of them has applied.
+        Otherwise, leftover indexing would slow the next load. A follower is ready even when it is a
+        few blocks behind, so every node must reach the highest index of any node.
 
         Raises:
-            BenchError: they do not come to rest.
+            BenchError: a node did not become idle in time.
         """
         indexed = {name: await self._wait_for_rest(name) for name in self.urls}
         newest = max(indexed.values())
@@ -102,7 +99,7 @@ class Stage:
                 await self._wait_for_rest(name, least_index=newest)
 
     async def _wait_for_rest(self, name: str, *, least_index: float = 0) -> float:
-        """Wait for one node; how far it has indexed then."""
+        """Wait until one node is idle, and return the index of its last indexed block."""
         indexed = 0.0
 
         async def is_at_rest() -> bool:
@@ -114,7 +111,7 @@ class Stage:
             is_indexed = indexed >= max(least_index, metrics["applied_index"])
             return is_indexed and not any(metrics[queue] for queue in _QUEUES)
 
-        await wait_until(is_at_rest, what=f"{name} rests", timeout_s=_REST_TIMEOUT_S)
+        await wait_until(is_at_rest, what=f"{name} to become idle", timeout_s=_REST_TIMEOUT_S)
         return indexed
 
     async def fill(self, transactions: int) -> None:
@@ -124,7 +121,7 @@ class Stage:
 
 @asynccontextmanager
 async def running(options: ClusterOptions) -> AsyncIterator[Stage]:
-    """A cluster that runs within the block; its folder may hold it already."""
+    """Run a cluster during the block. Its data directory may already exist."""
     async with LocalCluster(options) as cluster:
         yield Stage(cluster)
 
@@ -136,7 +133,7 @@ def options_for(
     heartbeat_ms: int | None = None,
     election_timeout_ms: tuple[int, int] | None = None,
 ) -> ClusterOptions:
-    """Nodes on free ports, started again at once when they are killed, without a database."""
+    """Return options for a cluster on free ports, with quick restarts and no PostgreSQL."""
     return ClusterOptions(
         data_dir=data_dir,
         shape=Shape(nodes=nodes, http_port=FREE_PORT),
@@ -148,23 +145,23 @@ def options_for(
 
 
 async def wait_until(
-    is_so: Callable[[], Awaitable[bool]],
+    condition: Callable[[], Awaitable[bool]],
     *,
     what: str,
     timeout_s: float = 30.0,
     poll_s: float = 0.02,
 ) -> None:
-    """Poll until it is so; raises BenchError after `timeout_s`."""
+    """Poll until the condition is true. Raise BenchError after `timeout_s`."""
     try:
         async with asyncio.timeout(timeout_s):
-            while not await is_so():  # noqa: ASYNC110 - another process
+            while not await condition():  # noqa: ASYNC110 - another process
                 await asyncio.sleep(poll_s)
     except TimeoutError:
-        raise BenchError(f"{what}: not after {timeout_s:g} s") from None
+        raise BenchError(f"timed out after {timeout_s:g} s waiting for {what}") from None
 
 
 async def wait_applied(url: str, index: float) -> None:
-    """Wait until a node, which may be starting still, has applied so much; raises BenchError."""
+    """Wait until a node, which may still be starting, has applied `index`. Raises BenchError."""
 
     async def has_applied() -> bool:
         try:
@@ -173,11 +170,11 @@ async def wait_applied(url: str, index: float) -> None:
             return False
         return parse_metrics(text)["applied_index"] >= index
 
-    await wait_until(has_applied, what="the node catches up", timeout_s=_CATCH_UP_TIMEOUT_S)
+    await wait_until(has_applied, what="the node to catch up", timeout_s=_CATCH_UP_TIMEOUT_S)
 
 
 def parse_metrics(text: str) -> dict[str, float]:
-    """The numbers without labels in Prometheus's text format, by the node's names for them."""
+    """Parse the unlabelled samples of a Prometheus text page, removing the `bitnexus_` prefix."""
     numbers = {}
     for line in text.splitlines():
         name, _, value = line.partition(" ")
@@ -187,26 +184,26 @@ def parse_metrics(text: str) -> dict[str, float]:
 
 
 def post(url: str, body: bytes) -> None:
-    """Post JSON to a node, which answers once it has found a leader and all is recorded.
+    """POST JSON to a node and wait until it is committed.
 
     Raises:
-        OSError, BenchError: it is not recorded.
+        OSError, BenchError: the request failed.
     """
     with Connection(url) as connection:
-        answer = connection.exchange(make_post(url, body))
-    if answer.status not in {HTTPStatus.OK, HTTPStatus.CREATED}:
-        raise BenchError(f"a submit was answered with {answer.status}: {answer.body[:200]!r}")
+        response = connection.exchange(make_post(url, body))
+    if response.status not in {HTTPStatus.OK, HTTPStatus.CREATED}:
+        raise BenchError(f"a submit returned status {response.status}: {response.body[:200]!r}")
 
 
 def submit_for(url: str, body: bytes, seconds: float) -> list[float]:
-    """Submit a body again and again, each time when the answer has come; how long each took."""
+    """Submit `body` sequentially for `seconds`, and return the latency of each request."""
     request = make_post(url + SUBMIT_PATH, body)
     with Connection(url) as connection:
 
         def submit() -> None:
-            answer = connection.exchange(request)
-            if answer.status != HTTPStatus.CREATED:
-                raise BenchError(f"a submit was answered with {answer.status}")
+            response = connection.exchange(request)
+            if response.status != HTTPStatus.CREATED:
+                raise BenchError(f"a submit returned status {response.status}")
 
         return repeat(submit, seconds)
 
@@ -217,9 +214,9 @@ def _fill(url: str, transactions: int) -> None:
 
 
 def get(url: str) -> str:
-    """What a node answers; raises OSError and BenchError."""
-    with Connection(url, timeout_s=_ASK_TIMEOUT_S) as connection:
-        answer = connection.exchange(make_get(url))
-    if answer.status != HTTPStatus.OK:
-        raise BenchError(f"{url} answered {answer.status}")
-    return answer.body.decode()
+    """GET a URL and return the body. Raises OSError or BenchError."""
+    with Connection(url, timeout_s=_REQUEST_TIMEOUT_S) as connection:
+        response = connection.exchange(make_get(url))
+    if response.status != HTTPStatus.OK:
+        raise BenchError(f"{url} returned status {response.status}")
+    return response.body.decode()

@@ -1,6 +1,6 @@
-"""Loads of callers that each wait for their answer, and what their latencies come to.
+"""Closed-loop load functions and latency statistics.
 
-Percentiles are values that were measured, never between two.
+Percentiles use the nearest-rank method, without interpolation.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 
 def percentile(ascending: Sequence[float], fraction: float) -> float:
-    """The least value that at least `fraction` of the values do not exceed; there must be one."""
-    assert ascending, "nothing has no percentile"
+    """Return the nearest-rank percentile of a non-empty sorted sequence."""
+    assert ascending, "no values to take a percentile of"
     assert 0 < fraction <= 1
     return ascending[math.ceil(fraction * len(ascending)) - 1]
 
 
 @dataclass(frozen=True, slots=True)
 class Timings:
-    """Latencies in milliseconds, and how many there were a second."""
+    """The count, throughput and latency percentiles of a series of operations."""
 
     count: int
     per_s: float
@@ -38,7 +38,7 @@ class Timings:
 
     @classmethod
     def of(cls, latencies_s: Iterable[float], *, elapsed_s: float | None = None) -> Self:
-        """Sum up at least one operation; all took `elapsed_s`, or came one after another."""
+        """Summarize latencies. Without `elapsed_s`, the operations are taken to be sequential."""
         ascending = sorted(latencies_s)
         return cls(
             count=len(ascending),
@@ -48,12 +48,12 @@ class Timings:
         )
 
     def prolonged(self, more_s: float) -> Self:
-        """The same where all was over only so much later: answered, but not done."""
+        """Return a copy whose throughput includes `more_s` of work done after the last response."""
         elapsed_s = self.count / self.per_s + more_s
         return replace(self, per_s=self.count / elapsed_s)
 
     def measures(self, *, batch: int = 1, used_s: float | None = None) -> dict[Measure, float]:
-        """As a round has them, of `batch` transactions each; `used_s` is the servers' CPU time."""
+        """Convert to a round's measures, for `batch` transactions per call and `used_s` of CPU."""
         measures = {
             Measure.PER_S: batch * self.per_s,
             Measure.P50_MS: self.p50_ms,
@@ -66,7 +66,7 @@ class Timings:
 
 
 def poisson(rate_per_s: float, seconds: float, random: Random) -> Iterator[float]:
-    """The moments of independent arrivals at a rate, ascending, within so many seconds."""
+    """Yield the arrival times of a Poisson process, in ascending order, up to `seconds`."""
     moment = random.expovariate(rate_per_s)
     while moment < seconds:
         yield moment
@@ -75,7 +75,7 @@ def poisson(rate_per_s: float, seconds: float, random: Random) -> Iterator[float
 
 @contextmanager
 def no_collection() -> Iterator[None]:
-    """Within the block cyclic garbage stays: nobody pauses to look for it."""
+    """Disable the cyclic garbage collector during the block."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -86,7 +86,7 @@ def no_collection() -> Iterator[None]:
 
 
 def repeat(work: Callable[[], object], seconds: float) -> list[float]:
-    """Do something again and again for so long; how many seconds it took each time."""
+    """Call `work` repeatedly for `seconds`, and return the duration of each call."""
     latencies_s: list[float] = []
     started = now = time.perf_counter()
     while now - started < seconds:
@@ -98,7 +98,7 @@ def repeat(work: Callable[[], object], seconds: float) -> list[float]:
 
 
 async def keep_calling(calls: Iterable[Callable[[], Awaitable[object]]], seconds: float) -> Timings:
-    """A caller for each of these calls, which makes it again when it has its answer."""
+    """Run each call in its own closed loop for `seconds`, and return the combined timings."""
     latencies_s: list[float] = []
     started = time.perf_counter()
 

@@ -1,7 +1,4 @@
-"""Runs wrk, an HTTP load generator in C, and reads what it prints.
-
-Each of its clients waits for an answer before it sends again. Relies on the program `wrk`.
-"""
+"""Runs the closed-loop HTTP load generator `wrk` and parses its output."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ if TYPE_CHECKING:
 MISSING: Final = "wrk is not installed: `apt-get install wrk` (Debian's package wrk)"
 _MILLIS: Final = {"us": 0.001, "ms": 1.0, "s": 1_000.0, "m": 60_000.0}
 _TIMEOUT: Final = "--timeout=30s"
-"""Longer than any stall: slow answers are to be measured, not to be errors."""
+"""Longer than any stall, so that slow responses are measured instead of counted as errors."""
 _SCRIPT: Final = """\
 wrk.method = "POST"
 wrk.headers["Content-Type"] = "application/json"
@@ -29,16 +26,15 @@ wrk.body = io.open(os.getenv("BENCH_BODY")):read("*a")
 
 
 class Wrk:
-    """wrk, with its script and the bodies to send in a folder."""
+    """Runs wrk, keeping its script and request body in a directory. Obtain one with `find_wrk`."""
 
-    def __init__(self, program: str, folder: Path) -> None:
-        """Use `find_wrk` instead."""
+    def __init__(self, program: str, directory: Path) -> None:
         self._program = program
-        self._folder = folder
+        self._directory = directory
 
     async def post(self, url: str, body: bytes, *, clients: int, seconds: float) -> Timings:
-        """Post a body again and again; raises BenchError for any answer but success."""
-        file = self._folder / "body.json"
+        """POST `body` repeatedly. Raise BenchError if any request fails."""
+        file = self._directory / "body.json"
         file.write_bytes(body)
         environment = {"BENCH_BODY": str(file)}
         return await self.run(
@@ -46,7 +42,7 @@ class Wrk:
         )
 
     async def get(self, url: str, *, clients: int, seconds: float) -> Timings:
-        """Get a URL again and again; raises BenchError for any answer but success."""
+        """GET `url` repeatedly. Raise BenchError if any request fails."""
         return await self.run(url, clients=clients, seconds=seconds)
 
     async def run(
@@ -58,11 +54,11 @@ class Wrk:
         script: str = "",
         environment: Mapping[str, str] | None = None,
     ) -> Timings:
-        """Send what a script in Lua makes; raises BenchError for any answer but success."""
+        """Run wrk, optionally with a Lua script. Raise BenchError if any request fails."""
         duration = f"-d{max(1, round(seconds))}"
         more: tuple[str, ...] = ()
         if script:
-            file = self._folder / "script.lua"
+            file = self._directory / "script.lua"
             file.write_text(script, encoding="utf-8")
             more = ("-s", str(file))
         output = await output_of(
@@ -72,14 +68,14 @@ class Wrk:
         return parse_output(output)
 
 
-def find_wrk(folder: Path) -> Wrk | None:
-    """wrk, if it is installed; its files go into `folder`."""
+def find_wrk(directory: Path) -> Wrk | None:
+    """Return a Wrk that keeps its files in the given directory, or None if wrk is not installed."""
     program = shutil.which("wrk")
-    return None if program is None else Wrk(program, folder)
+    return None if program is None else Wrk(program, directory)
 
 
 def parse_output(output: str) -> Timings:
-    """Read what `wrk --latency` prints; raises BenchError where a request failed."""
+    """Parse the output of `wrk --latency`. Raise BenchError if any request failed."""
     for trouble in ("Non-2xx or 3xx responses", "Socket errors"):
         found = re.search(rf"{trouble}: (.*)", output)
         if found is not None:

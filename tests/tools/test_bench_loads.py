@@ -62,7 +62,7 @@ def test_a_failed_transaction_of_pgbench_is_an_error():
 
 def test_nothing_answered_is_an_error():
     """There is no percentile of nothing."""
-    with pytest.raises(BenchError, match="no request was answered"):
+    with pytest.raises(BenchError, match="no request completed"):
         parse_h2load(H2LOAD.format(succeeded=0, failed=0, errored=0), "", seconds=1)
 
 

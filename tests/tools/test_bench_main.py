@@ -127,5 +127,5 @@ def test_subjects_are_chosen_by_a_part_of_their_name():
     assert (False, 2) == (with_ledger, len(peers))
     with_ledger, peers = command.choose([LEDGER, "ETCD"])
     assert (True, ["etcd"]) == (with_ledger, [peer.name for peer in peers])
-    with pytest.raises(BenchError, match="no subject is called 'consul'; there are: bitnexus"):
+    with pytest.raises(BenchError, match="no subject matches 'consul'; choose from: bitnexus"):
         command.choose(["etcd", "consul"])

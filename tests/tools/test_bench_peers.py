@@ -24,7 +24,7 @@ from tools.bench.store import CONTENT, HOST, measure
 PLAN = replace(QUICK, failovers=1, transactions=1_000)
 
 
-async def measured(peer, folder, *workloads):
+async def measured(peer, directory, *workloads):
     """What a fresh peer was measured by; each value is above nothing.
 
     But for the processor's time: it is told in ticks, and a short load may take less than one.
@@ -34,7 +34,7 @@ async def measured(peer, folder, *workloads):
     may_be_zero = {Measure.CPU_MS_PER_1000}
     if issubclass(peer, postgres.Postgres):
         may_be_zero |= {Measure.P50_MS, Measure.P99_MS}
-    async with peer.running(folder) as store:
+    async with peer.running(directory) as store:
         for workload in workloads:
             values, _ = await measure(store, workload, PLAN)
             assert {one for one in values if values[one] <= 0} <= may_be_zero
@@ -86,7 +86,7 @@ async def test_a_node_that_ends_is_told_by_its_last_words(tmp_path):
     node = await Node.start([sys.executable, "-c", script], log=tmp_path / "node1.log")
 
     assert "ping\n" == await node.ask("ping")
-    with pytest.raises(BenchError, match="node1 has ended: no disk"):
+    with pytest.raises(BenchError, match="node1 exited: no disk"):
         await node.ask("disk")
     await node.kill()
 
@@ -115,7 +115,7 @@ async def test_postgres_waits_for_a_standby_and_keeps_whole_transactions(tmp_pat
                     )
                     return await rows.fetchall() == [(True,)]
 
-                what = "the insert waits for a standby"
+                what = "the insert to wait for a standby"
                 await wait_until(waits_for_a_standby, what=what)
                 await insert
 
@@ -144,10 +144,12 @@ async def test_attempts_that_hang_do_not_keep_later_ones_waiting(tmp_path):
     members = etcd.Etcd(tmp_path)
     url = f"http://{HOST}:{server.sockets[0].getsockname()[1]}"
     async with server, asyncio.timeout(20):
-        answers = await asyncio.gather(*(members.call(url, "kv/put", {}) for _ in range(attempts)))
+        responses = await asyncio.gather(
+            *(members.call(url, "kv/put", {}) for _ in range(attempts))
+        )
     await members.end()
 
-    assert [{}] * attempts == answers
+    assert [{}] * attempts == responses
 
 
 def test_etcd_is_sent_what_its_protocol_says():

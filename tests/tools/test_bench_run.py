@@ -41,7 +41,7 @@ def stub(name, *, is_installed=True, fault=""):
         acknowledgement = "on disk"
         workloads = (Workload.SINGLE_64, Workload.BATCHED)
         notes = {Workload.BATCHED: "COPY"}  # noqa: RUF012 - never changed
-        rates_alone = frozenset(workloads)
+        throughput_only = frozenset(workloads)
         leader = "one"
         servers = {"one": SimpleNamespace(pid=None)}  # noqa: RUF012 - never changed
         log = []  # noqa: RUF012 - of all its rounds
@@ -51,7 +51,7 @@ def stub(name, *, is_installed=True, fault=""):
             return "1" if is_installed else None
 
         async def start(self):
-            assert [] == os.listdir(self.folder)  # noqa: PTH208 - a list to compare with
+            assert [] == os.listdir(self.directory)  # noqa: PTH208 - a list to compare with
             self.log.append("start")
             if fault == "start":
                 raise BenchError("m1 ended with exit code 1:\n no port")

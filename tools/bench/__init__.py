@@ -1,1 +1,1 @@
-"""The benchmark: this ledger and its peers, measured in one run on one machine, as ratios."""
+"""Benchmarks this ledger against other stores (peers) in one run on one machine."""

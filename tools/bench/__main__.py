@@ -1,11 +1,11 @@
-"""`python -m tools.bench`: this ledger, its peers and the machine's limits, measured in one run.
+"""`python -m tools.bench`: benchmarks this ledger, its peers and the machine's limits in one run.
 
     python -m tools.bench [--quick] [--only SUBJECT]... [--workload NAME]...
-                          [--output FILE.json] [--pictures FOLDER]
+                          [--output FILE.json] [--pictures DIRECTORY]
 
-Prints every figure, and the ratios of this ledger's to its peers'; `bitnexus bench show FILE.json`
-does so again. What is not installed is skipped with the line that installs it. A whole run
-takes about an hour, for which nothing else should use the machine.
+It prints all figures and the ratios between this ledger and each peer. `bitnexus bench show` prints
+a saved result again. A peer that is not installed is skipped, with installation instructions. A
+full run takes about an hour and needs an otherwise idle machine.
 """
 
 from __future__ import annotations
@@ -28,41 +28,46 @@ if TYPE_CHECKING:
     from tools.bench.store import Store
 
 INTERRUPTED: Final = 130
-"""The exit status of a shell's command that Ctrl-C ended."""
+"""The conventional exit status after SIGINT."""
 
 
 def choose(words: Sequence[str]) -> tuple[bool, tuple[type[Store], ...]]:
-    """Whether the ledger is meant, and which peers: all, or those with one of the words in them.
+    """Select subjects by substring. Return whether the ledger is selected, and the selected peers.
 
-    Raises BenchError for a word that is in no name.
+    With no words, all subjects are selected. Raises BenchError if a word matches no subject.
     """
     if not words:
         return True, PEERS
     names = [LEDGER, *(peer.name for peer in PEERS)]
     for word in words:
         if not any(word.lower() in name.lower() for name in names):
-            raise BenchError(f"no subject is called {word!r}; there are: {'; '.join(names)}")
+            raise BenchError(f"no subject matches {word!r}; choose from: {'; '.join(names)}")
     chosen = {name for name in names for word in words if word.lower() in name.lower()}
     return LEDGER in chosen, tuple(peer for peer in PEERS if peer.name in chosen)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m tools.bench", description="This ledger and its peers in one run."
+        prog="python -m tools.bench", description="Benchmark this ledger against other stores."
     )
-    parser.add_argument("--quick", action="store_true", help="short loads: to see that all runs")
-    parser.add_argument("--only", action="append", default=[], help="part of a subject's name")
+    parser.add_argument("--quick", action="store_true", help="run a short smoke test")
+    parser.add_argument(
+        "--only",
+        action="append",
+        default=[],
+        help="run only subjects whose name contains this text",
+    )
     parser.add_argument(
         "--workload",
         action="append",
         choices=[workload.value for workload in Workload],
         metavar="NAME",
-        help="a workload, by its name in the table",
+        help="run only this workload, named as in the results table",
     )
-    parser.add_argument("--seconds", type=float, help="length of each load")
-    parser.add_argument("--rounds", type=int, help="rounds of which the median counts")
-    parser.add_argument("--output", type=Path, help="keep the result in this JSON file")
-    parser.add_argument("--pictures", type=Path, help="draw the ratios into this folder")
+    parser.add_argument("--seconds", type=float, help="duration of each round")
+    parser.add_argument("--rounds", type=int, help="rounds to take the median of")
+    parser.add_argument("--output", type=Path, help="save the results to this JSON file")
+    parser.add_argument("--pictures", type=Path, help="write SVG charts to this directory")
     arguments = parser.parse_args()
     plan = make_plan(
         quick=arguments.quick,
@@ -70,7 +75,7 @@ def main() -> int:
         rounds=arguments.rounds,
         only=list(map(Workload, arguments.workload or ())),
     )
-    raise_file_limit()  # servers inherit it, and take as many clients as it allows
+    raise_file_limit()  # servers inherit the limit, which caps their client connections
     try:
         with_ledger, peers = choose(arguments.only)
         result = asyncio.run(run_all(plan, peers, with_ledger=with_ledger, report=_say))

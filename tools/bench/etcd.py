@@ -1,9 +1,8 @@
-"""etcd as a peer: three members on the loopback address, one key for each transaction.
+"""Benchmarks a three-member etcd cluster on loopback, with one key per transaction.
 
-Spoken to by its JSON gateway, as this ledger is by its HTTP, and by gRPC, where h2load posts one
-prepared request: `/etcdserverpb.KV/Put`, and `/Txn` with 100 puts. The protocol's few messages are
-encoded by hand below. h2load does not see gRPC's own status, so the store's revision is compared
-before and after. Relies on `etcd` and wrk; gRPC also on h2load (Debian's nghttp2-client).
+wrk loads the JSON gateway. h2load loads gRPC with a prebuilt request, either `/etcdserverpb.KV/Put`
+or `/Txn` with 100 puts. The protobuf messages are encoded by hand below. h2load cannot see the gRPC
+status, so the store's revision is compared before and after the load.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ wrk.method = "POST"
 wrk.headers["Content-Type"] = "application/json"
 function request()
   next_key = next_key + 1
-  -- Digits are base64 as they stand: each number is another key of 12 bytes.
+  -- Digits are valid base64, so each number is a distinct 12-byte key.
   return wrk.format(nil, nil, nil, string.format('{"key":"%016d","value":"%s"}', next_key, value))
 end
 """
@@ -73,27 +72,27 @@ class Etcd(Store):
     )
     failovers = (Workload.FAILOVER, Workload.FAILOVER_TUNED)
     batch = 100
-    """What etcd recommends for one transaction; it refuses more than 128 without being told."""
-    notes = {  # noqa: RUF012 - the base class says that it is the class's
+    """The size that etcd recommends for a transaction. Its default limit is 128 operations."""
+    notes = {  # noqa: RUF012 - declared ClassVar in the base class
         **dict.fromkeys(_GRPC, _GRPC_NOTE),
         Workload.BATCHED: f"transactions of {batch} puts over {_GRPC_NOTE}",
     }
-    rates_alone = frozenset({Workload.BATCHED})
-    """100 puts are answered sooner than the 1,000 transactions of others."""
+    throughput_only = frozenset({Workload.BATCHED})
+    """The latency of 100 puts is not comparable with that of the others' 1,000 transactions."""
 
-    def __init__(self, folder: Path, *, is_tuned: bool = False) -> None:
-        super().__init__(folder, is_tuned=is_tuned)
+    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
+        super().__init__(directory, is_tuned=is_tuned)
         urls = [f"http://{HOST}:{port}" for port in free_ports(HOST, 2 * len(MEMBERS))]
         self.urls = dict(zip(MEMBERS, urls, strict=False))
         self._peers = dict(zip(MEMBERS, urls[len(MEMBERS) :], strict=True))
-        # No limit of connections: attempts that hang must not keep later ones from being made.
+        # No connection limit, so that hanging attempts do not block later attempts.
         self.client = httpx.AsyncClient(timeout=30, limits=httpx.Limits(max_connections=None))
         self._runs = count(1)
         self.servers: dict[str, SupervisedProcess] = {}
 
     @staticmethod
     def version() -> str | None:
-        """What the program says; None where it, or the one that loads it, is missing."""
+        """Return etcd's version, or None if etcd or wrk is not installed."""
         program = shutil.which("etcd")
         if program is None or shutil.which("wrk") is None:
             return None
@@ -103,34 +102,34 @@ class Etcd(Store):
 
     async def start(self) -> None:
         for name in MEMBERS:
-            log = self.folder / f"{name}.log"
+            log = self.directory / f"{name}.log"
             program = Program(name=name, command=self._command(name), log=log, restart=False)
             self.servers[name] = SupervisedProcess(program, report=lambda _: None)
             await self.servers[name].start()
-        await wait_until(self._is_led, what="all three members follow one leader")
+        await wait_until(self._is_led, what="all three members to follow one leader")
 
     def _command(self, name: str) -> list[str]:
-        everybody = ",".join(f"{member}={url}" for member, url in self._peers.items())
+        initial_cluster = ",".join(f"{member}={url}" for member, url in self._peers.items())
         command = [
             *(str(shutil.which("etcd")), "--name", name, "--logger", "zap"),
-            *("--data-dir", str(self.folder / name), "--log-level", "error"),
+            *("--data-dir", str(self.directory / name), "--log-level", "error"),
             *("--listen-client-urls", self.urls[name], "--advertise-client-urls", self.urls[name]),
             *("--listen-peer-urls", self._peers[name]),
             *("--initial-advertise-peer-urls", self._peers[name]),
-            *("--initial-cluster", everybody, "--initial-cluster-token", self.folder.name),
+            *("--initial-cluster", initial_cluster, "--initial-cluster-token", self.directory.name),
         ]
         if self.is_tuned:
             command += ["--heartbeat-interval", str(TUNED_HEARTBEAT_MS)]
-            # Drawn from this time to twice as long, as this ledger's is.
+            # etcd randomizes the timeout up to twice this value, which matches this ledger.
             command += ["--election-timeout", str(TUNED_ELECTION_MS[0])]
         return command
 
     async def _is_led(self) -> bool:
-        """Whether all members answer, and agree on a leader; raises BenchError where one ended."""
+        """Return True if all members agree on a leader. Raise BenchError if a member exited."""
         for name, server in self.servers.items():
             if server.pid is None:
-                words = " | ".join(last_lines(server.program.log, 3))
-                raise BenchError(f"{name} has ended: {words}")
+                tail = " | ".join(last_lines(server.program.log, 3))
+                raise BenchError(f"{name} exited: {tail}")
         asked = (self.call(self.urls[name], "maintenance/status", {}) for name in MEMBERS)
         try:
             statuses = await asyncio.gather(*asked)
@@ -144,20 +143,20 @@ class Etcd(Store):
         return True
 
     async def call(self, url: str, path: str, body: object) -> dict[str, Any]:
-        """One call of the JSON gateway; raises httpx.HTTPError."""
+        """Call the JSON gateway. Raises httpx.HTTPError."""
         response = await self.client.post(f"{url}/v3/{path}", json=body)
         response.raise_for_status()
-        answer: dict[str, Any] = response.json()
-        return answer
+        document: dict[str, Any] = response.json()
+        return document
 
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
-        """Load the leader by wrk, or by h2load over gRPC."""
+        """Load the leader with wrk, or with h2load for gRPC."""
         url, value = self.urls[self.leader], CONTENT.encode()
         if workload is Workload.BATCHED:
             return await self._post("Txn", txn_request(value, self.batch), clients, seconds)
         if workload in _GRPC:
             return await self._post("Put", put_request(b"one key", value), clients, seconds)
-        wrk = find_wrk(self.folder)
+        wrk = find_wrk(self.directory)
         if wrk is None:
             raise BenchError(MISSING)
         if workload in {Workload.READ_64, Workload.LOCAL_READ_64}:
@@ -175,10 +174,10 @@ class Etcd(Store):
         )
 
     async def _post(self, method: str, message: bytes, clients: int, seconds: int) -> Timings:
-        """Post one message again and again by gRPC."""
+        """Send one gRPC message repeatedly, and check that every request was written."""
         if shutil.which("h2load") is None:
             raise BenchError("h2load is missing: install Debian's package nghttp2-client")
-        posted = self.folder / "message"
+        posted = self.directory / "message"
         posted.write_bytes(frame(message))
         before = await self._revision()
         timings = await h2load(
@@ -186,16 +185,18 @@ class Etcd(Store):
             posted,
             clients=clients,
             seconds=seconds,
-            log=self.folder / f"h2load{next(self._runs)}.tsv",
+            log=self.directory / f"h2load{next(self._runs)}.tsv",
         )
         written = await self._revision() - before
         if written < timings.count:
-            raise BenchError(f"gRPC: {timings.count} requests answered, {written} of them written")
+            raise BenchError(
+                f"gRPC: {timings.count} requests completed, but only {written} were written"
+            )
         return timings
 
     async def _revision(self) -> int:
-        answer = await self.call(self.urls[self.leader], "kv/range", {"key": "AA=="})
-        return int(answer["header"]["revision"])
+        response = await self.call(self.urls[self.leader], "kv/range", {"key": "AA=="})
+        return int(response["header"]["revision"])
 
     async def fill(self, transactions: int) -> str:
         firsts = iter(range(0, transactions, self.batch))
@@ -212,7 +213,7 @@ class Etcd(Store):
         return f"the leader, after {transactions:,} puts"
 
     async def fail_over(self) -> None:
-        """Ask one survivor, with a new attempt every 20 ms: one that hangs costs no more."""
+        """Kill the leader, then start a write to a survivor every 20 ms until one succeeds."""
         await self.servers.pop(self.leader).kill()
         url, is_acknowledged = self.urls[next(iter(self.servers))], asyncio.Event()
 
@@ -233,36 +234,35 @@ class Etcd(Store):
             await asyncio.gather(*attempts, return_exceptions=True)
 
     async def end(self) -> None:
-        """Hang up as well."""
         await self.client.aclose()
         for server in self.servers.values():
             await server.kill()
 
 
 def put_request(key: bytes, value: bytes) -> bytes:
-    """`etcdserverpb.PutRequest`: the key is field 1, the value field 2."""
+    """Encode an `etcdserverpb.PutRequest`, whose key is field 1 and value is field 2."""
     return _field(1, key) + _field(2, value)
 
 
 def txn_request(value: bytes, puts: int) -> bytes:
-    """`etcdserverpb.TxnRequest` without conditions: field 2 repeats `RequestOp`, a put its 2."""
+    """Encode an `etcdserverpb.TxnRequest` of puts. `success` and `request_put` are field 2."""
     requests = (put_request(b"key %d" % number, value) for number in range(puts))
     return b"".join(_field(2, _field(2, request)) for request in requests)
 
 
 def frame(message: bytes) -> bytes:
-    """A gRPC message as it is posted: not compressed, its length, itself."""
+    """Add the gRPC prefix to a message: an uncompressed flag and the length."""
     return struct.pack(">BI", 0, len(message)) + message
 
 
 def _field(number: int, content: bytes) -> bytes:
-    """A protobuf field of bytes (wire type 2)."""
+    """Encode a length-delimited protobuf field (wire type 2)."""
     return _varint(number << 3 | 2) + _varint(len(content)) + content
 
 
 def _varint(value: int) -> bytes:
     encoded = bytearray()
-    while value > 0x7F:  # noqa: PLR2004 - seven bits to a byte, the eighth says that more follow
+    while value > 0x7F:  # noqa: PLR2004 - seven bits per byte, plus a continuation bit
         encoded.append(value & 0x7F | 0x80)
         value >>= 7
     encoded.append(value)

@@ -1,7 +1,7 @@
-"""Loads by other programs, and what they print: h2load for gRPC and pgbench for SQL.
+"""Runs external load generators and parses their output: h2load for gRPC, pgbench for SQL.
 
-A client in Python would need more of the machine than the servers under measurement. An answer that
-is an error ends the run. Relies on the programs being installed.
+A Python client would use more CPU than the servers being measured. Any failed request fails the
+load.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _CONNECTED_IN_A_SECOND: Final = 100
 
 
 async def h2load(url: str, frame: Path, *, clients: int, seconds: int, log: Path) -> Timings:
-    """POST a gRPC frame again and again; what the answers' trailers say is not looked at."""
+    """POST a gRPC frame repeatedly. The trailers of the responses are not checked."""
     output = await output_of(
         *("h2load", "-D", str(seconds), "-c", str(clients), "-m", "1", "-d", str(frame)),
         *("-H", "content-type: application/grpc", "-H", "te: trailers"),
@@ -33,34 +33,34 @@ async def h2load(url: str, frame: Path, *, clients: int, seconds: int, log: Path
 
 
 def parse_h2load(output: str, log: str, *, seconds: int) -> Timings:
-    """Read what h2load printed and logged. Raises BenchError where a request failed."""
+    """Parse h2load's output and log. Raise BenchError if any request failed."""
     failed, errored = find_in(output, r"requests: .* (\d+) failed, (\d+) errored")
     if (failed, errored) != ("0", "0"):
-        raise BenchError(f"h2load: {failed} requests failed, {errored} of them without an answer")
+        raise BenchError(f"h2load: {failed} requests failed, {errored} of them without a response")
     rows = [line.split("\t") for line in log.splitlines()]
     return _timings([int(row[2]) for row in rows if row[1] == "200"], elapsed_s=seconds)
 
 
 async def pgbench(
-    program: Path, script: Path, *, clients: int, seconds: int, folder: Path, dsn: str
+    program: Path, script: Path, *, clients: int, seconds: int, directory: Path, dsn: str
 ) -> Timings:
-    """Run a script of SQL in a loop, each client on a connection of its own.
+    """Run an SQL script in a loop, with one connection per client.
 
-    The time it takes them to connect, one after another, counts for nothing but `-T`: some more is
-    asked for, and the rate is without it.
+    pgbench counts connection time toward `-T` but not toward the rate, so `-T` is extended to cover
+    it.
     """
     length_s = seconds + math.ceil(clients / _CONNECTED_IN_A_SECOND)
-    prefix = folder / f"pgbench-{os.urandom(4).hex()}"
+    prefix = directory / f"pgbench-{os.urandom(4).hex()}"
     output = await output_of(
         *(str(program), "-n", "-M", "prepared", "-c", str(clients), "-T", str(length_s)),
         *("-f", str(script), "-l", f"--log-prefix={prefix}", dsn),
     )
-    logs = prefix.parent.glob(f"{prefix.name}.*")  # one for each of its threads
+    logs = prefix.parent.glob(f"{prefix.name}.*")  # one per pgbench thread
     return parse_pgbench(output, "".join(map(_text_of, logs)))
 
 
 def parse_pgbench(output: str, log: str) -> Timings:
-    """Read what pgbench printed and logged. Raises BenchError where a transaction failed."""
+    """Parse pgbench's output and log. Raise BenchError if any transaction failed."""
     if int(find_in(output, r"number of failed transactions: (\d+)")[0]):
         raise BenchError(f"pgbench: {' | '.join(output.splitlines()[-5:])}")
     rows = [line.split() for line in log.splitlines()]
@@ -71,7 +71,7 @@ def parse_pgbench(output: str, log: str) -> Timings:
 
 def _timings(times_us: Sequence[int], *, elapsed_s: float) -> Timings:
     if not times_us:
-        raise BenchError("no request was answered")
+        raise BenchError("no request completed")
     return Timings.of((time_us / 1_000_000 for time_us in times_us), elapsed_s=elapsed_s)
 
 

@@ -1,9 +1,9 @@
-"""Mnesia as a peer: Erlang's own database, three nodes that keep a table in memory and on disk.
+"""Benchmarks Erlang's Mnesia with three nodes that keep a table in memory and on disk.
 
-Its clients are processes of the first node, as its users' are: no HTTP, no other process. A write
-counts when all three nodes have carried it out (`sync_transaction`) and have it on disk
-(`sync_log`). The nodes find each other without `epmd`, each at an address of its own, and do not
-wait busily, which on a small machine takes what the others need. Relies on `mnesia_node.erl`.
+The clients are Erlang processes on the first node (`mnesia_node.erl`), as in typical use. A write
+completes when all three nodes have committed it (`sync_transaction`) and synced it (`sync_log`).
+Each node has its own address, so `epmd` is not needed. Scheduler busy-waiting is disabled because
+it would starve the other nodes on a small machine.
 """
 
 from __future__ import annotations
@@ -40,21 +40,21 @@ class Mnesia(Store):
     install = "install Debian's packages erlang-base and erlang-mnesia"
     acknowledgement = "on the disks of all three nodes, fsynced"
     workloads = (*_WRITES, Workload.BATCHED, *READS)
-    notes = {  # noqa: RUF012 - the base class says that it is the class's
+    notes = {  # noqa: RUF012 - declared ClassVar in the base class
         **dict.fromkeys(_WRITES, _WITHIN),
         Workload.BATCHED: f"{_WITHIN}; 1,000 writes, the table locked at once",
         **dict.fromkeys(READS, f"{_WITHIN}, on a table in memory"),
     }
-    rates_alone = frozenset(READS)
+    throughput_only = frozenset(READS)
     leader = NODES[0]
 
-    def __init__(self, folder: Path, *, is_tuned: bool = False) -> None:
-        super().__init__(folder, is_tuned=is_tuned)
+    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
+        super().__init__(directory, is_tuned=is_tuned)
         self.servers: dict[str, Node] = {}
 
     @staticmethod
     def version() -> str | None:
-        """What the installed Mnesia says; None where there is none."""
+        """Return Mnesia's version, or None if it is not installed."""
         erl = shutil.which("erl")
         if erl is None:
             return None
@@ -64,12 +64,12 @@ class Mnesia(Store):
         return found[1] if found else None
 
     async def start(self) -> None:
-        await output_of("erlc", "-o", str(self.folder), str(SOURCE))
+        await output_of("erlc", "-o", str(self.directory), str(SOURCE))
         (port,) = free_ports(HOST, 1)
         cookie = secrets.token_hex(16)
         for name in NODES:
             command = self._command(name, port, cookie)
-            self.servers[name] = await Node.start(command, log=self.folder / f"{name}.log")
+            self.servers[name] = await Node.start(command, log=self.directory / f"{name}.log")
         async with asyncio.timeout(_START_TIMEOUT_S):
             for server in self.servers.values():
                 await server.ask("ping")
@@ -82,21 +82,21 @@ class Mnesia(Store):
             *("-start_epmd", "false", "-erl_epmd_port", str(port)),
             *("-kernel", "inet_dist_use_interface", f"{{{address}}}", "logger", _LOG_TO_STDERR),
             *("+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"),
-            # With its default of 1,000 it is always busy dumping its log.
-            *("-mnesia", "dir", f'"{self.folder / name}"', "dump_log_write_threshold", "50000"),
-            *("-pa", str(self.folder), "-s", "mnesia_node", "main", "-extra", CONTENT),
+            # With the default of 1,000, Mnesia would dump its log continuously.
+            *("-mnesia", "dir", f'"{self.directory / name}"', "dump_log_write_threshold", "50000"),
+            *("-pa", str(self.directory), "-s", "mnesia_node", "main", "-extra", CONTENT),
         ]
 
     async def _ask(self, *words: object) -> list[int]:
-        """Have the first node carry out a command; raises BenchError."""
-        answer = await self.servers[self.leader].ask(" ".join(map(str, words)))
+        """Run a command on the first node and return the resulting numbers. Raises BenchError."""
+        response = await self.servers[self.leader].ask(" ".join(map(str, words)))
         try:
-            return [int(number) for number in answer.split()]
+            return [int(number) for number in response.split()]
         except ValueError:
-            raise BenchError(f"Mnesia answered: {answer[:200]}") from None
+            raise BenchError(f"unexpected response from Mnesia: {response[:200]}") from None
 
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
-        """Let processes of the first node write or read."""
+        """Run a read or write load from processes on the first node."""
         if workload in READS:
             numbers = await self._ask("read", READS[workload], clients, seconds)
         else:

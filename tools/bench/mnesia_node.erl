@@ -1,8 +1,10 @@
-%% One Mnesia node of the benchmark: takes commands as lines on stdin, answers each with numbers on
-%% stdout, and ends with stdin. `ping` shows that it runs. `make NODE...` begins a cluster of this
-%% node and others. `write CLIENTS SECONDS BATCH` and `read KIND CLIENTS SECONDS` load it with so
-%% many processes, each waiting for its answer, and answer `COUNT ELAPSED_US P50_US P99_US`. `fill
-%% COUNT BATCH` keeps so many transactions. Their content is the last argument of the command line.
+%% A Mnesia node for the benchmark. It reads one command per line from stdin, prints one line of
+%% numbers for each, and exits when stdin is closed. The last program argument is the record content.
+%%   ping                          checks that the node is running
+%%   make NODE...                  creates a cluster of the listed nodes
+%%   write CLIENTS SECONDS BATCH   runs a closed-loop load and prints COUNT ELAPSED_US P50_US P99_US
+%%   read KIND CLIENTS SECONDS     does the same with reads
+%%   fill COUNT BATCH              writes COUNT transactions
 
 -module(mnesia_node).
 -export([main/0]).
@@ -49,7 +51,7 @@ answer("fill", Words, Content) ->
     [write(Batch, Content) || _ <- lists:seq(1, Count div Batch)],
     [].
 
-%% Returns when every node has committed, and has its log on disk.
+%% Returns once every node has committed and synced its log.
 write(Batch, Content) ->
     {atomic, ok} = mnesia:sync_transaction(fun() ->
         [mnesia:write_lock_table(transaction) || Batch > 1],
@@ -58,7 +60,7 @@ write(Batch, Content) ->
     {Results, []} = rpc:multicall(mnesia:system_info(running_db_nodes), mnesia, sync_log, []),
     [ok] = lists:usort(Results).
 
-%% A copy, since the node would keep a single binary for all that refer to it.
+%% Copy the content, or all records would share one binary.
 put_one(Id, Content) -> mnesia:write(#transaction{id = Id, content = binary:copy(Content)}).
 
 get_one(Id) -> mnesia:read(transaction, Id).

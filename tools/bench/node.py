@@ -1,6 +1,6 @@
-"""A node of a peer that takes commands as lines on its standard input, and answers each by one.
+"""A peer's node process that reads commands from stdin and responds to each with one line.
 
-It ends with its standard input, and so with this process, however that ends.
+The node exits when its stdin is closed, so it cannot outlive this process.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ if TYPE_CHECKING:
 
 class Node:
     def __init__(self, process: asyncio.subprocess.Process, log: Path) -> None:
-        """Use `start`."""
         self._process = process
         self._log = log
 
     @classmethod
     async def start(cls, command: Sequence[str], *, log: Path) -> Self:
-        """Run it in the folder of its log, which takes what it says on its standard error."""
+        """Start the command in the log's directory, with stderr redirected to the log."""
         with log.open("wb") as errors:
             process = await asyncio.create_subprocess_exec(
                 *command,
@@ -33,7 +32,7 @@ class Node:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=errors,
                 cwd=log.parent,
-                start_new_session=True,  # Ctrl-C reaches the benchmark alone
+                start_new_session=True,  # Ctrl-C reaches only the benchmark
             )
         return cls(process, log)
 
@@ -42,18 +41,18 @@ class Node:
         return self._process.pid
 
     async def ask(self, command: str) -> str:
-        """Its answer, waited for as long as it takes; raises BenchError where it has ended."""
+        """Send a command and wait for its response. Raise BenchError if the process exited."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(command.encode() + b"\n")
-        answer = await self._process.stdout.readline()
-        if not answer:
-            words = " | ".join(last_lines(self._log, 3))
-            raise BenchError(f"{self._log.stem} has ended: {words}")
-        return answer.decode()
+        response = await self._process.stdout.readline()
+        if not response:
+            tail = " | ".join(last_lines(self._log, 3))
+            raise BenchError(f"{self._log.stem} exited: {tail}")
+        return response.decode()
 
     async def kill(self) -> None:
-        """Kill it at once, and return when it is gone; harmless when repeated."""
+        """Kill the process and wait for it to exit. Idempotent."""
         with suppress(ProcessLookupError):
             self._process.kill()
         await self._process.wait()

@@ -1,9 +1,9 @@
-"""raftos 0.2.6 as a peer: Raft in Python over UDP, as published in 2017.
+"""Benchmarks raftos 0.2.6, a Python Raft implementation over UDP from 2017.
 
-It runs on today's Python by the patches of the tests' known-bad control, whose adapter is started
-as three processes; they leave its protocol as it is. It never syncs its files, forgets votes, and
-so loses what it acknowledged (`tests/control/test_raftos_simulated.py`). Only one write after
-another is measured, since with several under way it loses some.
+Three processes run the adapter from `tests/control/`, which patches raftos for current Python
+without changing its protocol. raftos never syncs its files and forgets votes, so it can lose
+acknowledged writes (`tests/control/test_raftos_simulated.py`). Only sequential writes are measured
+because it loses concurrent writes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 ADAPTER: Final = Path(__file__).resolve().parents[2] / "tests" / "control" / "raftos_adapter.py"
 _NODES: Final = 3
 _ATTEMPT_EVERY_S: Final = 0.01
-_ANSWER_TIMEOUT_S: Final = 15.0
+_RESPONSE_TIMEOUT_S: Final = 15.0
 
 
 class Raftos(Store):
@@ -42,66 +42,66 @@ class Raftos(Store):
     is_durable = False
     workloads = (Workload.SEQUENTIAL,)
     failovers = (Workload.FAILOVER,)
-    notes = {  # noqa: RUF012 - the base class says that it is the class's
+    notes = {  # noqa: RUF012 - declared ClassVar in the base class
         Workload.FAILOVER: "heartbeat 150 ms instead of its 300"
     }
 
-    def __init__(self, folder: Path, *, is_tuned: bool = False) -> None:
-        super().__init__(folder, is_tuned=is_tuned)
+    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
+        super().__init__(directory, is_tuned=is_tuned)
         self.servers: dict[str, Node] = {}
         self._names = (f"t{number}" for number in count(1))
 
     @staticmethod
     def version() -> str | None:
-        """The one that is patched; None without it."""
+        """Return the version of raftos, or None if it is not installed."""
         return "0.2.6, patched to run" if find_spec("raftos") and find_spec("msgpack") else None
 
     async def start(self) -> None:
         addresses = [f"{HOST}:{port}" for port in free_ports(HOST, _NODES)]
         for number, address in enumerate(addresses, 1):
-            data = self.folder / f"node{number}"
+            data = self.directory / f"node{number}"
             command = [sys.executable, str(ADAPTER), address, "--log-path", str(data)]
             self.servers[address] = await Node.start(
                 [*command, "--cluster", *addresses], log=data.with_suffix(".log")
             )
-        await wait_until(self._is_led, what="all three nodes follow one leader")
+        await wait_until(self._is_led, what="all three nodes to follow one leader")
 
     async def _is_led(self) -> bool:
-        answers = [await self._ask(address, do="leader") for address in self.servers]
-        leaders = {answer["leader"] for answer in answers}
+        responses = [await self._ask(address, do="leader") for address in self.servers]
+        leaders = {response["leader"] for response in responses}
         self.leader = leaders.pop()
         return not leaders and self.leader in self.servers
 
     async def _ask(self, address: str, **command: object) -> dict[str, Any]:
-        answer: dict[str, Any] = json.loads(await self.servers[address].ask(json.dumps(command)))
-        return answer
+        response: dict[str, Any] = json.loads(await self.servers[address].ask(json.dumps(command)))
+        return response
 
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
         """Write through the leader."""
-        assert (workload, clients) == (Workload.SEQUENTIAL, 1), "it would lose some"
+        assert (workload, clients) == (Workload.SEQUENTIAL, 1), "raftos loses concurrent writes"
 
         async def write() -> None:
             if not await self._write(self.leader):
                 raise BenchError("the leader was deposed in the middle of a load")
 
-        async with asyncio.timeout(seconds + _ANSWER_TIMEOUT_S):
+        async with asyncio.timeout(seconds + _RESPONSE_TIMEOUT_S):
             return await keep_calling([write], seconds)
 
     async def _write(self, address: str) -> bool:
-        """Write a transaction through a node; False where that one does not lead."""
+        """Write a transaction through a node. Return False if the node is not the leader."""
         name = next(self._names)
-        answer = await self._ask(address, do="update", name=name, values=transaction())
-        return "updated" in answer
+        response = await self._ask(address, do="update", name=name, values=transaction())
+        return "updated" in response
 
     async def fill(self, transactions: int) -> str:
-        """Leave it as it is: so many would take hours."""
+        """Write nothing, because filling raftos would take hours."""
         del transactions
         return "empty"
 
     async def fail_over(self) -> None:
-        """Ask the survivors in turn, until one that leads has written.
+        """Kill the leader, then try the survivors in rotation until one accepts a write.
 
-        Where that one is deposed meanwhile, the cluster never commits again.
+        If the new leader is deposed during the write, the cluster never commits again.
         """
         await self.servers.pop(self.leader).kill()
         survivors = cycle(self.servers)

@@ -1,8 +1,4 @@
-"""What a peer of the benchmark is: how it is started, how clients load it, and what it promises.
-
-Each is measured in the same way, on fresh servers that have the machine to themselves. Relies on
-`cluster.local` for processes.
-"""
+"""The interface that each benchmarked peer implements, and the code that measures any peer."""
 
 from __future__ import annotations
 
@@ -27,7 +23,7 @@ if TYPE_CHECKING:
 
 HOST: Final = "127.0.0.1"
 CONTENT: Final = json.dumps(transaction())
-"""What every subject is given to keep, as often as it can: what this ledger is given."""
+"""The record that every peer stores: the same JSON that this ledger receives."""
 CLIENTS: Final = {
     Workload.SEQUENTIAL: 1,
     Workload.SINGLE_64: 64,
@@ -39,7 +35,7 @@ CLIENTS: Final = {
     Workload.PORT_256: 256,
     Workload.BATCHED: 8,
 }
-"""How many load a store at once, each waiting for its answer."""
+"""The number of closed-loop clients for each workload."""
 TUNED_NOTE: Final = (
     f"heartbeat {TUNED_HEARTBEAT_MS} ms, "
     f"election timeout {TUNED_ELECTION_MS[0]} to {TUNED_ELECTION_MS[1]} ms"
@@ -48,57 +44,57 @@ _FAILOVER_DEADLINE_S: Final = 30.0
 
 
 class Server(Protocol):
-    """A process of a store."""
+    """A server process of a store."""
 
     @property
     def pid(self) -> int | None:
-        """Its id while it runs."""
+        """The process id, or None if the server is not running."""
 
 
 class Store(ABC):
-    """Servers that keep their data in a folder."""
+    """A cluster of a peer's servers, with its data in one directory."""
 
     name: ClassVar[str]
     install: ClassVar[str]
-    """How a person gets it, such as "install Debian's package etcd-server"."""
+    """Installation instructions, such as "install Debian's package etcd-server"."""
     acknowledgement: ClassVar[str]
     """What an acknowledged write means, such as "on the disks of a majority, fsynced"."""
     is_durable: ClassVar[bool] = True
     own_protocol: ClassVar[tuple[Workload, ...]] = ()
     workloads: ClassVar[tuple[Workload, ...]]
-    """What it is loaded with, in a good order."""
+    """The supported workloads, in the order to run them."""
     failovers: ClassVar[tuple[Workload, ...]] = ()
     batch: ClassVar[int] = BATCH
-    """Transactions in one request of a batch."""
+    """Transactions per batch request."""
     notes: ClassVar[Mapping[Workload, str]] = {}
-    """What a reader must know to compare it fairly."""
-    rates_alone: ClassVar[frozenset[Workload]] = frozenset()
-    """Where its latencies say nothing."""
+    """Conditions that are needed to compare a workload's result fairly."""
+    throughput_only: ClassVar[frozenset[Workload]] = frozenset()
+    """Workloads whose latencies are meaningless, so that only throughput is reported."""
 
     leader: str
     servers: Mapping[str, Server]
 
-    def __init__(self, folder: Path, *, is_tuned: bool = False) -> None:
-        """`is_tuned`: with the short timeouts of the tuned failover."""
-        self.folder = folder
+    def __init__(self, directory: Path, *, is_tuned: bool = False) -> None:
+        """`is_tuned` selects the short timeouts of the tuned failover workload."""
+        self.directory = directory
         self.is_tuned = is_tuned
 
     @staticmethod
     @abstractmethod
     def version() -> str | None:
-        """What the installed program says; None where it is not installed."""
+        """Return the installed version, or None if the store is not installed."""
 
     @abstractmethod
     async def start(self) -> None:
-        """Start the servers, and wait until all follow one leader; raises BenchError."""
+        """Start the servers and wait until all follow one leader. Raises BenchError."""
 
     @abstractmethod
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
-        """Load it for so long; raises BenchError."""
+        """Run a workload for `seconds`. Raises BenchError."""
 
     @abstractmethod
     async def fill(self, transactions: int) -> str:
-        """Keep so many, before the leader's memory is read; what there is then, in words."""
+        """Store `transactions` records for the memory measurement, and return the figure's note."""
 
     async def fail_over(self) -> None:
         """Kill the leader, and write until a survivor acknowledges it."""
@@ -106,13 +102,13 @@ class Store(ABC):
 
     @abstractmethod
     async def end(self) -> None:
-        """Kill what runs; harmless when repeated."""
+        """Kill all servers. Idempotent."""
 
     @classmethod
     @asynccontextmanager
-    async def running(cls, folder: Path, *, is_tuned: bool = False) -> AsyncIterator[Self]:
-        """One that runs within the block."""
-        store = cls(folder, is_tuned=is_tuned)
+    async def running(cls, directory: Path, *, is_tuned: bool = False) -> AsyncIterator[Self]:
+        """Run a new cluster of this store during the block."""
+        store = cls(directory, is_tuned=is_tuned)
         try:
             await store.start()
             yield store
@@ -121,7 +117,7 @@ class Store(ABC):
 
     @classmethod
     def subject(cls) -> Subject:
-        """As results describe it."""
+        """Describe this store for the result file."""
         return Subject(
             name=cls.name,
             version=cls.version() or "unknown",
@@ -131,16 +127,16 @@ class Store(ABC):
         )
 
     def processes(self, *names: str) -> list[int]:
-        """The processes of some servers, or of all, with everything that they have started.
+        """Return the pids of the named servers (default: all) and of their descendants.
 
-        PostgreSQL has a process for each connection, whose time counts all the same.
+        Descendants matter because PostgreSQL starts a process for each connection.
         """
         pids = [self.servers[name].pid for name in names or self.servers]
         return with_children(pid for pid in pids if pid is not None)
 
 
 async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, str]:
-    """One workload on a store that runs: the values, and on which terms. Raises BenchError."""
+    """Measure one workload on a running store. Return the values and their note."""
     if workload is Workload.IDLE:
         return {Measure.CORE_PERCENT: await idle_percent(store.processes(), plan.seconds)}, ""
     if workload is Workload.MEMORY:
@@ -153,29 +149,29 @@ async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, 
     timings = await store.load(workload, clients, max(1, round(plan.seconds)))
     values = timings.measures(batch=batch, used_s=cpu_s(store.processes()) - before_s)
     if clients == 1:
-        del values[Measure.PER_S]  # it says what the latency does
-    if workload in store.rates_alone:
+        del values[Measure.PER_S]  # implied by the latency
+    if workload in store.throughput_only:
         del values[Measure.P50_MS], values[Measure.P99_MS]
     return values, store.notes.get(workload, "")
 
 
 async def _measure_failovers(store: Store, workload: Workload, times: int) -> tuple[Trial, str]:
-    """`kill -9` of the leader until a survivor acknowledges a write; on fresh nodes each time."""
-    await store.end()  # it is only in the way by now
+    """Time `kill -9` of the leader until the next acknowledged write, on new clusters."""
+    await store.end()  # free the machine for the new clusters
     is_tuned = workload is Workload.FAILOVER_TUNED
     loop = asyncio.get_running_loop()
     times_ms = []
     for number in range(times):
-        folder = store.folder / f"{workload.name}-{number}"
-        folder.mkdir()
-        async with type(store).running(folder, is_tuned=is_tuned) as fresh:
+        directory = store.directory / f"{workload.name}-{number}"
+        directory.mkdir()
+        async with type(store).running(directory, is_tuned=is_tuned) as fresh:
             began = loop.time()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_FAILOVER_DEADLINE_S):
                     await fresh.fail_over()
                 times_ms.append(1_000 * (loop.time() - began))
     if not times_ms:
-        raise BenchError(f"no survivor took a write within {_FAILOVER_DEADLINE_S:g} s")
+        raise BenchError(f"no surviving node accepted a write within {_FAILOVER_DEADLINE_S:g} s")
     notes = [TUNED_NOTE if is_tuned else store.notes.get(workload, "")]
     if len(times_ms) < times:
         lost = times - len(times_ms)

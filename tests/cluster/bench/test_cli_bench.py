@@ -164,7 +164,7 @@ def test_how_a_ledger_grew_is_not_compared(tmp_path: Path) -> None:
     for files in ((KEPT[0], GROWTH), (GROWTH, GROWTH)):
         refused = run("bench", "compare", *files)
         assert ExitCode.INPUT == refused.code
-        assert f"{GROWTH} tells how a ledger grew" in refused.error
+        assert f"{GROWTH} is a growth result" in refused.error
     refused = run("bench", "show", GROWTH, "--pictures", tmp_path)
     assert (ExitCode.FAILED, []) == (refused.code, list(tmp_path.iterdir()))
 

@@ -57,7 +57,7 @@ def test_a_planted_slowdown_is_seen() -> None:
     judged = guard("-c", SLOWER)
 
     assert 1 == judged.returncode, judged.stdout + judged.stderr
-    assert 2 == judged.stdout.count("more than 20 % above")  # by time, and by calls
+    assert 2 == judged.stdout.count("exceeds the 20 % margin")  # by time, and by calls
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import pytest
 from bitnexus.cluster.bench import loads
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
-from bitnexus.cluster.bench.plan import Book, Plan
+from bitnexus.cluster.bench.plan import Plan, Recorder
 from bitnexus.cluster.bench.timings import Timings
 
 if TYPE_CHECKING:
@@ -68,11 +68,11 @@ async def test_the_worst_stall_is_that_of_any_round_and_node(
     timings = Timings(count=7, per_s=3.0, p50_ms=1.0, p99_ms=1.0)
     replace_load(monkeypatch, Workload.BATCHED, lambda: timings)
     stage: Stage = ScriptedStage(iter([5_000, 90_000, 7_000, 8_000]))  # type: ignore[assignment] # as much of one as is asked for
-    book = Book(lambda _line: None)
+    recorder = Recorder(lambda _line: None)
     workloads = frozenset({Workload.BATCHED, Workload.STALL})
-    await measure_loads(stage, Plan(seconds=1.0, rounds=2, workloads=workloads), book, None)
+    await measure_loads(stage, Plan(seconds=1.0, rounds=2, workloads=workloads), recorder, None)
 
-    values = {(one.workload, one.measure): one.value for one in book.figures}
+    values = {(one.workload, one.measure): one.value for one in recorder.figures}
     assert 90.0 == values[Workload.STALL, Measure.WORST_MS]
     assert 3_000.0 == pytest.approx(values[Workload.BATCHED, Measure.PER_S], rel=0.1)
 
@@ -126,11 +126,11 @@ def indexing(monkeypatch: pytest.MonkeyPatch) -> IndexingStage:
 async def test_batches_count_until_they_are_indexed(indexing: IndexingStage) -> None:
     """Four in two seconds, over HTTP and over the client port, and what the index costs."""
     stage: Stage = indexing  # type: ignore[assignment] # as much of one as is asked for
-    book = Book(lambda _line: None)
+    recorder = Recorder(lambda _line: None)
     plan = Plan(rounds=1, workloads=frozenset({*BATCHED, Workload.STALL, Workload.PORT_64}))
-    await measure_loads(stage, plan, book, None)
+    await measure_loads(stage, plan, recorder, None)
 
-    values = {(one.workload, one.measure): one.value for one in book.figures}
+    values = {(one.workload, one.measure): one.value for one in recorder.figures}
     assert {2_000.0} == {values[one, Measure.PER_S] for one in BATCHED}
     assert {500.0} == {values[one, Measure.CPU_MS_PER_1000] for one in BATCHED}
     assert 5.0 == values[Workload.STALL, Measure.WORST_MS]

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from bitnexus.cluster.bench.connection import Answer
+from bitnexus.cluster.bench.connection import Response
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.generator import (
+    LoadSpec,
     OpenLoop,
-    Order,
     Report,
     Tally,
     judge,
@@ -157,7 +157,7 @@ def test_arrivals_come_at_the_rate_asked_for() -> None:
 
 def test_a_closed_loop_is_always_due() -> None:
     """The capacity is measured with connections that never idle."""
-    due = make_due(Order(url="http://127.0.0.1:1", seconds=1.0, connections=1))
+    due = make_due(LoadSpec(url="http://127.0.0.1:1", seconds=1.0, connections=1))
 
     assert [0.0, 0.0, 0.0] == list(due[:3])
     assert len(due) >= 1_000_000
@@ -177,7 +177,7 @@ async def test_a_server_that_takes_too_few_connections_is_told() -> None:
     url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
     async with server:
         with pytest.raises(BenchError, match="closed some of 50 connections"):
-            await offer(Order(url=url, seconds=0.1, connections=50))
+            await offer(LoadSpec(url=url, seconds=0.1, connections=50))
         for writer in taken:
             writer.close()
 
@@ -188,22 +188,22 @@ PARTLY = msgspec.json.encode(
 
 
 @pytest.mark.parametrize(
-    ("answer", "expected"),
+    ("response", "expected"),
     [
-        (Answer(201, b""), Tally(accepted=3)),
-        (Answer(429, b""), Tally(refused=3)),
-        (Answer(503, b""), Tally(failed=3)),
-        (Answer(207, PARTLY), Tally(accepted=1, refused=1, failed=1)),
+        (Response(201, b""), Tally(accepted=3)),
+        (Response(429, b""), Tally(refused=3)),
+        (Response(503, b""), Tally(failed=3)),
+        (Response(207, PARTLY), Tally(accepted=1, refused=1, failed=1)),
     ],
 )
-def test_an_answer_is_judged_by_its_status(answer: Answer, expected: Tally) -> None:
+def test_an_answer_is_judged_by_its_status(response: Response, expected: Tally) -> None:
     """Each transaction of a batch for itself, where some were refused."""
-    assert expected == judge(answer, 3)
+    assert expected == judge(response, 3)
 
 
 def test_a_point_is_of_what_was_offered() -> None:
     """Shares are of everything that fell due, rates of the time of the load."""
-    order = Order(url="http://127.0.0.1:1", seconds=2.5, ramp_s=0.5, connections=1)
+    spec = LoadSpec(url="http://127.0.0.1:1", seconds=2.5, ramp_s=0.5, connections=1)
     report = Report(
         accepted=60,
         in_time=50,
@@ -215,7 +215,7 @@ def test_a_point_is_of_what_was_offered() -> None:
         answer_p99_ms=0.5,
     )
     nodes = {"stall_ms": 7.0, "elections": 1, "memory_mib": 80.0}
-    point = make_point(SINGLE, 2.0, order, report, **nodes)
+    point = make_point(SINGLE, 2.0, spec, report, **nodes)
 
     assert (40.0, 25.0) == (point.offered_per_s, point.goodput_per_s)
     shares = point.refused_share, point.failed_share, point.unserved_share

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from bitnexus.cluster.bench import echo, run
-from bitnexus.cluster.bench.connection import Answer, make_post, split_answer
+from bitnexus.cluster.bench.connection import Response, make_post, split_response
 from bitnexus.cluster.bench.figures import BenchError, Measure, Skipped, Workload
 from bitnexus.cluster.bench.limits import measure_limits
 from bitnexus.cluster.bench.machine import find_file_system, look_at_machine, look_at_versions
-from bitnexus.cluster.bench.plan import LEDGER, Book, Plan
+from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import (
     cpu_s,
     idle_percent,
@@ -67,7 +67,7 @@ def test_a_load_with_errors_is_no_measurement(trouble: str) -> None:
 
 
 def test_missing_output_of_wrk_is_named() -> None:
-    with pytest.raises(BenchError, match="printed no"):
+    with pytest.raises(BenchError, match="does not match"):
         parse_output("wrk 9.9")
 
 
@@ -113,10 +113,10 @@ async def test_failed_workload_is_reported_and_the_run_goes_on(
 ) -> None:
     """One limit cannot be measured, the next one is."""
 
-    async def fail_once(folder: Path, plan: Plan, book: Book, wrk: Wrk | None) -> None:
+    async def fail_once(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
         if plan.wants(Workload.FDATASYNC):
             raise OSError("the disk is gone")
-        await measure_limits(folder, plan, book, wrk)
+        await measure_limits(directory, plan, recorder, wrk)
 
     monkeypatch.setattr(run, "measure_limits", fail_once)
     workloads = frozenset({Workload.FDATASYNC, Workload.SHA256})
@@ -195,7 +195,7 @@ def test_an_echo_answers_each_request_that_is_whole() -> None:
     connection.connection_made(written)
     connection.data_received(request)
     at_once = written.data
-    found = split_answer(at_once)
+    found = split_response(at_once)
     assert found is not None
     assert (201, len(at_once)) == (found[0].status, found[1])
     written.data = b""
@@ -208,15 +208,15 @@ def test_an_echo_answers_each_request_that_is_whole() -> None:
 def test_an_answer_is_whole_with_its_last_byte() -> None:
     data = b"HTTP/1.1 201 Created\r\nServer: x\r\nContent-Length: 5\r\n\r\nhello"
     for end in range(len(data)):
-        assert split_answer(data[:end]) is None
-    assert (Answer(201, b"hello"), len(data)) == split_answer(data)
-    assert (Answer(201, b"hello"), len(data)) == split_answer(data + b"HTTP/1.1 ")
+        assert split_response(data[:end]) is None
+    assert (Response(201, b"hello"), len(data)) == split_response(data)
+    assert (Response(201, b"hello"), len(data)) == split_response(data + b"HTTP/1.1 ")
 
 
 def test_an_answer_without_a_length_is_refused() -> None:
     """It could not be told from one that is not whole."""
     with pytest.raises(BenchError, match="Content-Length"):
-        split_answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+        split_response(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
 
 
 def test_a_request_is_what_http_says() -> None:
@@ -273,12 +273,12 @@ def test_processor_time_is_told_for_a_thousand() -> None:
 
 
 def test_a_figure_is_the_median_of_its_rounds() -> None:
-    book = Book(lambda _line: None)
+    recorder = Recorder(lambda _line: None)
     trials = [
         {Measure.PER_S: 10.0, Measure.P50_MS: 1.0},
         {Measure.PER_S: 90.0, Measure.P50_MS: 9.0},
         {Measure.PER_S: 20.0, Measure.P50_MS: 8.0},
     ]
-    book.add_median(LEDGER, Workload.SINGLE_64, trials)
+    recorder.add_median(LEDGER, Workload.SINGLE_64, trials)
 
-    assert [20.0, 8.0] == [one.value for one in book.figures]
+    assert [20.0, 8.0] == [one.value for one in recorder.figures]

@@ -27,7 +27,7 @@ from bitnexus.cluster.bench.figures import (
     write_result,
 )
 from bitnexus.cluster.bench.growth import measure_archive
-from bitnexus.cluster.bench.plan import LEDGER, MACHINE, Book, Plan
+from bitnexus.cluster.bench.plan import LEDGER, MACHINE, Plan, Recorder
 from bitnexus.cluster.bench.ratios import compare, headlines, peers_of, shares_of, times_better
 from bitnexus.cluster.bench.report import print_comparison, print_result, write_pictures
 from bitnexus.cluster.drawing import Axis, Bar, Chart
@@ -95,9 +95,9 @@ def test_a_result_comes_back_from_its_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "why"),
     [
-        (b"{", "holds no results"),
-        (b'{"format": 1}', "holds no results"),
-        (msgspec.json.encode(result(format=2)), "of format 2"),
+        (b"{", "is not a benchmark result file"),
+        (b'{"format": 1}', "is not a benchmark result file"),
+        (msgspec.json.encode(result(format=2)), "unsupported format 2"),
     ],
 )
 def test_invalid_result_file_is_refused(tmp_path: Path, content: bytes, why: str) -> None:
@@ -253,9 +253,9 @@ def test_a_comparison_warns_of_what_it_rests_on(capsys: pytest.CaptureFixture[st
     print_comparison(result(), result(machine=other, seconds=1.0, figures=()))
     shown = capsys.readouterr().out
 
-    assert "machines differ" in shown
-    assert "lengths or the rounds differ" in shown
-    assert "9 figures are in one of the files alone" in shown
+    assert "different machines" in shown
+    assert "differ in duration or rounds" in shown
+    assert "9 figures are in only one file" in shown
     print_comparison(result(), result())
     shown = capsys.readouterr().out
     assert "differ" not in shown
@@ -343,9 +343,9 @@ async def test_checkpoints_are_compared_and_are_a_share_of_a_bare_copy(
             return rows_per_s, bare_per_s
 
         monkeypatch.setattr(growth, "_checkpoint", checkpoint)
-        book = Book(lambda _line: None)
-        await measure_archive(tmp_path, Plan(workloads=frozenset({Workload.CHECKPOINT})), book)
-        return result(figures=tuple(book.figures))
+        recorder = Recorder(lambda _line: None)
+        await measure_archive(tmp_path, Plan(workloads=frozenset({Workload.CHECKPOINT})), recorder)
+        return result(figures=tuple(recorder.figures))
 
     before, after = await measured(60.0, 100.0), await measured(90.0, 120.0)
 

@@ -40,7 +40,7 @@ def outcome(*, elections=0, stall_ms=10.0, p99_ms=20.0, accepted=100, unanswered
         p99_ms=p99_ms,
         answer_p99_ms=p99_ms,
     )
-    clients = siege_clients.Report(answers={}, closed=0, slowest_s=0.0)
+    clients = siege_clients.Report(responses={}, closed=0, slowest_s=0.0)
     return Outcome(elections=elections, stall_ms=stall_ms, clients=clients, submits=submits)
 
 

@@ -47,5 +47,5 @@ async def test_nodes_rest_once_each_has_indexed_what_any_has_applied(late, befor
 async def test_the_node_that_does_not_rest_is_named(monkeypatch):
     monkeypatch.setattr("bitnexus.cluster.bench.stage._REST_TIMEOUT_S", 0)
 
-    with pytest.raises(BenchError, match="node1 rests: not after 0 s"):
+    with pytest.raises(BenchError, match="timed out after 0 s waiting for node1 to become idle"):
         await CatchingUp("node1", [(5, 5, 0)] * 3).rest()
