@@ -1,4 +1,4 @@
-# Alerts for Prometheus on what needs a person; docs/operating.md has the scrape configuration.
+# Prometheus alerts for conditions that need an operator; docs/operating.md has the scrape configuration.
 groups:
   - name: bitnexus
     rules:
@@ -6,31 +6,31 @@ groups:
         expr: up{job="bitnexus"} == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer: its log says why it ended, the exit code too"
+          summary: "{{ $labels.instance }} is not responding: check its log and exit code"
       - alert: LedgerWithoutLeader
         expr: max by (job) (bitnexus_is_leader) == 0
         for: 30s
         annotations:
-          summary: "Nothing can be recorded: a majority of the nodes must run and reach each other"
+          summary: "The cluster has no leader and cannot commit: a majority of the nodes must be running and connected"
       - alert: LedgerMemberSilent
         expr: bitnexus_members_silent > 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not hear {{ $value }} of the members: `bitnexus status` names them"
+          summary: "{{ $labels.instance }} has lost contact with {{ $value }} of the members: run `bitnexus status` to list them"
       - alert: LedgerAlarm
         expr: bitnexus_alarms > 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} has an alarm: `bitnexus status` tells it in words"
+          summary: "{{ $labels.instance }} has an active alarm: run `bitnexus status` for details"
       - alert: LedgerStalled
         expr: bitnexus_dependencies_stalled > 0
         for: 30s
         annotations:
-          summary: "{{ $labels.instance }} has a stalled disk, index or log: `bitnexus status` names it"
+          summary: "{{ $labels.instance }} has a stalled disk, index or log: run `bitnexus status` for details"
       - alert: LedgerLogDrops
         expr: increase(bitnexus_log_lines_dropped_total[10m]) > 0
         annotations:
-          summary: "{{ $labels.instance }} drops log lines: check the program that reads its stderr"
+          summary: "{{ $labels.instance }} is dropping log lines: check the program that reads its stderr"
       - alert: LedgerSubmitsSlow
         expr: histogram_quantile(0.99, rate(bitnexus_submit_duration_seconds_bucket[5m])) > 1
         for: 10m
@@ -50,46 +50,46 @@ groups:
         expr: max by (job) (bitnexus_commit_index) - on (job) group_right () bitnexus_applied_index > 1000
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} blocks behind, and would be no help if another failed"
+          summary: "{{ $labels.instance }} is {{ $value }} blocks behind, which reduces the cluster's fault tolerance"
       - alert: LedgerDiskFills
         expr: predict_linear(bitnexus_disk_free_bytes[6h], 3 * 86400) < 0
         for: 1h
         annotations:
-          summary: "{{ $labels.instance }} has a full disk within three days: then it refuses new transactions"
+          summary: "{{ $labels.instance }} will run out of disk space within three days and then reject new transactions"
       - alert: LedgerDiskFails
         expr: bitnexus_disk_sync_us > 100000
         for: 10m
         annotations:
-          summary: "{{ $labels.instance }} has a disk that takes {{ $value }} µs to sync: it fails, or others use it"
+          summary: "{{ $labels.instance }} has a disk that takes {{ $value }} µs to sync: it may be failing or shared with other workloads"
       - alert: LedgerCertificateEnds
         expr: bitnexus_certificate_ends_s > 0 and bitnexus_certificate_ends_s - time() < 30 * 86400
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that ends within 30 days: `bitnexus cluster renew`"
+          summary: "{{ $labels.instance }} has a certificate that expires within 30 days: run `bitnexus cluster renew`"
       - alert: LedgerCertificateEndsSoon
         expr: bitnexus_certificate_ends_s > 0 and bitnexus_certificate_ends_s - time() < 7 * 86400
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that ends within a week: then clients refuse the node"
+          summary: "{{ $labels.instance }} has a certificate that expires within a week, after which clients will reject it"
       - alert: LedgerClockBehind
         expr: bitnexus_chain_ahead_s > 5
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} has a clock that is {{ $value }} s behind the chain: repair NTP"
+          summary: "{{ $labels.instance }} has a clock that is {{ $value }} s behind the chain: check NTP"
       - alert: LedgerRefuses
         expr: rate(bitnexus_http_answers_total{status=~"429|507"}[5m]) > 0
         for: 10m
         annotations:
-          summary: "{{ $labels.instance }} turns transactions away: more come than it can record, or disks are full"
+          summary: "{{ $labels.instance }} is rejecting transactions because it is overloaded or disks are full"
       - alert: LedgerElects
         expr: increase(bitnexus_term[1h]) > 5
         annotations:
-          summary: "Leaders do not last: look at the network, and at how long the disks take to sync"
+          summary: "Leader elections are frequent: check the network and the disk sync latency"
       - alert: LedgerCheckpointBehind
         expr: bitnexus_checkpoint_lag_blocks > 10000
         for: 15m
         annotations:
-          summary: "PostgreSQL lacks {{ $value }} blocks: `bitnexus status` says what keeps the copy back"
+          summary: "PostgreSQL is {{ $value }} blocks behind: run `bitnexus status` for the cause"
       - alert: LedgerCheckpointLags
         expr: bitnexus_checkpoint_lag_s > 600 or bitnexus_checkpoint_failing > 0
         for: 5m
         annotations:
-          summary: "PostgreSQL is away, or minutes behind: `bitnexus status` says what keeps the copy back"
+          summary: "PostgreSQL is unavailable or more than 10 minutes behind: run `bitnexus status` for the cause"

@@ -1,1 +1,1 @@
-"""The project's own workshop: set-up, quality gates, sample data. Nothing imports it but itself."""
+"""Developer tools: environment setup, checks and sample data. The product does not import them."""

@@ -35,20 +35,19 @@ GATED: Final = "consensus"
 FLOOR_PERCENT: Final = 95.0
 LOW_PRIORITY: Final = 10
 AT_ONCE: Final = 2
-"""Gates of low priority that run beside those of real clusters and nodes."""
-MEMORY: Final = Path("/dev/shm")  # noqa: S108 - a fresh folder in it, for these tests alone
-ROOM_BYTES: Final = 4 << 30
+"""Number of low-priority suites that run concurrently with the real-cluster suites."""
+MEMORY: Final = Path("/dev/shm")  # noqa: S108 - the tests get a new directory in it
+MIN_FREE_BYTES: Final = 4 << 30
 THOROUGH: Final = "--thorough"
-"""The option of `tests/conftest.py` for every case of the long searches."""
+"""The option of `tests/conftest.py` that runs all cases of the long searches."""
 
 SEARCHES: Final = tuple(
     f"tests/consensus/test_raft_{name}.py"
     for name in ("disks", "idle", "random", "saving", "topologies", "walks")
 )
-"""Thousands of lives of whole clusters. They run no line that the other tests leave out, and take
-three times as long where lines are counted."""
+"""Randomized Raft tests. They add no coverage and run three times slower under it."""
 OFFLINE: Final = ("tests/node/offline", "tests/node/cli")
-"""Commands on files, and on nodes that are played."""
+"""Tests of commands that use files and fake nodes."""
 SIMULATED: Final = ("tests/cluster/simulation", "tests/cluster/test_cli_simulate.py")
 STORED: Final = (
     "tests/storage",
@@ -56,11 +55,11 @@ STORED: Final = (
     "tests/control/test_raftos_simulated.py",
     "tests/test_house.py",
 )
-APART: Final = ("tests/consensus", *SIMULATED, *STORED, *OFFLINE)
-"""What races against no clock: however slow the machine is, it comes to the same."""
+TIMING_INDEPENDENT: Final = ("tests/consensus", *SIMULATED, *STORED, *OFFLINE)
+"""Suites that do not depend on timing, so that their results are the same on a slow machine."""
 LATE: Final = ("tests/browser", "tests/cluster/bench")
-"""Real clusters, once the searches have left them a processor. Each has a process of its own, since
-pages are tested on one cluster that runs until the last test is over."""
+"""Real-cluster suites that start once a core is free. Each needs its own process, because the
+browser tests keep one cluster running until the process ends."""
 
 
 def suite(*paths: str) -> tuple[str, ...]:
@@ -69,7 +68,7 @@ def suite(*paths: str) -> tuple[str, ...]:
     return ("pytest", "--durations=40", "--durations-min=5", *options, *paths)
 
 
-BESIDE: Final = (
+BACKGROUND_SUITES: Final = (
     suite(*SIMULATED),
     suite(*STORED),
     ("coverage", "run", "-m", *suite("tests/consensus", *(f"--ignore={one}" for one in SEARCHES))),
@@ -77,9 +76,11 @@ BESIDE: Final = (
     suite(*OFFLINE),
     suite(*SEARCHES),
 )
-"""The longest first, so that none is left alone at the end."""
-NODES: Final = suite("tests/node", *(f"--ignore={folder}" for folder in OFFLINE))
-REST: Final = suite("tests", *(f"--ignore={folder}" for folder in ("tests/node", *APART, *LATE)))
+"""Ordered longest first, so that no long suite runs alone at the end."""
+NODES: Final = suite("tests/node", *(f"--ignore={directory}" for directory in OFFLINE))
+REST: Final = suite(
+    "tests", *(f"--ignore={directory}" for directory in ("tests/node", *TIMING_INDEPENDENT, *LATE))
+)
 
 STATIC_GATES: Final = (
     ("ruff", "check", "."),
@@ -90,7 +91,7 @@ STATIC_GATES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """How much of one package the tests ran."""
+    """Line and branch coverage of one package."""
 
     package: str
     lines: int
@@ -100,12 +101,12 @@ class Coverage:
 
     @property
     def line_percent(self) -> float:
-        """Lines run, in percent; 0 where there are none, for nothing was shown."""
+        """Percentage of lines covered, or 0 if there are none."""
         return 100 * self.covered_lines / self.lines if self.lines else 0.0
 
     @property
     def branch_percent(self) -> float:
-        """Branches taken, in percent; 0 where there are none, for nothing was shown."""
+        """Percentage of branches covered, or 0 if there are none."""
         return 100 * self.covered_branches / self.branches if self.branches else 0.0
 
     def __str__(self) -> str:
@@ -115,8 +116,8 @@ class Coverage:
         )
 
 
-class Ended(NamedTuple):
-    """A gate that ran beside others: its exit status, all that it wrote, and how long it took."""
+class GateResult(NamedTuple):
+    """The exit status, output and duration of a gate that ran in the background."""
 
     command: tuple[str, ...]
     status: int
@@ -125,7 +126,7 @@ class Ended(NamedTuple):
 
 
 def coverage_of(package: str, report: dict[str, Any]) -> Coverage:
-    """One package's share of a report of `coverage json`."""
+    """Extract one package's coverage from a `coverage json` report."""
     summaries = [
         entry["summary"]
         for path, entry in report["files"].items()
@@ -141,17 +142,17 @@ def coverage_of(package: str, report: dict[str, Any]) -> Coverage:
 
 
 def passes(coverage: Coverage) -> bool:
-    """Whether a package is covered as the rules of consensus/ must be."""
+    """Return True if both line and branch coverage reach FLOOR_PERCENT."""
     return min(coverage.branch_percent, coverage.line_percent) >= FLOOR_PERCENT
 
 
 def tool(*command: str) -> int:
-    """The exit status of one tool of the environment, run in the checkout."""
+    """Run `python -m COMMAND` in the checkout and return its exit status."""
     return subprocess.run([sys.executable, "-m", *command], cwd=ROOT, check=False).returncode
 
 
-def tool_beside(*command: str, niceness: int = LOW_PRIORITY) -> tuple[int, str]:
-    """The exit status of one tool that gives way to others, and all that it wrote."""
+def run_in_background(*command: str, niceness: int = LOW_PRIORITY) -> tuple[int, str]:
+    """Run `python -m COMMAND` at the given niceness. Return its exit status and output."""
     with subprocess.Popen(
         [sys.executable, "-m", *command],
         cwd=ROOT,
@@ -166,77 +167,76 @@ def tool_beside(*command: str, niceness: int = LOW_PRIORITY) -> tuple[int, str]:
 
 
 def run(*command: str) -> bool:
-    """Run one gate, and tell; returns whether it passed."""
+    """Run one gate, print its result and return whether it passed."""
     return run_timed(*command) == 0
 
 
 def run_timed(*command: str) -> int:
-    """Run one gate, tell how it ended and how long it took, and return its exit status."""
+    """Run one gate, print its result and duration, and return its exit status."""
     started = time.monotonic()
     status = tool(*command)
-    tell(command, status, time.monotonic() - started)
+    print_verdict(command, status, time.monotonic() - started)
     return status
 
 
-def tell(command: Sequence[str], status: int, seconds: float) -> None:
-    """Say whether a gate passed, and how long it took."""
+def print_verdict(command: Sequence[str], status: int, seconds: float) -> None:
     verdict = "passed" if status == 0 else f"FAILED (status {status})"
     print(f"{' '.join(command)}: {verdict} in {seconds:.1f} s", flush=True)
 
 
 def check_static() -> bool:
-    """Run every static gate, also after one failed: each has something to say."""
+    """Run all static gates, continuing after a failure so that every problem is reported."""
     verdicts = [run(*gate) for gate in STATIC_GATES]
     return all(verdicts)
 
 
 def check_tests(arguments: list[str]) -> bool:
-    """Run the tests the arguments choose, or every suite and the coverage gate."""
+    """Run pytest with the arguments. Without arguments, run all suites and the coverage gate."""
     if arguments not in ([], [THOROUGH]):
         return run("pytest", *arguments)
-    waiting = deque((*gate, *arguments) for gate in BESIDE)
+    waiting = deque((*gate, *arguments) for gate in BACKGROUND_SUITES)
     nodes = deque([(*NODES, *arguments)])
 
-    def run_nodes() -> list[Ended]:
-        return run_beside(nodes, 0) + run_beside(waiting, LOW_PRIORITY)
+    def run_nodes() -> list[GateResult]:
+        return drain_queue(nodes, 0) + drain_queue(waiting, LOW_PRIORITY)
 
-    with files_in_memory(), ThreadPoolExecutor() as beside:
-        others = [beside.submit(run_nodes)]
-        others += [beside.submit(run_beside, waiting, LOW_PRIORITY) for _ in range(AT_ONCE)]
+    with files_in_memory(), ThreadPoolExecutor() as pool:
+        others = [pool.submit(run_nodes)]
+        others += [pool.submit(drain_queue, waiting, LOW_PRIORITY) for _ in range(AT_ONCE)]
         try:
             rest = (*REST, *arguments)
             statuses = {rest: run_timed(*rest)}
-            ended = run_beside(waiting, LOW_PRIORITY)
+            ended = drain_queue(waiting, LOW_PRIORITY)
             ended += [one for other in others for one in other.result()]
         finally:
-            waiting.clear()  # after a Ctrl-C nothing else begins
+            waiting.clear()  # start no further suite after Ctrl-C
     for command, status, output, seconds in ended:
         print(output, end="")
-        tell(command, status, seconds)
+        print_verdict(command, status, seconds)
         statuses[command] = status
     return not any(statuses.values()) and check_coverage()
 
 
 @contextmanager
 def files_in_memory() -> Iterator[None]:
-    """Give tests a folder in memory for their files, if it has room and programs run from there."""
+    """Point TMPDIR to tmpfs during the block, if tmpfs has enough space and allows execution."""
     try:
         found = os.statvfs(MEMORY)
     except OSError:
         found = None
     if (
         found is None
-        or found.f_bavail * found.f_frsize < ROOM_BYTES
+        or found.f_bavail * found.f_frsize < MIN_FREE_BYTES
         or found.f_flag & os.ST_NOEXEC
-        or "TMPDIR" in os.environ  # somebody has chosen
+        or "TMPDIR" in os.environ  # respect the user's choice
     ):
         yield
         return
-    tempfile.gettempdir()  # from now on this process keeps its own
+    tempfile.gettempdir()  # cache this process's own temporary directory first
     with tempfile.TemporaryDirectory(
         prefix="t", dir=MEMORY, ignore_cleanup_errors=True
     ) as os.environ["TMPDIR"]:
-        # As /tmp is: some tests start programs as another user.
+        # Use the mode of /tmp, because some tests start programs as another user.
         Path(os.environ["TMPDIR"]).chmod(0o1777)
         try:
             yield
@@ -244,23 +244,23 @@ def files_in_memory() -> Iterator[None]:
             del os.environ["TMPDIR"]
 
 
-def run_beside(waiting: deque[tuple[str, ...]], niceness: int) -> list[Ended]:
-    """Run one gate after the other while any waits."""
-    ended: list[Ended] = []
+def drain_queue(waiting: deque[tuple[str, ...]], niceness: int) -> list[GateResult]:
+    """Run gates from the shared queue until it is empty."""
+    ended: list[GateResult] = []
     while True:
         try:
             command = waiting.popleft()
         except IndexError:  # another thread may have taken the last one
             return ended
         started = time.monotonic()
-        status, output = tool_beside(*command, niceness=niceness)
-        ended.append(Ended(command, status, output, time.monotonic() - started))
+        status, output = run_in_background(*command, niceness=niceness)
+        ended.append(GateResult(command, status, output, time.monotonic() - started))
 
 
 def check_coverage() -> bool:
-    """Judge the run just measured; lists the gaps where consensus/ is under its floor."""
-    with tempfile.TemporaryDirectory() as folder:
-        written = Path(folder) / "coverage.json"
+    """Check the recorded coverage of consensus/, and list the gaps if it is too low."""
+    with tempfile.TemporaryDirectory() as directory:
+        written = Path(directory) / "coverage.json"
         if tool("coverage", "json", "--quiet", "-o", str(written)):
             return False
         report = json.loads(written.read_bytes())
@@ -268,21 +268,21 @@ def check_coverage() -> bool:
     if passes(coverage_of(GATED, report)):
         return True
     tool("coverage", "report", "--show-missing", f"--include={GATED}/*")
-    print(f"{GATED} must have {FLOOR_PERCENT:.0f} % of its branches and lines run")
+    print(f"{GATED} needs at least {FLOOR_PERCENT:.0f} % line and branch coverage")
     return False
 
 
 def main() -> None:
-    """Run what the first argument asks for; the exit status says whether all of it passed."""
+    """Run the mode named by the first argument. Exit with 0 only if all its gates pass."""
     mode, *arguments = sys.argv[1:] or ["all"]
     try:
         sys.exit(0 if check(mode, arguments) else 1)
-    except KeyboardInterrupt:  # what was interrupted has said so itself
+    except KeyboardInterrupt:  # the interrupted tool has already reported it
         sys.exit(130)
 
 
 def check(mode: str, arguments: list[str]) -> bool:
-    """Run one mode's gates; leaves with a message where there is no such mode."""
+    """Run the gates of one mode. Exit with a message if the mode is unknown."""
     match mode:
         case "all" if not arguments:
             return check_static() and check_tests([])

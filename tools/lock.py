@@ -1,7 +1,7 @@
-"""Writes the requirement locks from the lists in pyproject.toml: `./tools/dev lock [--upgrade]`.
+"""Writes the lock files from the requirements in pyproject.toml: `./tools/dev lock [--upgrade]`.
 
-Relies on `uv`, found on PATH, to resolve for every platform at once. A lock holds names, versions,
-markers and hashes, never the address it was resolved from: who installs brings their own index.
+It needs `uv` on PATH, to resolve for all platforms at once. A lock file contains names, versions,
+markers and hashes but no index URL, so it works with any package index.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ RECIPES: Final[dict[str, tuple[str, ...]]] = {
     "requirements-test.lock": ("--group", "test", "--constraints", RUNTIME),
     "requirements-control.lock": ("--group", "control", "--no-deps"),
 }
-"""Each lock and what it is resolved from. The tests' lock agrees with the program's own."""
+"""The inputs of each lock file. The runtime lock constrains the PostgreSQL and test locks."""
 
 
 def lock_command(uv: str, *, lock: str, cache: Path, upgrade: bool) -> list[str]:
-    """The command that writes one lock; versions already locked stay unless `upgrade` is asked."""
+    """Return the command that writes one lock file. Locked versions change only with `upgrade`."""
     command = [uv, "pip", "compile", *RECIPES[lock], "--quiet", "--universal", "--generate-hashes"]
     command += ["--python-version", OLDEST_PYTHON, "--custom-compile-command", "./tools/dev lock"]
     command += ["--no-emit-index-url", "--no-emit-find-links", "--no-emit-build-options"]
@@ -36,7 +36,7 @@ def lock_command(uv: str, *, lock: str, cache: Path, upgrade: bool) -> list[str]
 
 
 def main() -> None:
-    """Write every lock; leaves with a message where `uv` is missing or finds no solution."""
+    """Write all lock files. Exit with a message if `uv` is missing or resolution fails."""
     uv = shutil.which("uv")
     if uv is None:
         sys.exit("tools/dev: lock needs `uv` on PATH (it resolves for every platform at once)")
@@ -45,7 +45,7 @@ def main() -> None:
         for lock in RECIPES:
             command = lock_command(uv, lock=lock, cache=Path(cache), upgrade=upgrade)
             if subprocess.run(command, cwd=ROOT, check=False).returncode:
-                sys.exit(f"tools/dev: {lock} was not written; the reason stands above")
+                sys.exit(f"tools/dev: {lock} was not written; see the error above")
             print(f"{lock} is up to date")
 
 

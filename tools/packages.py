@@ -90,10 +90,10 @@ commands = python -I -c "from bitnexus import Ledger"
 """
 
 
-def run(*command: str | Path, folder: Path) -> str:
-    """Run a command, say it, and return what it printed; ends everything where it fails."""
+def run(*command: str | Path, directory: Path) -> str:
+    """Run and log a command, and return its stdout. Exit if it fails."""
     started = time.monotonic()
-    ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    ended = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     words = " ".join(map(str, command))
     print(f"  {time.monotonic() - started:6.1f} s  {words[:110]}", flush=True)
     if ended.returncode:
@@ -113,7 +113,16 @@ class Sources:
     def tools(self) -> Path:
         """The directory with the programs pipx, uv, tox and pyproject-build."""
         programs = environment(self.directory / "tools")
-        run(programs / "pip", "install", "-q", "build", "pipx", "tox", "uv", folder=self.directory)
+        run(
+            programs / "pip",
+            "install",
+            "-q",
+            "build",
+            "pipx",
+            "tox",
+            "uv",
+            directory=self.directory,
+        )
         return programs
 
     @cached_property
@@ -125,15 +134,21 @@ class Sources:
         """The directory with both sdists, and the wheels built from them."""
         output = self.directory / "built"
         for project in (self.repository / CLIENT, self.repository):
-            run(self.tools / "pyproject-build", "--outdir", output, project, folder=self.directory)
+            run(
+                self.tools / "pyproject-build",
+                "--outdir",
+                output,
+                project,
+                directory=self.directory,
+            )
         return output
 
     @cached_property
     def old_wheels(self) -> list[Path]:
         source = clone(self.directory / "old")
-        run("git", "checkout", "--quiet", OLD_COMMIT, folder=source)
+        run("git", "checkout", "--quiet", OLD_COMMIT, directory=source)
         pip = (sys.executable, "-m", "pip", "wheel", "-q", "--no-deps")
-        run(*pip, source / CLIENT, source, folder=source)
+        run(*pip, source / CLIENT, source, directory=source)
         return list(source.glob("*.whl"))
 
     def locate(self, form: str, *, client: bool = False) -> str:
@@ -143,7 +158,7 @@ class Sources:
             return f"git+{self.repository.as_uri()}{subdirectory}"
         if form == "zip":  # pip unpacks its symbolic links as text files
             archive = self.directory / "ledger.zip"
-            run("git", "archive", "--prefix=ledger/", "--output", archive, "HEAD", folder=ROOT)
+            run("git", "archive", "--prefix=ledger/", "--output", archive, "HEAD", directory=ROOT)
             return f"{archive.as_uri()}{subdirectory}"
         name = "bitnexus_ledger_client" if client else "bitnexus_ledger"
         (found,) = self.built.glob(f"{name}-*.{'whl' if form == 'wheel' else 'tar.gz'}")
@@ -151,38 +166,38 @@ class Sources:
 
 
 def clone(target: Path) -> Path:
-    run("git", "clone", "--quiet", ROOT, target, folder=ROOT)
+    run("git", "clone", "--quiet", ROOT, target, directory=ROOT)
     return target
 
 
 def environment(directory: Path) -> Path:
     """Create a virtual environment, and return the directory of its programs."""
-    run(sys.executable, "-m", "venv", directory, folder=directory.parent)
+    run(sys.executable, "-m", "venv", directory, directory=directory.parent)
     return directory / "bin"
 
 
-def install(installer: str, sources: Sources, folder: Path, *wanted: str | Path) -> Path:
+def install(installer: str, sources: Sources, directory: Path, *wanted: str | Path) -> Path:
     """Install with one command in a new environment, and return the directory of its programs."""
-    programs = folder / "bin"
+    programs = directory / "bin"
     if installer == "pip":
-        programs = environment(folder / "environment")
-        run(programs / "pip", "install", "-q", *wanted, folder=folder)
+        programs = environment(directory / "environment")
+        run(programs / "pip", "install", "-q", *wanted, directory=directory)
     elif installer == "pipx":
-        places = (f"PIPX_{name}={folder}/{name.lower()}" for name in ("HOME", "MAN_DIR"))
+        places = (f"PIPX_{name}={directory}/{name.lower()}" for name in ("HOME", "MAN_DIR"))
         settings = [*places, f"PIPX_BIN_DIR={programs}", "PIPX_DEFAULT_BACKEND=pip"]
-        run("env", *settings, sources.tools / "pipx", "install", *wanted, folder=folder)
+        run("env", *settings, sources.tools / "pipx", "install", *wanted, directory=directory)
     else:
-        settings = [f"UV_TOOL_DIR={folder / 'home'}", f"UV_TOOL_BIN_DIR={programs}"]
+        settings = [f"UV_TOOL_DIR={directory / 'home'}", f"UV_TOOL_BIN_DIR={programs}"]
         uv = (sources.tools / "uv", "tool", "install", "--python", sys.executable)
-        run("env", *settings, *uv, *wanted, folder=folder)
+        run("env", *settings, *uv, *wanted, directory=directory)
     return programs
 
 
 @contextmanager
-def cluster(programs: Path, folder: Path, *options: str) -> Iterator[dict[str, Any]]:
+def cluster(programs: Path, directory: Path, *options: str) -> Iterator[dict[str, Any]]:
     """Run `bitnexus up` in `folder`, and yield the document that it prints when it is ready."""
     up = (programs / "bitnexus", "up", "--http-port", "0", "--client-port", "0", "--json")
-    with subprocess.Popen([*up, *options], cwd=folder, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen([*up, *options], cwd=directory, stdout=subprocess.PIPE) as process:
         try:
             documents = map(json.loads, process.stdout or ())
             ready = next((each for each in documents if "nodes" in each), None)
@@ -194,35 +209,39 @@ def cluster(programs: Path, folder: Path, *options: str) -> Iterator[dict[str, A
             process.communicate()
 
 
-def smoke_test(programs: Path, folder: Path) -> int:
+def smoke_test(programs: Path, directory: Path) -> int:
     """Start a node, submit, read and verify. Return the number of transactions that were read."""
     bitnexus = programs / "bitnexus"
-    with cluster(programs, folder, "--nodes", "1", "--postgres", "none") as ready:
+    with cluster(programs, directory, "--nodes", "1", "--postgres", "none") as ready:
         node = ("--node", ready["nodes"][0]["http"], "--timeout", "60")
         submit = (bitnexus, "submit", "--user", "ada", "--kind", "order", "--payload", '"tea"')
-        run(*submit, *node, folder=folder)
-        count = run(bitnexus, "transactions", "ada", *node, folder=folder).count("tea")
+        run(*submit, *node, directory=directory)
+        count = run(bitnexus, "transactions", "ada", *node, directory=directory).count("tea")
         assert count, "the transaction is in the history"
         with urllib.request.urlopen(ready["explorer"]) as page:  # noqa: S310 - our own node
             assert b"<html" in page.read()
-    run(bitnexus, "verify", "--data-dir", ready["nodes"][0]["data_dir"], folder=folder)
+    run(bitnexus, "verify", "--data-dir", ready["nodes"][0]["data_dir"], directory=directory)
     return count
 
 
-def check_install(installer: str, form: str, sources: Sources, folder: Path) -> None:
+def check_install(installer: str, form: str, sources: Sources, directory: Path) -> None:
     """One command installs a working ledger, with its compiled part if there is a compiler."""
-    programs = install(installer, sources, folder, sources.locate(form))
-    smoke_test(programs, folder)
+    programs = install(installer, sources, directory, sources.locate(form))
+    smoke_test(programs, directory)
     doctor = subprocess.run(
-        [programs / "bitnexus", "doctor"], cwd=folder, capture_output=True, text=True, check=False
+        [programs / "bitnexus", "doctor"],
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert ("well     compiled" in doctor.stdout) == bool(shutil.which("cc")), doctor.stdout
 
 
-def check_application(sources: Sources, folder: Path) -> None:
+def check_application(sources: Sources, directory: Path) -> None:
     """The extras work in an application whose own modules are named like our directories."""
-    programs = install("pip", sources, folder, sources.locate("wheel") + EXTRAS)
-    python, bitnexus, app = programs / "python", programs / "bitnexus", folder / "app"
+    programs = install("pip", sources, directory, sources.locate("wheel") + EXTRAS)
+    python, bitnexus, app = programs / "python", programs / "bitnexus", directory / "app"
     readme = (sources.repository / "README.md").read_text(encoding="utf-8")
     examples = re.findall(r"(?s)```python\n(.*?)```", readme)
     fault_test = next(each for each in examples if "ledger_cluster" in each)
@@ -231,37 +250,51 @@ def check_application(sources: Sources, folder: Path) -> None:
         (app / file).write_text(text)
     with cluster(programs, app) as ready:
         assert ready["postgres_dsn"], "the embedded PostgreSQL runs"
-        run(python, "app.py", *(node["http"] for node in ready["nodes"]), folder=app)
-    run(python, "-c", OLD_PROGRAM, folder=folder)
-    run(bitnexus, "simulate", "--seeds", "0:3", folder=app)
-    run(bitnexus, "chaos", "run", "cloudflare-2020", "--seconds", "10", folder=app)
-    run(python, "-m", "pytest", "-q", "-W", "error", "test_orders.py", folder=app)
+        run(python, "app.py", *(node["http"] for node in ready["nodes"]), directory=app)
+    run(python, "-c", OLD_PROGRAM, directory=directory)
+    run(bitnexus, "simulate", "--seeds", "0:3", directory=app)
+    run(bitnexus, "chaos", "run", "cloudflare-2020", "--seconds", "10", directory=app)
+    run(python, "-m", "pytest", "-q", "-W", "error", "test_orders.py", directory=app)
 
 
-def check_client(sources: Sources, folder: Path) -> None:
+def check_client(sources: Sources, directory: Path) -> None:
     """The light client works without the ledger's libraries, from every form."""
-    server = install("uv", sources, folder, sources.locate("wheel"))
-    programs = environment(folder / "client")
+    server = install("uv", sources, directory, sources.locate("wheel"))
+    programs = environment(directory / "client")
     for form in ("wheel", "sdist", "git"):
-        run(programs / "pip", "install", "-q", sources.locate(form, client=True), folder=folder)
-        with cluster(server, folder, "--data-dir", form, "--postgres", "none") as ready:
-            run(programs / "python", "-c", CLIENT_PROGRAM, ready["nodes"][0]["http"], folder=folder)
-        run(programs / "pip", "uninstall", "-qy", "bitnexus-ledger-client", folder=folder)
+        run(
+            programs / "pip",
+            "install",
+            "-q",
+            sources.locate(form, client=True),
+            directory=directory,
+        )
+        with cluster(server, directory, "--data-dir", form, "--postgres", "none") as ready:
+            run(
+                programs / "python",
+                "-c",
+                CLIENT_PROGRAM,
+                ready["nodes"][0]["http"],
+                directory=directory,
+            )
+        run(programs / "pip", "uninstall", "-qy", "bitnexus-ledger-client", directory=directory)
 
 
-def check_two_packages(sources: Sources, folder: Path) -> None:
+def check_two_packages(sources: Sources, directory: Path) -> None:
     """The install commands that 0.2.0 documented still work."""
     urls = (sources.locate("git", client=True), sources.locate("git"))
-    programs = install("pip", sources, folder, *urls, f"bitnexus-ledger{EXTRAS}")
-    smoke_test(programs, folder)
-    run(programs / "pip", "install", "-q", f"./{CLIENT}", f".{EXTRAS}", folder=sources.repository)
-    run(programs / "python", "-c", ALL_FILES_INTACT, folder=folder)
-    smoke_test(programs, folder)
+    programs = install("pip", sources, directory, *urls, f"bitnexus-ledger{EXTRAS}")
+    smoke_test(programs, directory)
+    run(
+        programs / "pip", "install", "-q", f"./{CLIENT}", f".{EXTRAS}", directory=sources.repository
+    )
+    run(programs / "python", "-c", ALL_FILES_INTACT, directory=directory)
+    smoke_test(programs, directory)
 
 
-def check_upgrade(installer: str, sources: Sources, folder: Path) -> None:
+def check_upgrade(installer: str, sources: Sources, directory: Path) -> None:
     """Upgrades from 0.2.0 keep all files and data in any order. The old client can be removed."""
-    programs = environment(folder / "environment")
+    programs = environment(directory / "environment")
     pip: list[str | Path] = [programs / "pip"]
     remove = ["uninstall", "-q", "--yes"]
     if installer == "uv":
@@ -269,60 +302,60 @@ def check_upgrade(installer: str, sources: Sources, folder: Path) -> None:
         remove = ["uninstall", "-q"]
     ledger, client = sources.locate("wheel"), sources.locate("wheel", client=True)
     for commands in ([[client, ledger]], [[ledger], [client]], [[sources.locate("git")]]):
-        run(*pip, *remove, "bitnexus-ledger", "bitnexus-ledger-client", folder=folder)
-        run(*pip, "install", "-q", *sources.old_wheels, folder=folder)
-        shutil.rmtree(folder / "data", ignore_errors=True)
-        smoke_test(programs, folder)
+        run(*pip, *remove, "bitnexus-ledger", "bitnexus-ledger-client", directory=directory)
+        run(*pip, "install", "-q", *sources.old_wheels, directory=directory)
+        shutil.rmtree(directory / "data", ignore_errors=True)
+        smoke_test(programs, directory)
         for wanted in commands:
-            run(*pip, "install", "-q", *wanted, folder=folder)
-        assert "0.2.0" not in run(programs / "bitnexus", "--version", folder=folder)
-        run(programs / "python", "-c", ALL_FILES_INTACT, folder=folder)
-        run(*pip, *remove, "bitnexus-ledger-client", folder=folder)
-        assert smoke_test(programs, folder) > 1, "the transaction of 0.2.0 is still there"
+            run(*pip, "install", "-q", *wanted, directory=directory)
+        assert "0.2.0" not in run(programs / "bitnexus", "--version", directory=directory)
+        run(programs / "python", "-c", ALL_FILES_INTACT, directory=directory)
+        run(*pip, *remove, "bitnexus-ledger-client", directory=directory)
+        assert smoke_test(programs, directory) > 1, "the transaction of 0.2.0 is still there"
 
 
-def check_tox(sources: Sources, folder: Path) -> None:
+def check_tox(sources: Sources, directory: Path) -> None:
     """Tox, which passes keyword arguments to the build backend, builds both distributions."""
-    source = clone(folder / "source")
+    source = clone(directory / "source")
     for project in (source / CLIENT, source):
         (project / "tox.ini").write_text(TOX_INI)
-        run(sources.tools / "tox", folder=project)
+        run(sources.tools / "tox", directory=project)
 
 
-def check_strangers(sources: Sources, folder: Path) -> None:
+def check_name_collisions(sources: Sources, directory: Path) -> None:
     """Third-party packages named `cluster` and `node` share no file with ours."""
-    programs = environment(folder / "environment")
-    strangers = [make_stranger(folder, each) for each in ("cluster", "node")]
+    programs = environment(directory / "environment")
+    strangers = [make_third_party_wheel(directory, each) for each in ("cluster", "node")]
     ours = [sources.locate("wheel")]
     pip = programs / "pip"
     add = (pip, "install", "--quiet", "--no-deps")
     for before, after in ((strangers, ours), (ours, strangers)):
-        run(*add, *before, folder=folder)
+        run(*add, *before, directory=directory)
         files = installed(programs)
-        run(*add, *after, folder=folder)
+        run(*add, *after, directory=directory)
         assert files.items() <= installed(programs).items(), "a file was overwritten"
         names = [Path(each).name.split("-")[0] for each in after]
-        run(pip, "uninstall", "--quiet", "--yes", *names, folder=folder)
+        run(pip, "uninstall", "--quiet", "--yes", *names, directory=directory)
         assert files == installed(programs), "a file was removed, or left"
         names = [Path(each).name.split("-")[0] for each in before]
-        run(pip, "uninstall", "--quiet", "--yes", *names, folder=folder)
+        run(pip, "uninstall", "--quiet", "--yes", *names, directory=directory)
 
 
-def make_stranger(folder: Path, name: str) -> str:
-    """Build the wheel of a package with a common name, and modules that we have as well."""
-    project = folder / f"stranger-{name}"
+def make_third_party_wheel(directory: Path, name: str) -> str:
+    """Build a third-party wheel with a common package name and common module names."""
+    project = directory / f"stranger-{name}"
     (project / name).mkdir(parents=True)
     for module in ("__init__", "util", "process"):
         (project / name / f"{module}.py").write_text("theirs = True\n")
     (project / "pyproject.toml").write_text(
         f'[project]\nname = "{name}"\nversion = "1"\n[tool.setuptools]\npackages = ["{name}"]\n'
     )
-    run(sys.executable, "-m", "pip", "wheel", "-q", "-w", project, project, folder=folder)
+    run(sys.executable, "-m", "pip", "wheel", "-q", "-w", project, project, directory=directory)
     return str(next(project.glob("*.whl")))
 
 
 def installed(programs: Path) -> dict[Path, bytes]:
-    """Every file of an environment but what Python compiles."""
+    """Return the contents of all files in an environment's site-packages, except bytecode."""
     (packages,) = programs.parent.glob("lib/python*/site-packages")
     return {
         path: path.read_bytes()
@@ -344,7 +377,7 @@ CHECKS: Final[dict[str, Callable[[Sources, Path], None]]] = {
     "pip-upgrade": partial(check_upgrade, "pip"),
     "uv-upgrade": partial(check_upgrade, "uv"),
     "tox": check_tox,
-    "strangers": check_strangers,
+    "strangers": check_name_collisions,
 }
 
 
@@ -361,8 +394,8 @@ def main() -> None:
         sources = Sources(Path(shared))
         for name in wanted:
             print(f"{name}:", flush=True)
-            with tempfile.TemporaryDirectory(prefix="bitnexus-packages-") as folder:
-                CHECKS[name](sources, Path(folder))
+            with tempfile.TemporaryDirectory(prefix="bitnexus-packages-") as directory:
+                CHECKS[name](sources, Path(directory))
     print(f"{len(wanted)} passed, 0 failed")
 
 

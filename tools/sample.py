@@ -1,13 +1,13 @@
-"""Sample data: `python -m tools.sample --count N --seed S [--output FILE]` writes JSON lines.
+"""Generates sample transactions as JSON lines: `python -m tools.sample --count N --seed S`.
 
-Each line is one transaction, `{"id", "user_id", "kind", "payload"}`: deposits, transfers and
-withdrawals, and reversals that name what they take back. A few accounts do most of the business
-(Zipf), memos come in many scripts, and payloads run from 50 bytes to 4 KB. Amounts follow
-docs/money.md: they are text, money out is negative, and a reversal has the opposite sign.
+Each line is `{"id", "user_id", "kind", "payload"}`: a deposit, transfer, withdrawal or reversal of
+the previous transaction. Accounts follow a Zipf distribution, memos use many scripts, and payloads
+range from 50 bytes to 4 KB. Amounts follow docs/money.md: they are strings, outgoing money is
+negative, and a reversal has the opposite sign.
 
-The same seed gives the same bytes on every machine: only `Random.random` and `getrandbits` are
-used, whose sequences Python promises to keep, and no float decides more than one integer. A longer
-run begins with the shorter one's lines. Relies on the standard library alone.
+The same seed produces the same bytes on every machine, because only `Random.random` and
+`getrandbits` are used, whose sequences are stable across Python versions, and no float determines
+more than one integer. A longer run starts with the lines of a shorter run.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ MIN_PAYLOAD_BYTES: Final = 50
 MAX_PAYLOAD_BYTES: Final = 4_096
 ACCOUNTS: Final = 2_000
 FIRST_MOMENT_MS: Final = 1_767_225_600_000
-"""2026-01-01T00:00:00Z, where every sample begins."""
+"""2026-01-01T00:00:00Z, the start time of every sample."""
 BEYOND_FLOATS: Final = 2**53 + 1
-"""The first whole number a float cannot hold: a reader that goes through floats is found out."""
+"""The smallest integer that a float cannot represent. It exposes readers that parse as float."""
 KINDS: Final = ("deposit", "deposit", "transfer", "transfer", "transfer", "withdrawal", "reversal")
-"""Drawn from evenly."""
+"""Sampled uniformly, so repeats act as weights."""
 NAMES: Final = ("кошелёк", "口座", "חשבון", "compte-d'épargne", "बचत-खाता", "💼", "Spar+Giro 100%")
 MEMOS: Final = (
     "Rent",
     "Invoice 4711, second reminder",
     "Groceries & household",
     "Café au lait, déjà payé",
-    "Cafe\u0301 au lait, de\u0301ja\u0300 paye\u0301",  # the same in combining characters
+    "Cafe\u0301 au lait, de\u0301ja\u0300 paye\u0301",  # the same with combining characters
     "Grüße aus Köln – Straße 12",
     "Żółta łódź, część 3",
     "Λογαριασμός ρεύματος",
@@ -54,9 +54,9 @@ MEMOS: Final = (
     "家賃（三月分）です",
     "삼월 월세 입금",
     "🎂🎉 Happy birthday!",
-    "👩‍👩‍👧‍👦 holiday fund 🏖️",  # one picture of seven code points
+    "👩‍👩‍👧‍👦 holiday fund 🏖️",  # one emoji of seven code points
     "👍🏽 thanks! 🇨🇭➡️🇯🇵",
-    "Z\u0351\u036f\u0310a\u0321\u0348l\u0334\u030dg\u0300o\u0489",  # marks upon marks
+    "Z\u0351\u036f\u0310a\u0321\u0348l\u0334\u030dg\u0300o\u0489",  # stacked combining marks
     'say "cheese" \\ or \\n',
     "two\nlines,\ta tab\r\nand an end",
     "e-mail: treasurer@example.org",
@@ -70,7 +70,7 @@ _SHARES: Final = list(accumulate(1_000_000_000 // rank for rank in range(1, ACCO
 
 
 class Draw:
-    """Choices from one seeded source, made of whole numbers."""
+    """Reproducible random choices from one seed, based on integers."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -83,16 +83,16 @@ class Draw:
         return items[self.below(len(items))]
 
     def account(self) -> str:
-        """One by Zipf's law: the second is half as busy as the first, the third a third.
+        """Return an account name from a Zipf distribution: rank n is 1/n as likely as rank 1.
 
-        One in eight has a name that a URL must escape.
+        One account in eight has a name that must be escaped in a URL.
         """
         number = bisect_right(_SHARES, self.below(_SHARES[-1]))
         name = "account" if (number + 3) % 8 else NAMES[number // 8 % len(NAMES)]
         return f"{name}-{number:04d}"
 
     def heavy_tailed(self, *, least: int, most: int) -> int:
-        """A number mostly near `least`, now and then near `most`: twice as much, half as often."""
+        """Return a number from `least` to `most`. Each doubling is half as likely."""
         scale = least
         while scale < most and self.below(2):
             scale *= 2
@@ -100,12 +100,12 @@ class Draw:
 
 
 def transactions(count: int, seed: int) -> Iterator[dict[str, Any]]:
-    """That many transactions, each `{"id", "user_id", "kind", "payload"}`; see the file's top."""
+    """Yield `count` sample transactions, as described in the module docstring."""
     draw = Draw(seed)
     moment_ms = FIRST_MOMENT_MS
     last: dict[str, Any] = {"kind": "reversal"}
     for _ in range(count):
-        moment_ms += 1 + draw.below(40)  # so the ids rise: UUIDv7, RFC 9562 section 5.7
+        moment_ms += 1 + draw.below(40)  # ascending UUIDv7 ids: RFC 9562 section 5.7
         high = moment_ms << 16 | 7 << 12 | draw.bits(12)
         identifier = str(uuid.UUID(int=high << 64 | 2 << 62 | draw.bits(62)))
         user_id, kind, cents = (
@@ -135,34 +135,35 @@ def transactions(count: int, seed: int) -> Iterator[dict[str, Any]]:
 
 
 def _filled(payload: dict[str, Any], draw: Draw) -> dict[str, Any]:
-    """With a memo, mostly, and as many lines of a bill as fit a drawn size."""
+    """Add a reference, usually a memo, and invoice lines up to a random payload size."""
     if draw.below(4):
         payload["memo"] = " · ".join(draw.one(MEMOS) for _ in range(1 + draw.below(2)))
     payload["reference"] = f"{draw.bits(32):08x}"
-    room_bytes = draw.heavy_tailed(least=64, most=MAX_PAYLOAD_BYTES) - len(encode(payload)) - 10
+    free_bytes = draw.heavy_tailed(least=64, most=MAX_PAYLOAD_BYTES) - len(encode(payload)) - 10
     bill: list[dict[str, Any]] = []
     while True:
         line = {"item": draw.one(GOODS), "quantity": 1 + draw.below(99), "taxed": not draw.below(2)}
-        room_bytes -= len(encode(line)) + 1
-        if room_bytes < 0:
+        free_bytes -= len(encode(line)) + 1
+        if free_bytes < 0:
             return payload | {"bill": bill} if bill else payload
         bill.append(line)
 
 
 def encode(value: object) -> bytes:
-    """JSON as short as it goes, in UTF-8."""
+    """Encode a value as compact UTF-8 JSON."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def main() -> None:
-    """Write the lines to a file, or to stdout."""
     parser = argparse.ArgumentParser(prog="python -m tools.sample", description=__doc__)
-    parser.add_argument("--count", type=int, default=20_000, help="how many lines (20000)")
-    parser.add_argument("--seed", type=int, default=1, help="the same seed, the same bytes (1)")
-    parser.add_argument("--output", type=Path, help="a file to write; stdout without it")
+    parser.add_argument(
+        "--count", type=int, default=20_000, help="number of lines (default: 20000)"
+    )
+    parser.add_argument("--seed", type=int, default=1, help="random seed (default: 1)")
+    parser.add_argument("--output", type=Path, help="file to write (default: stdout)")
     arguments = parser.parse_args()
     if arguments.count < 0:
-        parser.error("--count: must not be below zero")
+        parser.error("--count must not be negative")
     lines = (encode(each) + b"\n" for each in transactions(arguments.count, arguments.seed))
     if arguments.output is not None:
         with arguments.output.open("wb") as file:
@@ -171,7 +172,7 @@ def main() -> None:
     try:
         sys.stdout.buffer.writelines(lines)
         sys.stdout.buffer.flush()
-    except BrokenPipeError:  # the reader, `head` perhaps, has seen enough
+    except BrokenPipeError:  # the reader, such as `head`, closed the pipe
         sys.stderr.close()
         sys.exit(0)
 

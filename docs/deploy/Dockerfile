@@ -1,4 +1,4 @@
-# The image of a node, and of every other `bitnexus` command. In the top folder of a clone:
+# Image for running a node or any other `bitnexus` command. Build it in the repository root:
 #   docker build --tag bitnexus-ledger --file docs/deploy/Dockerfile .
 FROM python:3.13-bookworm AS build
 WORKDIR /source

@@ -1,10 +1,10 @@
-# Three nodes, PostgreSQL, Prometheus and Grafana on one machine. README.md says how to begin.
+# Three nodes, PostgreSQL, Prometheus and Grafana on one machine. See README.md for the setup.
 name: bitnexus
 
 x-node: &node
   image: ${BITNEXUS_IMAGE:-bitnexus-ledger}
   command: [node, run, --data-dir, /node]
-  # Whoever owns the folder: root reads it by these capabilities, and has no others.
+  # Root keeps only the capabilities needed to use the directory, regardless of its owner.
   user: "0:0"
   cap_drop: [ALL]
   cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]

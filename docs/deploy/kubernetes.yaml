@@ -1,12 +1,12 @@
-# Three nodes in one namespace of Kubernetes. README.md says how their folders get into the volumes.
+# Three nodes in one Kubernetes namespace. See README.md for copying their directories to the volumes.
 apiVersion: v1
 kind: Service
 metadata:
   name: ledger
   labels: {app: ledger}
 spec:
-  clusterIP: None # each node has a name of its own, ledger-0.ledger and so on
-  publishNotReadyAddresses: true # nodes must find each other before one of them is ready
+  clusterIP: None # gives each node its own DNS name, such as ledger-0.ledger
+  publishNotReadyAddresses: true # nodes must find each other before any of them is ready
   selector: {app: ledger}
   ports:
     - {name: peers, port: 7001}
@@ -17,7 +17,7 @@ kind: PodDisruptionBudget
 metadata:
   name: ledger
 spec:
-  maxUnavailable: 1 # two of three can record
+  maxUnavailable: 1 # two of three nodes are a quorum
   selector:
     matchLabels: {app: ledger}
 ---
@@ -53,7 +53,7 @@ spec:
               labelSelector:
                 matchLabels: {app: ledger}
       initContainers:
-        - name: receive # waits until somebody has copied the node's folder into a new volume
+        - name: receive # waits until the node's directory has been copied to a new volume
           image: bitnexus-ledger
           command: [sh, -c, "until [ -d /volume/node ]; do sleep 1; done"]
           securityContext: &confined
@@ -77,7 +77,7 @@ spec:
           ports:
             - {name: peers, containerPort: 7001}
             - {name: https, containerPort: 8001}
-          startupProbe: # a node that builds its index anew takes minutes
+          startupProbe: # rebuilding the index can take minutes
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 5
             failureThreshold: 720

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes the folder ledger/ that compose.yaml mounts: the three nodes, and the secrets of what runs beside them.
+# Creates the ledger/ directory that compose.yaml mounts: three nodes, and the other services' secrets.
 set -eu
 cd "$(dirname "$0")"
 
@@ -16,5 +16,5 @@ bitnexus token new prometheus --may read --file ledger/access.toml --json |
 for node in node1 node2 node3; do
     cp ledger/access.toml "ledger/$node/access.toml"
 done
-# Users of other containers read these; on this machine ledger/ is closed to others.
+# Other containers' users must read these files. On the host, ledger/ is accessible only to its owner.
 chmod 644 ledger/grafana.password ledger/prometheus.token

@@ -1,4 +1,4 @@
-# For the containers of compose.yaml; elsewhere the paths and targets are others.
+# Configuration for compose.yaml. For other deployments, adjust the paths and targets.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,4 +1,4 @@
-// Records a transaction over a node's client port and looks its receipt up: docs/formats.md.
+// Records a transaction over a node's client port and looks up its receipt. See docs/formats.md.
 //
 //   npm install zeromq @msgpack/msgpack
 //   node client.js 'tcp://127.0.0.1:9001?key=...' alice deposit '{"amount": "100.00"}'
@@ -12,7 +12,7 @@ const TIMEOUT_MS = 10_000;
 const P = 2n ** 255n - 19n;
 const hex = (bytes) => Buffer.from(bytes).toString("hex");
 
-/** The Z85 text that ZeroMQ wants for a node's Ed25519 key in hex: the same key on Curve25519. */
+/** Converts a node's hex Ed25519 key to the Z85-encoded Curve25519 key that ZeroMQ needs. */
 function curveKey(key) {
   const y = BigInt("0x" + hex(Buffer.from(key, "hex").reverse())) % 2n ** 255n;
   const u = ((1n + y) * power(P + 1n - y, P - 2n)) % P;
@@ -31,7 +31,7 @@ function power(base, exponent) {
   return result;
 }
 
-/** A UUIDv7: the time in milliseconds, then random bits. */
+/** Returns a UUIDv7: the time in milliseconds, then random bits. */
 function newId() {
   const id = randomBytes(16);
   id.writeUIntBE(Date.now(), 0, 6);
@@ -40,7 +40,7 @@ function newId() {
   return id;
 }
 
-/** A connection to a node, and `ask`, which gives the outcome of one request. */
+/** Connects to a node. The returned `ask` sends one request and resolves to its outcome. */
 function connect(url) {
   const { host, searchParams } = new URL(url);
   const keys = curveKeyPair();
@@ -57,13 +57,13 @@ function connect(url) {
   let number = 0;
 
   async function ask(kind, ...fields) {
-    const asked = (number += 1);
-    await socket.send(encode([1, [[kind, asked, ...fields]]]));
+    const requestId = (number += 1);
+    await socket.send(encode([1, [[kind, requestId, ...fields]]]));
     for (;;) {
       const [frame] = await socket.receive();
-      const [, answers] = decode(frame, { useBigInt64: true });
-      const answer = answers.find(([answered]) => answered === asked);
-      if (answer) return answer[1][0]; // any other one is late: its request was given up
+      const [, responses] = decode(frame, { useBigInt64: true });
+      const response = responses.find(([id]) => id === requestId);
+      if (response) return response[1][0]; // ignore late responses to abandoned requests
     }
   }
   return { ask, close: () => socket.close() };
@@ -75,7 +75,7 @@ async function main(url, user, kind, payload) {
   const transaction = encode([id, user, kind, JSON.parse(payload)], { sortKeys: true });
   const record = () => node.ask(1, "committed", TIMEOUT_MS, [transaction]);
   try {
-    // Without an answer it may be recorded or not: the same bytes again are recorded once.
+    // Without a response the outcome is unknown. Retrying is safe: the id prevents a duplicate.
     show(await record().catch(record));
     show(await node.ask(2, id, true, TIMEOUT_MS));
   } finally {
@@ -94,6 +94,6 @@ function show([kind, ...rest]) {
 }
 
 main(...process.argv.slice(2)).catch((error) => {
-  console.log("no answer:", error.message);
+  console.log("no response:", error.message);
   process.exitCode = 1;
 });

@@ -18,7 +18,9 @@ from bitnexus.consensus import raft
 from tools import check
 
 STATIC = ["ruff check .", "ruff format --check .", "mypy"]
-ALL_TESTS = sorted(" ".join(command) for command in (check.REST, check.NODES, *check.BESIDE))
+ALL_TESTS = sorted(
+    " ".join(command) for command in (check.REST, check.NODES, *check.BACKGROUND_SUITES)
+)
 
 
 class Tools:
@@ -40,7 +42,7 @@ class Tools:
         return self.status * any(words.startswith(each) for each in self.failing)
 
     def beside(self, *command, niceness):
-        """Note one tool, in the place of check.tool_beside."""
+        """Note one tool, in the place of check.run_in_background."""
         return self(*command), f"what {command[0]} says\n"
 
 
@@ -49,7 +51,7 @@ def tools(monkeypatch):
     """The recorder, in the place of every tool."""
     tools = Tools()
     monkeypatch.setattr(check, "tool", tools)
-    monkeypatch.setattr(check, "tool_beside", tools.beside)
+    monkeypatch.setattr(check, "run_in_background", tools.beside)
     return tools
 
 
@@ -174,7 +176,7 @@ def test_a_suite_that_fails_once_fails_the_run(monkeypatch, tools, part, status)
         return tools(*command)
 
     monkeypatch.setattr(check, "tool", fail_once)
-    monkeypatch.setattr(check, "tool_beside", lambda *command, **_: (fail_once(*command), ""))
+    monkeypatch.setattr(check, "run_in_background", lambda *command, **_: (fail_once(*command), ""))
 
     assert 1 == main(monkeypatch, "tests")
     assert ALL_TESTS == sorted(tools.ran)
@@ -183,7 +185,7 @@ def test_a_suite_that_fails_once_fails_the_run(monkeypatch, tools, part, status)
 def test_parallel_check_has_low_priority_and_keeps_its_output():
     """A real tool, run for real: at a low priority, its words kept for later."""
     program = "import os, sys; print(os.nice(0)); sys.exit(3)"
-    status, told = check.tool_beside("timeit", "-n1", "-r1", program)
+    status, told = check.run_in_background("timeit", "-n1", "-r1", program)
     assert status != 0
     assert "10" in told.splitlines()
     assert "SystemExit: 3" in told
@@ -193,7 +195,7 @@ def test_parallel_check_has_low_priority_and_keeps_its_output():
 def test_files_are_in_memory_where_there_is_room(monkeypatch, tmp_path, room_bytes, chosen):
     """Nobody's choice is overruled, and nothing is left behind."""
     monkeypatch.setattr(check, "MEMORY", tmp_path)
-    monkeypatch.setattr(check, "ROOM_BYTES", room_bytes)
+    monkeypatch.setattr(check, "MIN_FREE_BYTES", room_bytes)
     monkeypatch.delenv("TMPDIR", raising=False)
     if chosen:
         monkeypatch.setenv("TMPDIR", chosen)
@@ -227,7 +229,7 @@ def test_the_floor_holds_for_lines_and_for_branches(monkeypatch, capsys, tools, 
     assert expected == main(monkeypatch, "tests")
     gaps = ["coverage report --show-missing --include=consensus/*"] * expected
     assert sorted([*ALL_TESTS, *gaps]) == sorted(tools.ran)
-    assert ("must have 95 %" in capsys.readouterr().out) == bool(expected)
+    assert ("needs at least 95 %" in capsys.readouterr().out) == bool(expected)
 
 
 def test_the_words_name_the_package_and_its_figures():

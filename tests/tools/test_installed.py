@@ -45,12 +45,17 @@ def link_libraries(site_packages):
 
 
 def pip(programs, *arguments):
-    run(programs / "python", "-m", "pip", "--quiet", *arguments, folder=programs)
+    run(programs / "python", "-m", "pip", "--quiet", *arguments, directory=programs)
 
 
 def build_and_install(programs, project, output):
     run(
-        sys.executable, "-c", BUILD, ROOT / CLIENT, os.path.relpath(output, project), folder=project
+        sys.executable,
+        "-c",
+        BUILD,
+        ROOT / CLIENT,
+        os.path.relpath(output, project),
+        directory=project,
     )
     pip(programs, "install", "--no-deps", "--no-compile", *output.glob("*.whl"))
 
@@ -72,7 +77,7 @@ def programs(tmp_path_factory):
 def test_unrelated_pytest_suite_passes_with_warnings_as_errors(programs, tmp_path):
     (tmp_path / "test_it.py").write_text(UNRELATED_SUITE)
     for command in (("-m", "pytest", "-W", "error"), ("-c", PYTEST_AFTER_IMPORT)):
-        assert "1 passed" in run(programs / "python", *command, folder=tmp_path)
+        assert "1 passed" in run(programs / "python", *command, directory=tmp_path)
 
 
 @pytest.mark.cluster

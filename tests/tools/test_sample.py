@@ -84,7 +84,7 @@ def test_a_negative_count_is_refused():
     refused = run("--count", "-1")
 
     assert 2 == refused.returncode
-    assert b"--count: must not be below zero" in refused.stderr
+    assert b"--count must not be negative" in refused.stderr
 
 
 def test_ids_are_uuid7_and_rise(lines):

@@ -1,4 +1,4 @@
-"""Builds both distributions of this repository: lays out their files, then leaves it to setuptools.
+"""Build backend for both distributions: arranges their files, then delegates to setuptools.
 
 The top-level directories of the repository are installed inside the package `bitnexus`.
 `bitnexus-ledger` contains all files. `bitnexus-ledger-client` is a subset: the modules that the
@@ -6,8 +6,8 @@ client imports, found by following its imports. The backend copies the files to 
 directory in their installed layout. It follows symbolic links by name, because some archives turn
 them into text files. An sdist is that directory, and needs only setuptools.
 
-An editable installation is one entry of the path: the folder `tools/src`, whose links lead to the
-folders of the repository. PEP 517 and PEP 660 fix the names of the hooks and of their parameters.
+An editable installation adds `tools/src` to the path, whose symbolic links point to the top-level
+directories. PEP 517 and PEP 660 define the names of the hooks and of their parameters.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ SOURCE = ROOT / "tools" / "src"
 PACKAGE = "bitnexus"
 LAYERS = ("consensus", "storage", "node", "cluster")
 ENTRIES = ("bitnexus", "bitnexus.old_names", "bitnexus.node.client.blocking")
-"""Whatever these import is in the client's distribution."""
+"""The client distribution contains these modules and everything they import."""
 SPARE = Path(PACKAGE, "_spare")
 """The directory in which fallback.py expects a copy of the client's files."""
 LEFT_OUT = shutil.ignore_patterns("__pycache__", "*.md", "results", "*.so")
@@ -81,7 +81,7 @@ def prepare_metadata_for_build_editable(
 
 
 def make_links() -> None:
-    """Make the links that lead into the checkout, where unpacking it made something else."""
+    """Restore the symbolic links if unpacking an archive turned them into regular files."""
     links = {SOURCE / PACKAGE / layer: f"../../../{layer}" for layer in LAYERS}
     for link, target in {**links, CLIENT / "src": "../src"}.items():
         if not link.is_dir():
@@ -98,18 +98,18 @@ def laid_out(output: str) -> Iterator[str]:
     project = Path.cwd()
     is_client = project.resolve() == CLIENT
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        source = folder / ("src" if is_client else SOURCE.relative_to(ROOT))
+        directory = Path(name)
+        source = directory / ("src" if is_client else SOURCE.relative_to(ROOT))
         copy_package(source)
         if is_client:
             keep_only_client(source)
         else:
             add_fallback(source)
         for each in (project / "README.md", ROOT / "LICENSE"):
-            shutil.copy(each, folder)
+            shutil.copy(each, directory)
         settings = (project / "pyproject.toml").read_text(encoding="utf-8")
-        (folder / "pyproject.toml").write_text(with_setuptools(settings), encoding="utf-8")
-        os.chdir(folder)
+        (directory / "pyproject.toml").write_text(with_setuptools(settings), encoding="utf-8")
+        os.chdir(directory)
         try:
             yield str(project / output)
         finally:
@@ -141,9 +141,9 @@ def keep_only_client(source: Path) -> None:
     """Remove every file that is not part of the client."""
     for path in {path for path in source.rglob("*") if path.is_file()} - client_files(source):
         path.unlink()
-    for folder in sorted((path for path in source.rglob("*") if path.is_dir()), reverse=True):
-        with contextlib.suppress(OSError):  # there is something in it
-            folder.rmdir()
+    for directory in sorted((path for path in source.rglob("*") if path.is_dir()), reverse=True):
+        with contextlib.suppress(OSError):  # not empty
+            directory.rmdir()
 
 
 def client_files(source: Path) -> set[Path]:
@@ -168,7 +168,7 @@ def led_to(source: Path, old: Path) -> Path | None:
 
 
 def file_of(source: Path, module: str) -> Path | None:
-    """The file of a module, if it is one of ours."""
+    """Return the source file of a module, or None if it is not part of this project."""
     if not module:
         return None
     path = source.joinpath(*module.split("."))
@@ -178,7 +178,7 @@ def file_of(source: Path, module: str) -> Path | None:
 
 
 def imported(node: ast.AST) -> Iterator[str]:
-    """What may be a module among the names imported, at once or later, but for type checkers."""
+    """Yield every imported name that may be a module, except under `if TYPE_CHECKING`."""
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.Import):
             yield from (alias.name for alias in child.names)
@@ -193,6 +193,6 @@ def imported(node: ast.AST) -> Iterator[str]:
 
 
 def with_setuptools(settings: str) -> str:
-    """A pyproject.toml that does without this file."""
+    """Return a pyproject.toml that uses plain setuptools instead of this backend."""
     plain = 'build-backend = "setuptools.build_meta"\n'
     return re.sub(r"(?m)^build-backend = .*\n(^backend-path = .*\n)?", plain, settings)

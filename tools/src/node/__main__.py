@@ -1,4 +1,4 @@
-"""`python -m node`, which is `python -m bitnexus.node` since 0.2."""
+"""The pre-0.2 entry point `python -m node`, now `python -m bitnexus.node`."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""The name that `bitnexus.node.config` had before 0.2."""
+"""The pre-0.2 name of `bitnexus.node.config`."""
 
 from bitnexus.old_names import lead
 

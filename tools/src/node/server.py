@@ -1,4 +1,4 @@
-"""The name that `bitnexus.node.runtime.node` had before 0.2."""
+"""The pre-0.2 name of `bitnexus.node.runtime.node`."""
 
 from bitnexus.old_names import lead
 

@@ -1,6 +1,6 @@
-"""The name that `bitnexus.cluster.chaos.pytest_plugin` had before 0.2.
+"""The pre-0.2 name of `bitnexus.cluster.chaos.pytest_plugin`.
 
-A module of its own, which names the new one: pytest refuses one plugin under two names.
+This is a separate module instead of an alias, because pytest rejects one plugin under two names.
 """
 
 import warnings
