@@ -98,7 +98,7 @@ class Disk:
         if self.folder.exists():
             self._durable = {file.name: file.read_bytes() for file in self.folder.iterdir()}
 
-    def mend(self):
+    def heal(self):
         """Nothing is ever wrong with it."""
 
     def cut_power(self):
