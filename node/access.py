@@ -36,7 +36,7 @@ from msgspec import UNSET, UnsetType
 
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.config import ConfigError, dump_toml, error_in, read_toml
-from bitnexus.node.files.staged import sync_directory, write_whole
+from bitnexus.node.files.staged import sync_directory, write_atomically
 from bitnexus.node.files.text import utf8_chunks
 from bitnexus.node.rights import ALL_RIGHTS, Right
 
@@ -351,7 +351,7 @@ def _text_of(file: Path) -> str:
 def _replace(file: Path, text: str) -> None:
     """Put a text in the place of a file's; after a crash it is the old one or the new one."""
     try:
-        write_whole(file, text)
+        write_atomically(file, text)
     except OSError as error:
         with suppress(OSError):
             file.with_name(f"{file.name}.new").unlink()

@@ -36,7 +36,7 @@ from bitnexus.node.config import (
     NODE_FILE,
     dump_toml,
 )
-from bitnexus.node.files.staged import write_whole
+from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.identity import unused_file, unused_text
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIte
     except OSError as error:
         raise SkippedError(f"cannot copy the key of {target}: {error}") from error
     other = msgspec.structs.replace(genesis, created_us=genesis.created_us + 1)
-    write_whole(directory / GENESIS_FILE, dump_genesis(other))
+    write_atomically(directory / GENESIS_FILE, dump_genesis(other))
     # Mark the key as unused, because a node refuses to start with a used key and no chain.
     unused = unused_text(context.site.nodes[target].public_key)
     unused_file(directory / IDENTITY_FILE).write_bytes(unused)
@@ -329,7 +329,7 @@ async def _impostor(context: FaultContext, target: str, directory: Path) -> Asyn
     """Run a non-member node from the directory, on its own ports, within the block."""
     peer, http = context.site.two_ports()
     document = {"name": target, "http_port": http, "peer_bind": f"{LOOPBACK}:{peer}"}
-    write_whole(directory / NODE_FILE, dump_toml(document))
+    write_atomically(directory / NODE_FILE, dump_toml(document))
     await context.site.run_impostor(directory.name, directory)
     try:
         yield

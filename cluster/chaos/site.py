@@ -32,7 +32,7 @@ from bitnexus.cluster.local.process import (
 from bitnexus.cluster.local.supervisor import LOG_FILE, PERMANENT_CODES
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, split_address, url_of
-from bitnexus.node.files.staged import write_whole
+from bitnexus.node.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -373,7 +373,7 @@ class Site:
         if self.dsn is not None:
             document["postgres_dsn"] = self.dsn
         file = node.data_dir / NODE_FILE
-        write_whole(file, dump_toml(document | self.options.settings))
+        write_atomically(file, dump_toml(document | self.options.settings))
         load_config(file)
 
     async def _proxies(self, node: SiteNode) -> tuple[Proxy, ...]:

@@ -43,7 +43,7 @@ from bitnexus.node.config import (
     split_address,
 )
 from bitnexus.node.files.folder_lock import DataFolderInUseError, FolderLock
-from bitnexus.node.files.staged import names_in, write_whole
+from bitnexus.node.files.staged import names_in, write_atomically
 from bitnexus.node.identity import IdentityError, create_identity
 
 if TYPE_CHECKING:
@@ -142,8 +142,8 @@ class ClusterFolder:
             file = self.node_dir(member.name) / NODE_FILE
             comment = "# `bitnexus up` overwrites this file at each start. Do not edit it.\n"
             file.touch(mode=_OWNER_ONLY_FILE)
-            file.chmod(_OWNER_ONLY_FILE)  # may hold a password; write_whole keeps the mode
-            write_whole(file, comment + dump_toml(document))
+            file.chmod(_OWNER_ONLY_FILE)  # may hold a password; write_atomically keeps the mode
+            write_atomically(file, comment + dump_toml(document))
             load_config(file)
 
     def client_binds(self, first_port: int | None) -> list[str]:
@@ -337,7 +337,7 @@ def _make(path: Path, shape: Shape) -> Genesis:
     _remove_unfinished(path)
     (path / _UNFINISHED_FILE).touch()
     genesis = _make_nodes(path, toml, http_ports, shape.hosts)
-    write_whole(path / CLUSTER_FILE, dump_toml(msgspec.structs.asdict(toml)))
+    write_atomically(path / CLUSTER_FILE, dump_toml(msgspec.structs.asdict(toml)))
     (path / _UNFINISHED_FILE).unlink()
     return genesis
 
@@ -369,7 +369,7 @@ def _make_nodes(
         )
     genesis = Genesis(name=toml.name, created_us=time.time_ns() // 1_000, members=tuple(members))
     for directory in (path, *(path / name for name in names)):
-        write_whole(directory / GENESIS_FILE, dump_genesis(genesis))
+        write_atomically(directory / GENESIS_FILE, dump_genesis(genesis))
     return genesis
 
 

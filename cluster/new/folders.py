@@ -42,7 +42,7 @@ from bitnexus.node.config import (
     read_toml,
     split_address,
 )
-from bitnexus.node.files.staged import staged_directory, write_whole
+from bitnexus.node.files.staged import staged_directory, write_atomically
 from bitnexus.node.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.rights import Right
 
@@ -171,7 +171,9 @@ def add_node(
         member = _make_node(building, machine, files)
         write_new(building / GENESIS_FILE, dump_genesis(cluster.genesis), mode=_PUBLIC)
         write_new(building / JOIN_FILE, dump_invitation(cluster.invitation), mode=_PUBLIC)
-    write_whole(directory / CLIENT_SCRIPT, client_script((*cluster.invitation.members, member)))
+    write_atomically(
+        directory / CLIENT_SCRIPT, client_script((*cluster.invitation.members, member))
+    )
     return member
 
 
@@ -239,7 +241,7 @@ def renew_certificates(
         pem = authority.certify(member.name, host, *shared)
         try:
             authority.check_handshake(pem, host, place, is_strict=False)
-            write_whole(certificate, pem)
+            write_atomically(certificate, pem)
         except OSError as error:
             raise _unusable(certificate, error) from error
         hosts[place.name] = host

@@ -58,7 +58,7 @@ from bitnexus.node.config import (
     load_config,
     split_address,
 )
-from bitnexus.node.files.staged import is_unfinished, names_in, staged_directory, write_whole
+from bitnexus.node.files.staged import is_unfinished, names_in, staged_directory, write_atomically
 from bitnexus.node.files.text import read_text
 from bitnexus.node.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.peers.http_place import share_http
@@ -370,7 +370,7 @@ def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
         raise CommandError(detail, ExitCode.REFUSED)
     file = data_dir / JOIN_FILE
     try:
-        write_whole(file, dump_invitation(cluster.invitation))
+        write_atomically(file, dump_invitation(cluster.invitation))
     except OSError as error:
         raise _unwritable(file, error) from error
     if as_json:

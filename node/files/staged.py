@@ -170,7 +170,7 @@ def _move_up(built: Path, final: Path, last: str) -> None:
         undoing.pop_all()
 
 
-def write_whole(file: Path, text: str) -> None:
+def write_atomically(file: Path, text: str) -> None:
     """Replace the contents of `file` atomically and durably. Raises OSError.
 
     The owner and mode are preserved, so a node can still read a file that root has rewritten.

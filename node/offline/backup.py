@@ -19,7 +19,7 @@ import msgspec
 
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.config import CHAIN_FOLDER, GENESIS_FILE, NODE_FILE
-from bitnexus.node.files.staged import staged_directory, write_whole
+from bitnexus.node.files.staged import staged_directory, write_atomically
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
 from bitnexus.storage.chain.sealers import check_signed
@@ -162,7 +162,7 @@ def make_backup(
         made = ChainStore.open(building / CHAIN_FOLDER, readonly=True, locked=False)
         with closing(made):
             genesis, incarnation = genesis_of(made.block(0)), roster_of(made).incarnation
-        write_whole(building / GENESIS_FILE, dump_genesis(genesis))
+        write_atomically(building / GENESIS_FILE, dump_genesis(genesis))
         manifest = BackupManifest(
             format=FORMAT,
             cluster=genesis.name,
@@ -175,7 +175,7 @@ def make_backup(
             files=[_measure(building, name) for name in _FILES],
         )
         text = msgspec.json.format(msgspec.json.encode(manifest), indent=2)
-        write_whole(building / MANIFEST_FILE, f"{text.decode()}\n")
+        write_atomically(building / MANIFEST_FILE, f"{text.decode()}\n")
     return manifest
 
 

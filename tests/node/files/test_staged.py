@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.files.staged import TargetExistsError, staged_directory, write_whole
+from bitnexus.node.files.staged import TargetExistsError, staged_directory, write_atomically
 
 CONTENTS = frozenset({"chain", "key", "settings"})
 LAST = "settings"
@@ -168,7 +168,7 @@ def test_a_file_that_is_replaced_keeps_its_owner(tmp_path):
     file.write_text("old")
     file.chmod(0o600)
     os.chown(file, 1234, 2345)
-    write_whole(file, "new")
+    write_atomically(file, "new")
     status = file.stat()
     assert (1234, 2345, 0o600) == (status.st_uid, status.st_gid, status.st_mode & 0o777)
     assert "new" == file.read_text()
