@@ -16,7 +16,7 @@ class ElectionTimer:
     """One member's election timeout and the time of its last contact with a leader."""
 
     def __init__(self, config: RaftConfig, random: Random) -> None:
-        """The timer starts at the first `rest`."""
+        """The timer starts at the first `reset`."""
         self._config = config
         self._random = random
         self.due_us = NOT_STARTED
@@ -28,7 +28,7 @@ class ElectionTimer:
         """True if the timer has been started."""
         return self.due_us != NOT_STARTED
 
-    def rest(self, now_us: int) -> None:
+    def reset(self, now_us: int) -> None:
         """Restart the timer with a random timeout, so that split votes are rare (paper §5.2)."""
         if not self.has_begun:
             self._begun_us = now_us
@@ -39,7 +39,7 @@ class ElectionTimer:
     def record_contact(self, now_us: int) -> None:
         """Record a message from the current leader and restart the timer."""
         self.contact_us = now_us
-        self.rest(now_us)
+        self.reset(now_us)
 
     def trusts_leader(self, now_us: int) -> bool:
         """Return True if the leader's last message is within the minimum election timeout."""

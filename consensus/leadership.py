@@ -103,7 +103,7 @@ class Leadership:
         self._log = log
         self._config = config
         self.followers: dict[MemberId, Progress] = {}
-        self._told_commit: dict[MemberId, int] = {}
+        self._sent_commit: dict[MemberId, int] = {}
         self._rounds: dict[MemberId, Round] = {}
         self._round = 0
         self.next_heartbeat_us = now_us
@@ -122,12 +122,12 @@ class Leadership:
         membership = self._log.roster.latest
         for gone in self.followers.keys() - membership.keys:
             del self.followers[gone]
-            del self._told_commit[gone]
+            del self._sent_commit[gone]
         for member in sorted(membership.keys - self.followers.keys() - {self._member}):
             self.followers[member] = Progress(
-                next_index=self._log.last_index + 1, last_heard_us=now_us
+                next_index=self._log.last_index + 1, last_contact_us=now_us
             )
-            self._told_commit[member] = 0
+            self._sent_commit[member] = 0
         for member in self._rounds.keys() - membership.learners:
             del self._rounds[member]
         for member in membership.learners - self._rounds.keys() - {self._member}:
@@ -141,7 +141,7 @@ class Leadership:
         if now_us - self._majority_contact_us >= within_us:  # the cached time may be stale
             self._majority_contact_us = majority_index(
                 [
-                    now_us if voter == self._member else self.followers[voter].last_heard_us
+                    now_us if voter == self._member else self.followers[voter].last_contact_us
                     for voter in self._log.roster.latest.voters
                 ]
             )
@@ -187,7 +187,7 @@ class Leadership:
             self._log.roster.latest,
             lambda follower: (
                 not follower.is_disk_full
-                and now_us - follower.last_heard_us < self._config.election_max_us
+                and now_us - follower.last_contact_us < self._config.election_max_us
             ),
         )
 
@@ -250,7 +250,10 @@ class Leadership:
             return None
         for member in self._log.roster.latest.members:
             progress = self.followers.get(member.public_key)
-            if progress is None or now_us - progress.last_heard_us >= self._config.election_min_us:
+            if (
+                progress is None
+                or now_us - progress.last_contact_us >= self._config.election_min_us
+            ):
                 continue
             if self._is_caught_up(member, now_us) and self._may_promote(member, now_us):
                 return Change(ChangeKind.PROMOTE, member)
@@ -288,7 +291,7 @@ class Leadership:
     def _on_append_reply(self, source: MemberId, reply: AppendReply, now_us: int) -> None:
         """Record that the follower's log matches up to the reply's match index."""
         progress = self.followers[source]
-        progress.last_heard_us = now_us
+        progress.last_contact_us = now_us
         if reply.match_index <= self._log.last_index:
             progress.acknowledged(reply.match_index, now_us)
         if source in self._rounds:
@@ -306,7 +309,7 @@ class Leadership:
         leader's blocks of higher terms (paper §5.3: "one AppendEntries RPC … for each term").
         """
         progress = self.followers[source]
-        progress.last_heard_us = now_us
+        progress.last_contact_us = now_us
         agree = self._log.last_at_or_below_term(reply.hint_index, reply.hint_term)
         progress.rejected(previous_index=reply.previous_index, retry_from=agree + 1)
         self._fetch_if_behind(progress)
@@ -314,7 +317,7 @@ class Leadership:
     def _on_heartbeat_reply(self, source: MemberId, reply: HeartbeatReply, now_us: int) -> None:
         """Record contact with a follower, and retransmit if an append appears to be lost."""
         progress = self.followers[source]
-        progress.last_heard_us = now_us
+        progress.last_contact_us = now_us
         progress.is_disk_full = reply.is_disk_full
         progress.echoed_round = max(progress.echoed_round, min(reply.round, self._round))
         is_near = reply.last_index + 1 >= self._log.window_start
@@ -354,7 +357,7 @@ class Leadership:
             self._fetch_if_behind(progress)
             while progress.has_room and self._due(progress):
                 out.append(Outgoing(member, self._append_for(progress, now_us)))
-                self._told_commit[member] = self._log.commit_index
+                self._sent_commit[member] = self._log.commit_index
                 appended.add(member)
         is_due = now_us >= self.next_heartbeat_us
         if is_due:
@@ -365,7 +368,7 @@ class Leadership:
             out += [Outgoing(m, self._heartbeat(m, self._round, now_us)) for m in self.followers]
         else:
             out += self._commit_updates(appended, now_us)
-        return out + self._ask_successor(is_due=is_due)
+        return out + self._send_timeout_now(is_due=is_due)
 
     @property
     def awaits_followers(self) -> bool:
@@ -380,7 +383,7 @@ class Leadership:
         is_idle = log.commit_index == log.saved_index == log.last_index and self.transfer is None
         return self._config.idle_heartbeat_us if is_idle else self._config.heartbeat_us
 
-    def _ask_successor(self, *, is_due: bool) -> list[Outgoing]:
+    def _send_timeout_now(self, *, is_due: bool) -> list[Outgoing]:
         """Send TimeoutNow once the transfer target has caught up, and with each later heartbeat."""
         transfer = self.transfer
         if transfer is None or (transfer.is_asked and not is_due):
@@ -403,12 +406,14 @@ class Leadership:
         within_us = self._config.election_max_us
         return self._is_majority(
             membership,
-            lambda follower: follower.has_responded and now_us - follower.last_heard_us < within_us,
+            lambda follower: (
+                follower.has_responded and now_us - follower.last_contact_us < within_us
+            ),
         )
 
     def _is_transfer_candidate(self, progress: Progress, now_us: int) -> bool:
         """Return True if a follower has responded recently and is not far behind."""
-        is_recent = now_us - progress.last_heard_us < self._config.election_min_us
+        is_recent = now_us - progress.last_contact_us < self._config.election_min_us
         return is_recent and progress.has_responded and not progress.fetching
 
     def _is_caught_up(self, member: Member, now_us: int) -> bool:
@@ -463,8 +468,8 @@ class Leadership:
         """
         progress = self.followers[member]
         known = min(self._log.commit_index, progress.match_index)
-        self._told_commit[member] = max(known, self._told_commit[member])
-        is_silent = now_us - progress.last_heard_us >= self._config.election_max_us
+        self._sent_commit[member] = max(known, self._sent_commit[member])
+        is_silent = now_us - progress.last_contact_us >= self._config.election_max_us
         fetch_through = self._log.commit_index if progress.fetching or is_silent else 0
         return Heartbeat(self._term, known, contact_round, fetch_through)
 
@@ -473,7 +478,7 @@ class Leadership:
         news = []
         for member, progress in self.followers.items():
             known = min(self._log.commit_index, progress.match_index)
-            if member not in appended and known > self._told_commit[member]:
+            if member not in appended and known > self._sent_commit[member]:
                 news.append(Outgoing(member, self._heartbeat(member, NO_REPLY, now_us)))
         return news
 

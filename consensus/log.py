@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.consensus.block import tip_after
-from bitnexus.consensus.membership.changes import is_of_cluster
+from bitnexus.consensus.membership.changes import is_internal_block
 from bitnexus.consensus.membership.history import Roster
 
 if TYPE_CHECKING:
@@ -153,7 +153,7 @@ class Log:
         Blocks in the save in flight are not counted.
         """
         unsaved = range(self.last_index, self._save_cursor, -1)
-        return next((index for index in unsaved if is_of_cluster(self._recent[index])), 0)
+        return next((index for index in unsaved if is_internal_block(self._recent[index])), 0)
 
     def take_save(self, through: int) -> tuple[int | None, tuple[Block, ...]]:
         """Return the next save's truncation index and its blocks up to `through`."""

@@ -38,7 +38,7 @@ class Progress:
     """
 
     next_index: int
-    last_heard_us: int
+    last_contact_us: int
     """The time of the last response, or initially the time when replication started."""
     has_responded: bool = False
     is_disk_full: bool | None = None

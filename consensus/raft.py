@@ -147,7 +147,7 @@ class Raft:
         self.advance(now_us, wall_us)
         self._clocks.record(self.member, wall_us, now_us)
         if not self._election_timer.has_begun:
-            self._election_timer.rest(now_us)
+            self._election_timer.reset(now_us)
             if self.voters == {self.member}:
                 self._election_timer.due_us = now_us  # the only voter campaigns immediately
         if self.alarm is not None:
@@ -474,7 +474,7 @@ class Raft:
         """
         is_voting = self.role is Role.CANDIDATE and not self._is_durable
         if self._save_is_slow() or is_voting:
-            self._election_timer.rest(self._now_us)
+            self._election_timer.reset(self._now_us)
             return
         if not self._may_campaign():
             self._become_follower(self.term)
@@ -545,7 +545,7 @@ class Raft:
         granted = self.vote in {None, source} and self._is_up_to_date(request)
         if granted:
             self.vote = source
-            self._election_timer.rest(self._now_us)
+            self._election_timer.reset(self._now_us)
         self._send(source, self._vote_reply(granted=granted))
 
     def _on_vote_reply(self, source: MemberId, reply: VoteReply) -> None:
@@ -580,7 +580,7 @@ class Raft:
         self.leader = leader
         if leader is not None:
             self._lost_leader = None
-        self._election_timer.rest(self._now_us)
+        self._election_timer.reset(self._now_us)
 
     def _become_pre_candidate(self) -> None:
         assert self.role is not Role.LEADER, "a leader does not campaign"
@@ -588,7 +588,7 @@ class Raft:
         self.leader = None
         self._lose_reads()
         self._poll = Poll(self.voters)
-        self._election_timer.rest(self._now_us)
+        self._election_timer.reset(self._now_us)
 
     def _become_candidate(self, *, transfer: bool = False) -> None:
         """Start an election after a successful pre-vote or for a leadership transfer."""
@@ -602,7 +602,7 @@ class Raft:
         self._poll = Poll(self.voters)
         if self._lost_leader is not None and not transfer:  # a transfer shows that it is alive
             self._poll.count(self._lost_leader, granted=False)
-        self._election_timer.rest(self._now_us)
+        self._election_timer.reset(self._now_us)
         last = self.log.last_index, self.log.last_term
         request = VoteRequest(self.term, *last, transfer, self._wall_us)
         for peer in self._peers():
@@ -774,7 +774,7 @@ class Raft:
                 continue
             assert isinstance(outgoing.message, VoteReply), "a member sends itself only its vote"
             # Saving the vote used part of the timeout, so give the other voters a full timeout.
-            self._election_timer.rest(self._now_us)
+            self._election_timer.reset(self._now_us)
             self._on_vote_reply(self.member, outgoing.message)
 
     def _save_is_slow(self) -> bool:

@@ -196,7 +196,7 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
                 raise lost_chain(config, f"the chain {whose}")
             create_disk_id(config.data_dir)
         if chain.owner != own:
-            chain.take_up(own)
+            chain.set_owner(own)
         mark_used(key)
     except (IdentityError, LostChainError, OSError, StorageError):
         chain.close()

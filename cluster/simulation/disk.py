@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import Boundary
-from bitnexus.consensus.membership.changes import is_of_cluster, may_use_reserve
+from bitnexus.consensus.membership.changes import is_internal_block, may_use_reserve
 from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.rows import StoredParts, header_record
@@ -131,7 +131,7 @@ class Disk:
         """Start a save, and return the virtual time at which it will complete or fail."""
         needed = DiskFullness.NONE_FOR_BLOCKS
         if may_use_reserve(save.blocks):
-            is_cheap = all(map(is_of_cluster, save.blocks))
+            is_cheap = all(map(is_internal_block, save.blocks))
             needed = DiskFullness.NONE if is_cheap else DiskFullness.NONE_FOR_USERS
         pending = None
         if self.room < needed:

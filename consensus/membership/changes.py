@@ -55,7 +55,7 @@ __all__ = [
     "check_change",
     "has_misplaced_change",
     "holds_change",
-    "is_of_cluster",
+    "is_internal_block",
     "may_use_reserve",
     "recorded_change",
 ]
@@ -257,7 +257,7 @@ def check_change(block: Block, recorded: RecordedChange, before: Membership) -> 
         raise InvalidBlockError(Rule.MEMBERSHIP, "the member list does not match the change")
 
 
-def is_of_cluster(block: Block) -> bool:
+def is_internal_block(block: Block) -> bool:
     """Return True for a block without user transactions: a leader's no-op block or a change."""
     return not block.transactions or holds_change(block)
 
@@ -270,7 +270,7 @@ def may_use_reserve(blocks: Sequence[Block]) -> bool:
     member. The preceding blocks are included because a chain has no gaps, and the leader's
     in-flight window bounds their size.
     """
-    return not blocks or is_of_cluster(blocks[-1])
+    return not blocks or is_internal_block(blocks[-1])
 
 
 _KIND: Final = msgspec.msgpack.encode(MEMBERSHIP_KIND)

@@ -219,7 +219,7 @@ def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: Recove
     own = bootstrap.identity.public_key
     block = recover(chain, bootstrap.identity, recovery)
     if not remembers(chain, own):
-        chain.take_up(own)
+        chain.set_owner(own)
     return block
 
 

@@ -149,7 +149,7 @@ def append_block(txn: Transaction, databases: Databases, parent: Tip | None, blo
         txn.put(NODE.pack(node.level, node.position), node.hash, db=databases["history"])
 
 
-def put_again(txn: Transaction, databases: Databases, block: Block) -> None:
+def overwrite_block(txn: Transaction, databases: Databases, block: Block) -> None:
     """Overwrite a damaged block's header and body. The derived rows stay valid."""
     key = NUMBER.pack(block.index)
     txn.put(key, header_record(block), db=databases["headers"])

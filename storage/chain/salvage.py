@@ -55,7 +55,7 @@ from bitnexus.storage.lmdb.environment import (
     FORMAT_KEY,
     META,
     Environment,
-    sync_folder,
+    sync_directory,
     verify_pages,
 )
 from bitnexus.storage.lmdb.free_space import check_free
@@ -445,7 +445,7 @@ def finish_rebuild(path: Path) -> None:
     if not path.exists() and building.exists():
         building.rename(path)
     if path.exists():
-        sync_folder(path.parent)
+        sync_directory(path.parent)
 
 
 def _refuse_newer(path: Path, pages: PageFile, meta: Meta) -> None:

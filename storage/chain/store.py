@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from bitnexus.consensus.block import Tip, tip_after
-from bitnexus.consensus.membership.changes import holds_change, is_of_cluster, may_use_reserve
+from bitnexus.consensus.membership.changes import holds_change, is_internal_block, may_use_reserve
 from bitnexus.consensus.merkle import EMPTY_ROOT
 from bitnexus.storage.chain.cache import BlockCache
 from bitnexus.storage.chain.contract import QUARANTINED, check_links, check_save
@@ -42,7 +42,7 @@ from bitnexus.storage.chain.rows import (
     cut_blocks,
     has_sum,
     number,
-    put_again,
+    overwrite_block,
     tip_after_header,
     verified_header,
 )
@@ -137,7 +137,7 @@ class ChainStore:
         `max_map_bytes`, or with None when the disk is full. `reserve_bytes` stay free under either
         limit. A read-only store sees saves by other processes. If no process writes to it, it can
         be opened with `locked=False` and may be write-protected. A process can open a path only
-        once. A store created as `restored` keeps that flag until `take_up`.
+        once. A store created as `restored` keeps that flag until `set_owner`.
 
         Raises:
             StoreMissingError: no store exists, and creation is disabled or `genesis` is None.
@@ -248,7 +248,7 @@ class ChainStore:
         if self.expected_hash(block.index) != block.hash:
             return False
         self._environment.write(
-            lambda txn: put_again(txn, self._databases, block),
+            lambda txn: overwrite_block(txn, self._databases, block),
             needed_bytes=block.size_bytes + _BLOCK_OVERHEAD_BYTES,
             may_use_reserve=True,
         )
@@ -280,7 +280,7 @@ class ChainStore:
         meta = self._databases[META]
         return self._environment.read(lambda txn: txn.get(RESTORED_KEY, db=meta) is not None)
 
-    def take_up(self, owner: bytes) -> None:
+    def set_owner(self, owner: bytes) -> None:
         """Durably record `owner` as the store's member and clear the restored flag.
 
         Raises NoSpaceError or StorageFailedError.
@@ -639,7 +639,7 @@ class ChainStore:
         needed_bytes = (last_index - parent.index) * _CUT_OVERHEAD_BYTES
         needed_bytes += sum(block.size_bytes + _BLOCK_OVERHEAD_BYTES for block in blocks)
         urgent = may_use_reserve(blocks)
-        if urgent and not all(map(is_of_cluster, blocks)):
+        if urgent and not all(map(is_internal_block, blocks)):
             half_bytes = self._environment.reserve_bytes // 2  # the other half is for votes
             self._environment.check_space(needed_bytes + half_bytes, may_use_reserve=True)
 

@@ -410,9 +410,9 @@ def create_environment(
                 transaction.put(FORMAT_KEY, form, db=databases[META])
                 fill(transaction, databases)
         # LMDB syncs its file but not the directory entry.
-        sync_folder(building)
+        sync_directory(building)
         building.rename(path)
-        sync_folder(path.parent)
+        sync_directory(path.parent)
     except (lmdb.Error, OSError) as error:
         raise StorageFailedError(path, error) from error
 
@@ -488,7 +488,7 @@ def verify_pages(path: Path) -> None:
         raise DamagedStoreError(path, problems[0])
 
 
-def sync_folder(path: Path) -> None:
+def sync_directory(path: Path) -> None:
     """Fsync a directory to make its entries durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:

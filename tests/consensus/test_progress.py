@@ -17,7 +17,7 @@ ANSWER_TIMEOUT_US = 100
 
 def replicating(*, match_index=10):
     """A follower that is known to hold everything through `match_index`."""
-    progress = Progress(next_index=match_index + 1, last_heard_us=0)
+    progress = Progress(next_index=match_index + 1, last_contact_us=0)
     progress.sent(last_index=match_index, blocks=0, size_bytes=0, now_us=0)
     progress.acknowledged(match_index, NOW_US)
     return progress
@@ -38,7 +38,7 @@ def needs_retransmit(progress, *, last, saved, now_us):
 
 def test_probe_is_sent_one_at_a_time():
     """Nothing more leaves before it is answered, and the next index does not move."""
-    progress = Progress(next_index=5, last_heard_us=0)
+    progress = Progress(next_index=5, last_contact_us=0)
     assert progress.has_room
     progress.sent(last_index=9, blocks=5, size_bytes=500, now_us=7)
     assert (5, False, 7) == (progress.next_index, progress.has_room, progress.probe_sent_us)
@@ -47,7 +47,7 @@ def test_probe_is_sent_one_at_a_time():
 @pytest.mark.parametrize(("match", "probing"), [(3, True), (4, False), (9, False)])
 def test_probe_is_answered_by_a_match_at_its_place(match, *, probing):
     """An acknowledgement from below it is an older one, and answers nothing."""
-    progress = Progress(next_index=5, last_heard_us=0)
+    progress = Progress(next_index=5, last_contact_us=0)
     progress.sent(last_index=9, blocks=5, size_bytes=500, now_us=0)
     progress.match_index = 3
     progress.acknowledged(match, NOW_US)
@@ -128,7 +128,7 @@ def test_rejection_of_what_matches_is_out_of_date(previous):
 @pytest.mark.parametrize("previous", [3, 5])
 def test_rejection_of_another_probe_is_out_of_date(previous):
     """Only the probe that is out counts."""
-    progress = Progress(next_index=5, last_heard_us=0)
+    progress = Progress(next_index=5, last_contact_us=0)
     progress.sent(last_index=4, blocks=0, size_bytes=0, now_us=0)
     progress.rejected(previous_index=previous, retry_from=1)
     assert (5, False) == (progress.next_index, progress.has_room)
@@ -148,7 +148,7 @@ def test_probe_never_goes_behind_what_matches():
 
 def test_probe_is_lost_after_a_while():
     """Not before the timeout is over, and not if none was sent."""
-    progress = Progress(next_index=5, last_heard_us=0)
+    progress = Progress(next_index=5, last_contact_us=0)
     assert not needs_retransmit(progress, last=0, saved=0, now_us=1_000)
     progress.sent(last_index=4, blocks=0, size_bytes=0, now_us=1_000)
     assert not needs_retransmit(progress, last=0, saved=0, now_us=1_000 + ANSWER_TIMEOUT_US - 1)
@@ -157,7 +157,7 @@ def test_probe_is_lost_after_a_while():
 
 def test_lost_probe_is_repeated_at_its_place():
     """Nothing is known to match yet: behind that would be the whole chain."""
-    progress = Progress(next_index=5_000, last_heard_us=0)
+    progress = Progress(next_index=5_000, last_contact_us=0)
     progress.sent(last_index=4_999, blocks=0, size_bytes=0, now_us=0)
     progress.retry(timeout_us=ANSWER_TIMEOUT_US)
     assert (5_000, True, True) == (progress.next_index, progress.probing, progress.has_room)
@@ -209,7 +209,7 @@ def test_nothing_in_flight_is_never_lost():
 )
 def test_invariants_hold_in_any_order(events):
     """What matches is below what comes next; the sums are those of what is in flight."""
-    progress = Progress(next_index=20, last_heard_us=0)
+    progress = Progress(next_index=20, last_contact_us=0)
     for event, number, flag in events:
         if event == "send" and progress.has_room:
             send(progress, blocks=min(1 + number % 3, progress.available_blocks))

@@ -46,7 +46,7 @@ def test_stalled_leader_asks_the_one_that_has_most():
     leadership = network["a"].leadership
     network.now_us += network.config.election_max_us
     for progress in leadership.followers.values():
-        progress.last_heard_us = network.now_us
+        progress.last_contact_us = network.now_us
     network.tick("a")
     assert ([TimeoutNow(1)], []) == (
         network.sent("a", "c", TimeoutNow),

@@ -177,7 +177,7 @@ def test_members_stick_to_a_living_leader(request_):
     network.bag.clear()
     heard_us = {"a": network.now_us, "b": network["b"]._election_timer.contact_us}
     for progress in network["a"].leadership.followers.values():
-        progress.last_heard_us = network.now_us
+        progress.last_contact_us = network.now_us
     for name, other in ("ab", "bc"):
         network.now_us = heard_us[name] + network.config.election_min_us - 1
         network.tick(name)

@@ -44,7 +44,7 @@ def test_a_restored_chain_says_so_until_it_is_taken_up(path, author, opened):
     store.close()
     store = opened(path)
     assert store.is_restored
-    store.take_up(b"o" * 32)
+    store.set_owner(b"o" * 32)
     assert not store.is_restored
     store.close()
     assert not opened(path).is_restored

@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.proven import HeaderProofs
-from bitnexus.storage.chain.rows import NODE, put_again
+from bitnexus.storage.chain.rows import NODE, overwrite_block
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 from tests.storage.chain_folder import MIB, drop, edit, flip, open_store
@@ -188,7 +188,7 @@ def test_reader_trusts_no_appended_block_without_a_signature(path, author):
             sealed = author.blocks(4)
             store.save(hard_state=None, truncate_from=None, blocks=sealed)
             store._environment.write(
-                lambda txn: put_again(txn, store._databases, forge(sealed[-1])),
+                lambda txn: overwrite_block(txn, store._databases, forge(sealed[-1])),
                 needed_bytes=0,
                 may_use_reserve=True,
             )

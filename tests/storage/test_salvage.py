@@ -391,7 +391,7 @@ def test_a_restored_store_stays_so_when_it_is_rebuilt(path, author):
     store.close()
     store, _ = repair(path, [author.genesis, *made])
     assert store.is_restored
-    store.take_up(b"o" * 32)
+    store.set_owner(b"o" * 32)
     store.close()
     store, _ = repair(path, [author.genesis, *made])
     assert (False, b"o" * 32) == (store.is_restored, store.owner)

@@ -115,7 +115,7 @@ MEMBERSHIP_DEFECTS = (
     defect(
         "a successor gets votes whatever its log",
         (Raft, "_on_vote_request", votes_for_successor),
-        (Leadership, "_ask_successor", asks_at_once),
+        (Leadership, "_send_timeout_now", asks_at_once),
         found_by="is behind its own|Leader Completeness",
         nodes=5,
         seeds=60,

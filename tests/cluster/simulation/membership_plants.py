@@ -192,7 +192,7 @@ def believes_in_lost_leader(right):
         if self._may_vote():
             right(self)
         else:
-            self._election_timer.rest(self._now_us)
+            self._election_timer.reset(self._now_us)
 
     return campaign
 
@@ -222,6 +222,6 @@ def tells_the_silent_nothing(right):
     """Who is not heard is not told to fetch, though it may hear."""
 
     def heartbeat(self, member, contact_round, _now_us):
-        return right(self, member, contact_round, self.followers[member].last_heard_us)
+        return right(self, member, contact_round, self.followers[member].last_contact_us)
 
     return heartbeat

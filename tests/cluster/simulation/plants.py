@@ -101,7 +101,7 @@ def votes_again(self, source, request):
     granted = self._is_up_to_date(request)
     if granted:
         self.vote = source
-        self._election_timer.rest(self._now_us)
+        self._election_timer.reset(self._now_us)
     self._send(source, self._vote_reply(granted=granted))
 
 
@@ -154,7 +154,7 @@ def counts_one_less(self):
 
 def unbounded_heartbeat(self, member, contact_round, _now_us):
     """A heartbeat names the commit index whatever the follower holds."""
-    self._told_commit[member] = self._log.commit_index
+    self._sent_commit[member] = self._log.commit_index
     return Heartbeat(
         term=self._term, commit_index=self._log.commit_index, round=contact_round, fetch_through=0
     )
@@ -268,7 +268,7 @@ def reads_by_lease(right):
 
     def confirm(self):
         if self._read_round is not None:
-            latest_us = max(progress.last_heard_us for progress in self.followers.values())
+            latest_us = max(progress.last_contact_us for progress in self.followers.values())
             if self.in_contact(now_us=latest_us, within_us=self._config.election_max_us):
                 return confirms_alone(right)(self)
         return right(self)

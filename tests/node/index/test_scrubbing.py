@@ -8,7 +8,7 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import LEAST_REST_S, RESTS, ScrubClock, ScrubPace
 from bitnexus.node.index.scrubber import Scrubber, ScrubPass
-from bitnexus.storage.chain.rows import put_again
+from bitnexus.storage.chain.rows import overwrite_block
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
 from tests.storage.builders import RESERVE_BYTES, Author
@@ -94,7 +94,9 @@ def test_a_block_of_another_branch_is_found(store, author, blocks, index):
     other = Author(seed=12, genesis=author.genesis).blocks(LAST)[index - 1]
     assert other != blocks[index]
     store._environment.write(
-        lambda txn: put_again(txn, store._databases, other), needed_bytes=0, may_use_reserve=True
+        lambda txn: overwrite_block(txn, store._databases, other),
+        needed_bytes=0,
+        may_use_reserve=True,
     )
     assert [index] == Found(store).blocks
     assert blocks[index].hash == store.expected_hash(index)
