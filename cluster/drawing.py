@@ -69,7 +69,6 @@ class Axis:
         return cls(ticks, start, end, is_log=False)
 
     def place(self, value: float) -> float:
-        """Return the coordinate of a value."""
         low, high = self.ticks[0], self.ticks[-1]
         if self.is_log:
             value, low, high = math.log10(value), math.log10(low), math.log10(high)

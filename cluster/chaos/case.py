@@ -76,7 +76,6 @@ class Case:
     outcomes: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Operation counts by (type, outcome)."""
     timed: int = 0
-    """The number of operations with a deadline."""
     late: list[Numbered[Operation]] = field(default_factory=list)
     """Operations that got a response after their deadline, or no response."""
     claims: list[ReceiptHash] = field(default_factory=list)

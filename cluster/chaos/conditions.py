@@ -93,7 +93,6 @@ def was_hindered(node: str, start_us: int, end_us: int, faults: Sequence[FaultRe
 
 
 def _reach(one: str, other: str, cuts: frozenset[tuple[str, str]]) -> bool:
-    """Return whether the link is open in both directions."""
     return (one, other) not in cuts and (other, one) not in cuts
 
 

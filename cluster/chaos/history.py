@@ -210,7 +210,6 @@ class Events(Operation, tag="events", frozen=True, kw_only=True, gc=False):
     """The Last-Event-ID that was sent, or None for a stream that starts at block `first`."""
     first: int = 0
     blocks: tuple[tuple[int, str], ...] = ()
-    """The index and hash of each block."""
     through: int | None = None
     """The block that the stream had to reach, or None if the client did not wait for one."""
 

@@ -63,7 +63,6 @@ _GUARD: Final = 'read -r _; kill -s CONT -- "$1"'
 
 
 def is_url(where: str) -> bool:
-    """Return whether the `--join` argument is a URL rather than a directory."""
     return where.startswith(("http://", "https://"))
 
 

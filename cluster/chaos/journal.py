@@ -17,7 +17,6 @@ _KEPT_IDS: Final = 100
 
 class Journal:
     def __init__(self, writer: HistoryWriter) -> None:
-        """Start the run's clock at 0."""
         self._writer = writer
         self._origin_ns = time.monotonic_ns()
         self.outcomes: Counter[Outcome] = Counter()

@@ -65,7 +65,6 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     outcomes: dict[str, dict[str, int]]
     """Counts by operation type and outcome."""
     faults: dict[str, int]
-    """Counts by fault kind."""
     blocks: int
     transactions: int
     rules: tuple[RuleVerdict, ...]

@@ -61,7 +61,6 @@ class Nemesis:
         self._context = context
         self._tasks: set[asyncio.Task[None]] = set()
         self.active: dict[int, Injection] = {}
-        """The active faults by number."""
 
     async def carry_out(self, plan: Iterable[Injection]) -> None:
         """Start each fault at its offset from now. Return once the last fault has started."""

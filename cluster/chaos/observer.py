@@ -29,8 +29,6 @@ _SEEN: Final = ("role", "term", "leader", "commit_index", "applied_index")
 
 
 class Observer:
-    """Polls the nodes and keeps their latest status."""
-
     def __init__(self, site: Site, journal: Journal) -> None:
         self._site = site
         self._journal = journal

@@ -60,7 +60,6 @@ class Link:
     """A directed link, with the conditions of the active faults, keyed by fault number."""
 
     def __init__(self, random: Random) -> None:
-        """Use `random` to draw jitter."""
         self._random = random
         self._conditions: dict[int, Condition] = {}
         self._flows: set[_Flow] = set()
@@ -75,12 +74,10 @@ class Link:
         self._settle()
 
     def lift(self, fault: int) -> None:
-        """Remove a fault's condition, if it has one."""
         if self._conditions.pop(fault, None) is not None:
             self._settle()
 
     def reset(self) -> None:
-        """Reset every connection that uses this link."""
         for flow in tuple(self._flows):
             flow.reset()
 
@@ -337,7 +334,6 @@ class _Connection:
             self.close()
 
     def reset(self) -> None:
-        """Reset both sockets."""
         for transport in self.transports:
             with contextlib.suppress(OSError, ValueError):  # it is closed already
                 transport.get_extra_info("socket").setsockopt(

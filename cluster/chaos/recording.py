@@ -166,7 +166,6 @@ class RecordingClient(LedgerClient):
         return found
 
     def _call(self, start_us: int) -> dict[str, Any]:
-        """Return the common history fields of a call that has just completed."""
         return {
             "client": self._number,
             "node": ANY_NODE,

@@ -255,7 +255,6 @@ def _drawn(scenario: Scenario) -> list[FaultSpec]:
 
 
 def _allowed(scenario: Scenario, mix: Mix) -> dict[FaultKind, float]:
-    """Return the weight of each fault kind that the mix may draw."""
     weights = mix.weights or {kind: defaults.weight for kind, defaults in FAULT_DEFAULTS.items()}
     return {
         kind: weight
@@ -360,7 +359,6 @@ def _worded(error: msgspec.ValidationError) -> str:
 
 
 def names() -> tuple[str, ...]:
-    """Return the names of the built-in scenarios in alphabetical order."""
     return tuple(sorted(file.stem for file in FOLDER.glob(f"*{SUFFIX}")))
 
 

@@ -45,7 +45,6 @@ _FINISH_S: Final = 180.0
 _BEGIN_S: Final = 60.0
 _END_S: Final = 120.0
 DEFAULT_TIMEOUT_S: Final = 15.0
-"""The default timeout of a client call."""
 
 Target = str | list[str]
 """`leader`, `follower`, `random`, `minority`, `majority`, `all`, a node name or a list of names."""
@@ -241,7 +240,6 @@ class LedgerCluster:
     """
 
     def __init__(self, options: SessionOptions) -> None:
-        """Prepare the cluster. No process runs until `start` is called."""
         self.nemesis = ClusterNemesis(self)
         self.history = ClusterHistory(self)
         self.options = options

@@ -125,7 +125,6 @@ def _count(figures: Figures, line: Operation, trouble: _FaultIntervals) -> None:
 
 
 def draw_timeline(figures: Figures, nodes: tuple[str, ...]) -> str:
-    """Return the timeline as an `svg` element."""
     run_s = figures.run_us / 1_000_000
     slot_s = run_s / SLOTS
     chart = Chart(Axis.from_zero(run_s, start=_LEFT, end=WIDTH - 16, count=10))

@@ -180,7 +180,6 @@ def _as_new(index: int | None) -> str:
 
 
 def _blocks(indexes: list[int]) -> str:
-    """Format block indexes as ranges."""
     runs = []
     for _, numbered in groupby(enumerate(indexes), lambda each: each[1] - each[0]):
         run = [index for _, index in numbered]

@@ -163,7 +163,6 @@ class Tally:
 
 
 def shown(value: Id) -> str:
-    """Format an id for a message."""
     return value if isinstance(value, str) else value.hex()
 
 

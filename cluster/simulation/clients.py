@@ -107,7 +107,6 @@ class Clients:
             self._write(client, machine, [self._reused()])
 
     def _anyone(self) -> Machine:
-        """Return a random machine that is in service."""
         return self.random.choice([m for m in self._machines if m.in_service])
 
     def _fresh(self) -> tuple[str, bytes]:
@@ -259,7 +258,6 @@ class Clients:
         return rows
 
     def _say(self, machine: Machine, text: str) -> None:
-        """Add a line about a client operation to the readable trace."""
         if self._trace.is_readable:
             self._trace.line(self.queue.now_us, f"{machine.name} {text}")
 
@@ -374,7 +372,6 @@ class _Attempt:
         self._submission: Submission | None = None
 
     def begin(self) -> None:
-        """Send the request, and schedule its timeout."""
         clients, queue, random = self._clients, self._clients.queue, self._clients.random
         for user, raw in self.offers:
             wanted = transaction_id(raw)

@@ -80,7 +80,6 @@ class SimulatedChain(MemoryChain):
         return [self._as_read(block) for block in found] if self.damaged else found
 
     def repair(self, block: Block) -> bool:
-        """Repair a block, so that later reads of it succeed."""
         is_repaired = super().repair(block)
         if is_repaired:
             self.damaged.discard(block.index)
@@ -114,7 +113,6 @@ class Disk:
         on_durable: Callable[[Save], None],
         on_refused: Callable[[Save, NoSpaceError], None],
     ) -> None:
-        """Create a healthy disk that contains only the genesis block."""
         self.chain = SimulatedChain(genesis)
         self.index = SimulatedIndex(self)
         self.save_us = SAVE_US

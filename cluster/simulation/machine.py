@@ -273,7 +273,6 @@ class Machine:
         self.on_crash(self)
 
     def pause(self, duration_us: int) -> None:
-        """Suspend the machine for a while, like a paused virtual machine."""
         self.paused_until_us = max(self.paused_until_us, self._queue.now_us + duration_us)
         self._queue.at(self.paused_until_us, partial(self._resume, self.life))
 

@@ -96,7 +96,6 @@ class Network:
             self._hindrances.remove(hindrance)
 
     def is_cut(self, source: int, target: int) -> bool:
-        """Return whether the link from `source` to `target` is cut."""
         return (source, target) in self._cuts
 
     def send(self, source: int, target: int, channel: Channel, raw: bytes) -> None:

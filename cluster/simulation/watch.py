@@ -464,7 +464,6 @@ class Watch:
 
 
 def _first_difference(actual: Sequence[Place], expected: Sequence[Place]) -> str:
-    """Describe the first difference between two lists of positions."""
     for number, (one, other) in enumerate(zip(actual, expected, strict=False)):
         if one != other:
             return f"row {number} is at {tuple(one)}, expected {tuple(other)}"
