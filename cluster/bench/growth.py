@@ -18,7 +18,7 @@ from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
 from bitnexus.cluster.bench.plan import LEDGER, MACHINE
 from bitnexus.cluster.bench.processes import own_memory_mib
 from bitnexus.cluster.bench.stage import options_for, running, wait_applied
-from bitnexus.cluster.local.postgres import KeptDatabase, PostgresError
+from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import Backoff
 from bitnexus.node.config import CHAIN_FOLDER
 from bitnexus.node.offline.audit import audit_store
@@ -128,7 +128,7 @@ def verify_mb_per_s(data_dir: Path) -> float:
 
 async def _checkpoint(data_dir: Path, postgres_dir: Path) -> tuple[float, float]:
     """Return the rows per second of the checkpointer, including connecting, and of a plain COPY."""
-    database = KeptDatabase(
+    database = SupervisedPostgres(
         postgres_dir, restart=False, backoff=Backoff(), report=lambda _line: None
     )
     dsn = await database.start()

@@ -28,7 +28,7 @@ _PACKAGES: Final = (
 )
 
 
-def look_at_machine(directory: Path) -> Machine:
+def describe_machine(directory: Path) -> Machine:
     cpu_info = Path("/proc/cpuinfo").read_text(encoding="utf-8")
     mounts = Path("/proc/mounts").read_text(encoding="utf-8")
     memory = _value_of(Path("/proc/meminfo").read_text(encoding="ascii"), "MemTotal")
@@ -41,7 +41,7 @@ def look_at_machine(directory: Path) -> Machine:
     )
 
 
-def look_at_versions() -> dict[str, str]:
+def describe_versions() -> dict[str, str]:
     versions = {"bitnexus": VERSION, "python": platform.python_version()}
     versions |= {name: importlib.metadata.version(name) for name in _PACKAGES}
     versions["liblmdb"] = ".".join(map(str, lmdb.version()))

@@ -207,7 +207,7 @@ def _print_load(points: tuple[LoadPoint, ...]) -> None:
         for one in points
     ]
     numbers = (
-        "capacities offered/s goodput/s p50,ms p99,ms refused failed unserved "
+        "load-factor offered/s goodput/s p50,ms p99,ms refused failed unserved "
         "from-sending,p99,ms stall,ms elections memory,MiB"
     )
     print_table(("subject", "shape", *numbers.split()), rows, right=numbers)

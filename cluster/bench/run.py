@@ -17,7 +17,7 @@ from bitnexus.cluster.bench.figures import BenchError, Measure, Result, Subject,
 from bitnexus.cluster.bench.growth import measure_archive, measure_catch_up, measure_memory
 from bitnexus.cluster.bench.limits import measure_limits
 from bitnexus.cluster.bench.loads import LOADS, measure_loads
-from bitnexus.cluster.bench.machine import describe_commit, look_at_machine, look_at_versions
+from bitnexus.cluster.bench.machine import describe_commit, describe_machine, describe_versions
 from bitnexus.cluster.bench.overload import measure_overload
 from bitnexus.cluster.bench.plan import LEDGER, Recorder
 from bitnexus.cluster.bench.processes import idle_percent
@@ -73,7 +73,7 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
     with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
         directory = Path(name)
         wrk = find_wrk(directory)
-        machine = look_at_machine(directory)
+        machine = describe_machine(directory)
         for limit in _LIMITS:
             part = _only(plan, {limit})
             await _try(part, partial(measure_limits, directory, part, recorder, wrk), recorder)
@@ -92,7 +92,7 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
         measured_at=datetime.now(UTC).isoformat(timespec="seconds"),
         commit=describe_commit(),
         machine=machine,
-        versions=look_at_versions(),
+        versions=describe_versions(),
         seconds=plan.seconds,
         rounds=plan.rounds,
         subjects=tuple(recorder.subjects),

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bench.connection import Connection, make_get, make_post
 from bitnexus.cluster.bench.figures import BenchError, EndFigures, Growth, SizeFigures
 from bitnexus.cluster.bench.growth import verify_mb_per_s
-from bitnexus.cluster.bench.machine import describe_commit, look_at_machine, look_at_versions
+from bitnexus.cluster.bench.machine import describe_commit, describe_machine, describe_versions
 from bitnexus.cluster.bench.probe import HASHED_BYTES, probe_sha256
 from bitnexus.cluster.bench.processes import cpu_s, own_memory_mib
 from bitnexus.cluster.bench.stage import (
@@ -39,7 +39,7 @@ from bitnexus.cluster.bench.stage import (
     wait_until,
 )
 from bitnexus.cluster.bench.timings import Timings
-from bitnexus.cluster.local.folder import free_ports
+from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Backoff, Program, SupervisedProcess
 from bitnexus.cluster.local.supervisor import node_command
 from bitnexus.consensus.block import encode_transaction
@@ -101,8 +101,8 @@ async def measure_growth(
     return Growth(
         measured_at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         commit=describe_commit(),
-        machine=look_at_machine(directory),
-        versions=look_at_versions(),
+        machine=describe_machine(directory),
+        versions=describe_versions(),
         time_ordered_ids=time_ordered,
         raw_bytes_each=raw_bytes(),
         sizes=tuple(sizes),
@@ -330,7 +330,7 @@ async def measure_end(
 async def _catch_up(stage: Stage, directory: Path) -> float:
     """Add a new node, and return the seconds until it has applied all committed blocks."""
     url = await stage.leader_url()
-    peer, http = free_ports("127.0.0.1", 2, taken=stage.cluster.folder.ports)
+    peer, http = free_ports("127.0.0.1", 2, taken=stage.cluster.directory.ports)
     new = NewNode(
         data_dir=directory / _JOINING,
         name=_JOINING,

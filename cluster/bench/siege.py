@@ -28,7 +28,7 @@ from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import run_program
 from bitnexus.cluster.bench.stage import SUBMIT_PATH, USER, batch_body, parse_metrics
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import FREE_PORT, Shape, open_folder
+from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.cluster.local.process import Program, SupervisedProcess
 from bitnexus.cluster.local.supervisor import node_command
 from bitnexus.cluster.new.authority import Authority
@@ -216,7 +216,7 @@ async def nodes_in(directory: Path, *, is_secure: bool) -> AsyncIterator[Nodes]:
             "access_file": str(directory / "access.toml"),
         }
     async with AsyncExitStack() as opened:
-        cluster = open_folder(directory / "nodes", Shape(nodes=_NODES, http_port=FREE_PORT))
+        cluster = open_directory(directory / "nodes", Shape(nodes=_NODES, http_port=FREE_PORT))
         opened.callback(cluster.close)
         cluster.write_node_files(settings, postgres_dsn=None)
         for member in cluster.members:

@@ -12,7 +12,7 @@ from bitnexus.cluster.bench.connection import Connection, make_get, make_post
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.bench.timings import repeat
-from bitnexus.cluster.local.folder import FREE_PORT, Shape
+from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.process import Backoff
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 

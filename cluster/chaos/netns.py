@@ -22,7 +22,7 @@ from bitnexus.cluster.chaos.history import CLIENTS
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.site import Site
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import FREE_PORT, Shape, open_folder
+from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.config import join_address, split_address
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.proxy import Condition, Proxy
     from bitnexus.cluster.chaos.site import SiteNode, SiteOptions
     from bitnexus.cluster.chaos.world import World
-    from bitnexus.cluster.local.folder import ClusterFolder
+    from bitnexus.cluster.local.directory import ClusterDirectory
     from bitnexus.consensus.membership.members import Member
 
 IMPOSSIBLE: Final = frozenset(
@@ -212,13 +212,13 @@ class NetnsSite(Site):
         node.watched = join_address(self.links.watched_host(member.name), port)
         return node
 
-    def _open_folder(self) -> ClusterFolder:
+    def _open_folder(self) -> ClusterDirectory:
         names = [f"node{number}" for number in range(1, self.options.nodes + 1)]
         for name in names:
             self.links.plug(name)
         hosts = tuple(self.links.host(name) for name in names)
         shape = Shape(nodes=self.options.nodes, http_port=FREE_PORT, hosts=hosts)
-        return open_folder(self.options.data_dir, shape)
+        return open_directory(self.options.data_dir, shape)
 
     def _binds(self, member: Member) -> tuple[str, str]:
         return member.peer, join_address(self.links.host(member.name), _PORT + 2)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.cluster.bench.machine import look_at_machine, look_at_versions
+from bitnexus.cluster.bench.machine import describe_machine, describe_versions
 from bitnexus.cluster.chaos.ending import (
     dump_chains,
     dump_postgres,
@@ -267,7 +267,7 @@ class Run:
             stream.write(f"{stamp} {text}\n")
 
     def _header(self) -> Header:
-        scenario, machine = self.options.scenario, look_at_machine(self.options.out)
+        scenario, machine = self.options.scenario, describe_machine(self.options.out)
         return Header(
             format="bitnexus-history/1",
             scenario=scenario.name,
@@ -275,7 +275,7 @@ class Run:
             seed=scenario.seed,
             started=datetime.now(UTC).isoformat(timespec="microseconds"),
             nodes=self.site.names,
-            versions=look_at_versions(),
+            versions=describe_versions(),
             machine={name: str(value) for name, value in msgspec.structs.asdict(machine).items()},
             command=self.options.again,
             cluster_id=genesis_block(self.site.genesis).hash.hex(),

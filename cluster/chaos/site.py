@@ -20,8 +20,8 @@ from bitnexus.cluster.chaos.proxy import Links, Proxy
 from bitnexus.cluster.chaos.sockets import owner_of
 from bitnexus.cluster.chaos.world import World
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import Shape, free_ports, open_folder
-from bitnexus.cluster.local.postgres import KeptDatabase, PostgresError
+from bitnexus.cluster.local.directory import Shape, free_ports, open_directory
+from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import (
     Backoff,
     Program,
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.cluster.chaos.proxy import Condition, Link
-    from bitnexus.cluster.local.folder import ClusterFolder
+    from bitnexus.cluster.local.directory import ClusterDirectory
     from bitnexus.consensus.membership.members import Genesis, Member
 
 LOOPBACK: Final = "127.0.0.1"
@@ -152,8 +152,8 @@ class Site:
         self.crashes: Counter[str] = Counter()
         """Counts of the exits that no fault caused, keyed by a description with the node's name."""
         self._report = report
-        self._folder: ClusterFolder | None = None
-        self.database: KeptDatabase | None = None
+        self._folder: ClusterDirectory | None = None
+        self.database: SupervisedPostgres | None = None
         self._down: Counter[str] = Counter()
         self._paused: Counter[str] = Counter()
         self._changing: dict[str, asyncio.Lock] = {}
@@ -326,9 +326,9 @@ class Site:
     async def end_impostor(self, name: str) -> None:
         await self.impostors.pop(name).stop(deadline_s=_STOP_S)
 
-    def _open_folder(self) -> ClusterFolder:
+    def _open_folder(self) -> ClusterDirectory:
         """Create a cluster directory with free ports, or raise ClusterError."""
-        return open_folder(self.options.data_dir, Shape(nodes=self.options.nodes, http_port=0))
+        return open_directory(self.options.data_dir, Shape(nodes=self.options.nodes, http_port=0))
 
     def _binds(self, member: Member) -> tuple[str, str]:
         """Return the addresses that a node binds for peers and for its client port."""
@@ -413,7 +413,7 @@ class Site:
     async def _start_database(self) -> None:
         if not self.options.postgres:
             return
-        self.database = KeptDatabase(
+        self.database = SupervisedPostgres(
             self.path("postgres"), restart=True, backoff=_backoff(), report=self._report
         )
         try:

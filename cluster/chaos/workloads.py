@@ -17,7 +17,7 @@ import msgspec
 from bitnexus.cluster.chaos.caller import Caller, Offer
 from bitnexus.cluster.chaos.history import Consistency, Events, Outcome, Transfer
 from bitnexus.cluster.chaos.scenario import BURST
-from bitnexus.cluster.local.process import comes_within
+from bitnexus.cluster.local.process import wait_for_event
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -323,7 +323,7 @@ class ClientGroup:
             due = loop.time() + gap_s
             await client.turn()
             if (wait_s := due - loop.time()) > 0:
-                await comes_within(self._stopped, wait_s)
+                await wait_for_event(self._stopped, wait_s)
 
     def _pulses(self) -> Iterator[tuple[_Worker, float]]:
         for place, node in enumerate(self._site.names):

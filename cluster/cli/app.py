@@ -34,7 +34,7 @@ def up(*, options: UpOptions) -> None:
     Running it again with the same data directory resumes the same chain. A node that exits is
     restarted. The number of nodes and their addresses are fixed when the directory is created.
     """
-    from bitnexus.cluster.local.folder import Shape
+    from bitnexus.cluster.local.directory import Shape
     from bitnexus.cluster.local.supervisor import ClusterOptions
 
     shape = Shape(nodes=options.nodes, http_host=options.http_host, http_port=options.http_port)

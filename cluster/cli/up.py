@@ -148,8 +148,8 @@ def _document(cluster: LocalCluster, view: ClusterView) -> dict[str, object]:
         )
     ]
     return {
-        "name": cluster.folder.genesis.name,
-        "data_dir": str(cluster.folder.path.absolute()),
+        "name": cluster.directory.genesis.name,
+        "data_dir": str(cluster.directory.path.absolute()),
         "nodes": nodes,
         "leader": view.leader,
         "postgres_dsn": _shown_postgres(cluster),

@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from psycopg.conninfo import make_conninfo
 
 from bitnexus.cluster.local.child import launcher
-from bitnexus.cluster.local.process import comes_within, describe_exit, last_lines, rotate_log
+from bitnexus.cluster.local.process import describe_exit, last_lines, rotate_log, wait_for_event
 
 if TYPE_CHECKING:
     from asyncio.subprocess import Process
@@ -546,7 +546,7 @@ async def _end(process: Process, fast_timeout_s: float) -> None:
             return
 
 
-class KeptDatabase:
+class SupervisedPostgres:
     """An embedded PostgreSQL that is restarted with backoff when it exits.
 
     The ledger works without PostgreSQL, so a failure here does not stop the cluster.
@@ -606,7 +606,7 @@ class KeptDatabase:
                 return
             delay_s = self._backoff.delay_after(uptime_s=clock() - started)
             self._report(f"{failure}: restarting in {delay_s:g} s")
-            if await comes_within(self._stop_requested, delay_s):
+            if await wait_for_event(self._stop_requested, delay_s):
                 return
             started = clock()
             try:

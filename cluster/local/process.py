@@ -177,7 +177,7 @@ class SupervisedProcess:
         self._report(
             f"{self.program.name} {failure}: restarting in {delay_s:g} s (log: {self.program.log})"
         )
-        return await comes_within(self._stop_requested, delay_s)
+        return await wait_for_event(self._stop_requested, delay_s)
 
     def _should_restart(self) -> bool:
         """Return True if the exited program should be restarted. Report a permanent failure."""
@@ -219,7 +219,7 @@ class SupervisedProcess:
         return process
 
 
-async def comes_within(event: asyncio.Event, seconds: float) -> bool:
+async def wait_for_event(event: asyncio.Event, seconds: float) -> bool:
     """Wait up to `seconds` for the event, and return whether it is set."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(event.wait(), seconds)

@@ -18,8 +18,12 @@ from typing import TYPE_CHECKING, Final, Self
 import msgspec
 
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import ClusterFolder, Shape, check_ports, open_folder
-from bitnexus.cluster.local.postgres import KeptDatabase, PostgresError, PostgresUnavailableError
+from bitnexus.cluster.local.directory import ClusterDirectory, Shape, check_ports, open_directory
+from bitnexus.cluster.local.postgres import (
+    PostgresError,
+    PostgresUnavailableError,
+    SupervisedPostgres,
+)
 from bitnexus.cluster.local.process import (
     Backoff,
     ProcessState,
@@ -80,7 +84,7 @@ class ClusterOptions:
     election_timeout_ms: tuple[int, int] | None = None
     """Minimum and maximum. None means 6 to 12 times `heartbeat_ms`, or the node's default."""
     client_port: int | None = None
-    """See `ClusterFolder.client_binds`."""
+    """See `ClusterDirectory.client_binds`."""
     stop_deadline_s: float = 10.0
     command: Callable[[Path], Sequence[str]] = node_command
     backoff: Callable[[], Backoff] = Backoff
@@ -95,38 +99,38 @@ class LocalCluster:
         """`report` receives one line for each event, such as a node's exit."""
         self.options = options
         self._report = report
-        self._directory: ClusterFolder | None = None
-        self._database: KeptDatabase | None = None
+        self._directory: ClusterDirectory | None = None
+        self._database: SupervisedPostgres | None = None
         self._client_binds: list[str] = []
         self._is_started = False
         self._nodes: dict[str, SupervisedProcess] = {}
 
     @property
-    def folder(self) -> ClusterFolder:
+    def directory(self) -> ClusterDirectory:
         """The cluster's data directory. Available after the first `start`."""
         assert self._directory is not None, "the cluster was never started"
         return self._directory
 
     @property
     def names(self) -> tuple[str, ...]:
-        return tuple(member.name for member in self.folder.members)
+        return tuple(member.name for member in self.directory.members)
 
     @property
     def urls(self) -> tuple[str, ...]:
         """The nodes' HTTP addresses, in the order of `names`."""
-        return tuple(url_of(member.http) for member in self.folder.members)
+        return tuple(url_of(member.http) for member in self.directory.members)
 
     @property
     def client_urls(self) -> tuple[str, ...]:
         """The nodes' client port URLs, including their public keys, in the order of `names`."""
         return tuple(
             f"tcp://{bind}?key={member.public_key.hex()}"
-            for bind, member in zip(self._client_binds, self.folder.members, strict=True)
+            for bind, member in zip(self._client_binds, self.directory.members, strict=True)
         )
 
     @property
     def data_dirs(self) -> dict[str, Path]:
-        return {name: self.folder.node_dir(name) for name in self.names}
+        return {name: self.directory.node_dir(name) for name in self.names}
 
     @property
     def postgres_dsn(self) -> str | None:
@@ -136,7 +140,7 @@ class LocalCluster:
         return None if self.options.postgres in {EMBEDDED, NO_POSTGRES} else self.options.postgres
 
     @property
-    def database(self) -> KeptDatabase | None:
+    def database(self) -> SupervisedPostgres | None:
         return self._database
 
     def node(self, name: str) -> SupervisedProcess:
@@ -151,7 +155,7 @@ class LocalCluster:
         assert not self._is_started, "the cluster is already started"
         if self.options.shape.http_host is not None:
             _check_http_host(self.options.shape.http_host, insecure=self.options.insecure_http)
-        self._directory = open_folder(self.options.data_dir, self.options.shape)
+        self._directory = open_directory(self.options.data_dir, self.options.shape)
         self._is_started = True
         try:
             check_ports(self._directory.members)
@@ -209,7 +213,7 @@ class LocalCluster:
         views = await asyncio.gather(
             *(
                 asyncio.to_thread(fetch_view, member.http, timeout_s=_FETCH_TIMEOUT_S)
-                for member in self.folder.members
+                for member in self.directory.members
             )
         )
         known = [view for view in views if view is not None]
@@ -239,8 +243,8 @@ class LocalCluster:
     async def _start_postgres(self) -> None:
         if self.options.postgres != EMBEDDED:
             return
-        self._database = KeptDatabase(
-            self.folder.postgres_dir,
+        self._database = SupervisedPostgres(
+            self.directory.postgres_dir,
             restart=self.options.restart,
             backoff=self.options.backoff(),
             report=self._report,
@@ -266,8 +270,8 @@ class LocalCluster:
         if election_ms is not None:
             settings["election_timeout_min_ms"], settings["election_timeout_max_ms"] = election_ms
         try:
-            self._client_binds = self.folder.client_binds(self.options.client_port)
-            self.folder.write_node_files(
+            self._client_binds = self.directory.client_binds(self.options.client_port)
+            self.directory.write_node_files(
                 settings, postgres_dsn=self.postgres_dsn, client_binds=self._client_binds
             )
         except ConfigError as error:
@@ -279,7 +283,7 @@ class LocalCluster:
             ) from error
 
     def _supervised(self, name: str) -> SupervisedProcess:
-        data_dir = self.folder.node_dir(name)
+        data_dir = self.directory.node_dir(name)
         rotate_log(data_dir / LOG_FILE)
         program = Program(
             name=name,
@@ -291,7 +295,7 @@ class LocalCluster:
         return SupervisedProcess(program, report=self._report, backoff=self.options.backoff())
 
     def _release(self) -> None:
-        self.folder.close()
+        self.directory.close()
         self._nodes = {}
         self._database = None
         self._is_started = False
@@ -316,7 +320,7 @@ class LocalCluster:
     def _log_tails(self, names: Sequence[str]) -> tuple[str, ...]:
         lines: list[str] = []
         for name in names:
-            log = self.folder.node_dir(name) / LOG_FILE
+            log = self.directory.node_dir(name) / LOG_FILE
             lines.append(f"--- last lines of {log}")
             lines.extend(last_lines(log, _SHOWN_LOG_LINES))
         return tuple(lines)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.new.authority import Authority
-from bitnexus.cluster.new.folders import (
+from bitnexus.cluster.new.directories import (
     CA_FILE,
     CERTIFICATE_FILE,
     README,

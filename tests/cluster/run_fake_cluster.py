@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bitnexus.cluster.cli.up import Reporter, run_up
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import FREE_PORT, Shape
+from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions
 
 FAKE_NODE = Path(__file__).with_name("fake_node.py")

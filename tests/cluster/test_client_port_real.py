@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.cluster.local.folder import Shape
+from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction

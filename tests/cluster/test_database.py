@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.local import postgres
-from bitnexus.cluster.local.postgres import KeptDatabase, PostgresError
+from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import Backoff
 
 DEADLINE_S = 10.0
@@ -62,7 +62,7 @@ class Stage:
 
     def __init__(self, *, restart=True, backoff=None):
         self.reports = []
-        self.kept = KeptDatabase(
+        self.kept = SupervisedPostgres(
             Path("/data"),
             restart=restart,
             backoff=backoff or Backoff(first_s=0.01, limit_s=0.02),

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local import folder as folder_module
-from bitnexus.cluster.local.folder import FREE_PORT, Shape, check_ports, open_folder
+from bitnexus.cluster.local import directory as directory_module
+from bitnexus.cluster.local.directory import FREE_PORT, Shape, check_ports, open_directory
 from bitnexus.consensus.membership.members import load_genesis
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import load_config, split_address
@@ -20,7 +20,7 @@ ANY_PORTS = Shape(http_port=FREE_PORT)
 
 def make(path, shape=ANY_PORTS):
     """Make or open a cluster's folder, let go of it, and return the keys of its members."""
-    folder = open_folder(path, shape)
+    folder = open_directory(path, shape)
     folder.close()
     return {member.name: member.public_key for member in folder.members}
 
@@ -28,7 +28,7 @@ def make(path, shape=ANY_PORTS):
 def refusal(path, shape=ANY_PORTS):
     """The error of opening a folder, which is one line."""
     with pytest.raises(ClusterError) as caught:
-        open_folder(path, shape)
+        open_directory(path, shape)
     assert "\n" not in str(caught.value)
     return caught.value
 
@@ -36,7 +36,7 @@ def refusal(path, shape=ANY_PORTS):
 def test_a_new_folder_has_everything_three_nodes_need(tmp_path):
     """One folder for each node with its key and the genesis that names it; distinct ports."""
     path = tmp_path / "deep" / "data"
-    folder = open_folder(path, ANY_PORTS)
+    folder = open_directory(path, ANY_PORTS)
     folder.close()
     names = [member.name for member in folder.members]
     assert names == ["node1", "node2", "node3"]
@@ -74,17 +74,17 @@ def test_an_empty_folder_is_used_and_keeps_its_mode(tmp_path):
 
 def test_the_same_folder_is_the_same_cluster(tmp_path):
     """Opening again changes neither keys nor addresses, with the shape repeated or left out."""
-    first = open_folder(tmp_path, Shape(nodes=2, http_port=FREE_PORT))
+    first = open_directory(tmp_path, Shape(nodes=2, http_port=FREE_PORT))
     first.close()
     for shape in (Shape(), Shape(nodes=2), Shape(http_port=FREE_PORT, http_host="127.0.0.1")):
-        again = open_folder(tmp_path, shape)
+        again = open_directory(tmp_path, shape)
         again.close()
         assert again.genesis == first.genesis
 
 
 def test_http_ports_count_up_from_the_one_asked_for(tmp_path):
     port = free_run_of_ports(2)
-    folder = open_folder(tmp_path, Shape(nodes=2, http_port=port))
+    folder = open_directory(tmp_path, Shape(nodes=2, http_port=port))
     folder.close()
     expected = [f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"]
     assert [member.http for member in folder.members] == expected
@@ -93,10 +93,10 @@ def test_http_ports_count_up_from_the_one_asked_for(tmp_path):
 def free_run_of_ports(count):
     """The first of `count` neighbouring ports that are free."""
     for _ in range(100):
-        first = folder_module.free_ports("127.0.0.1", 1, taken=set())[0]
+        first = directory_module.free_ports("127.0.0.1", 1, taken=set())[0]
         try:
             for port in range(first, first + count):
-                folder_module._bind_once("127.0.0.1", port)
+                directory_module._bind_once("127.0.0.1", port)
         except OSError:
             continue
         return first
@@ -105,7 +105,7 @@ def free_run_of_ports(count):
 
 def test_node_files_carry_the_settings(tmp_path):
     """`node.toml` holds the addresses of the genesis, shared settings and the DSN as it is."""
-    folder = open_folder(tmp_path, ANY_PORTS)
+    folder = open_directory(tmp_path, ANY_PORTS)
     dsn = "host='/tmp/a b' user=\"x\" dbname=ä😀\x7f"
     folder.write_node_files({"heartbeat_ms": 20}, postgres_dsn=dsn)
     folder.close()
@@ -118,7 +118,7 @@ def test_node_files_carry_the_settings(tmp_path):
 
 def test_node_files_are_for_their_owner_alone(tmp_path):
     """A connection string may have a password; so do those that an earlier version has written."""
-    folder = open_folder(tmp_path, ANY_PORTS)
+    folder = open_directory(tmp_path, ANY_PORTS)
     files = [tmp_path / member.name / "node.toml" for member in folder.members]
     files[0].touch(mode=0o644)
     folder.write_node_files({}, postgres_dsn="host=h password=secret")
@@ -128,7 +128,7 @@ def test_node_files_are_for_their_owner_alone(tmp_path):
 
 def test_client_ports_stay_where_they_were(tmp_path):
     """Free ones are kept from run to run while they are free; others are taken as asked."""
-    folder = open_folder(tmp_path, ANY_PORTS)
+    folder = open_directory(tmp_path, ANY_PORTS)
     first = folder.client_binds(None)
     folder.write_node_files({}, postgres_dsn=None, client_binds=first)
     assert first == folder.client_binds(None) == folder.client_binds(FREE_PORT)
@@ -147,10 +147,10 @@ def test_client_ports_stay_where_they_were(tmp_path):
 
 def test_no_two_addresses_of_a_cluster_are_the_same(tmp_path, monkeypatch):
     """Where there are just as many ports as three nodes need, each gets three of its own."""
-    monkeypatch.setattr(folder_module, "_PEER_PORTS", range(20_000, 20_009))
-    monkeypatch.setattr(folder_module, "_bind_once", lambda _host, _port: None)
-    monkeypatch.setattr(folder_module, "_PORT_TRIES", 10_000)
-    folder = open_folder(tmp_path, ANY_PORTS)
+    monkeypatch.setattr(directory_module, "_PEER_PORTS", range(20_000, 20_009))
+    monkeypatch.setattr(directory_module, "_bind_once", lambda _host, _port: None)
+    monkeypatch.setattr(directory_module, "_PORT_TRIES", 10_000)
+    folder = open_directory(tmp_path, ANY_PORTS)
     ports = {split_address(bind)[1] for bind in folder.client_binds(None)}
     assert set(range(20_000, 20_009)) == ports | folder.ports
     folder.close()
@@ -158,12 +158,12 @@ def test_no_two_addresses_of_a_cluster_are_the_same(tmp_path, monkeypatch):
 
 def test_client_ports_give_way_to_those_of_http(tmp_path, monkeypatch):
     """Where HTTP has the usual ones; where these are asked for all the same, it is refused."""
-    monkeypatch.setattr(folder_module, "_bind_once", lambda _host, _port: None)
-    folder = open_folder(tmp_path, Shape(http_port=folder_module.FIRST_CLIENT_PORT + 2))
+    monkeypatch.setattr(directory_module, "_bind_once", lambda _host, _port: None)
+    folder = open_directory(tmp_path, Shape(http_port=directory_module.FIRST_CLIENT_PORT + 2))
     ports = {split_address(bind)[1] for bind in folder.client_binds(None)}
     assert (3, set()) == (len(ports), ports & folder.ports)
     with pytest.raises(ClusterError, match="9003, which the nodes already use") as caught:
-        folder.client_binds(folder_module.FIRST_CLIENT_PORT)
+        folder.client_binds(directory_module.FIRST_CLIENT_PORT)
     assert ExitCode.USAGE == caught.value.code
     folder.close()
 
@@ -196,7 +196,7 @@ def test_http_ports_stay_within_their_range(tmp_path, port):
 
 
 def test_a_folder_in_use_is_refused(tmp_path):
-    folder = open_folder(tmp_path, ANY_PORTS)
+    folder = open_directory(tmp_path, ANY_PORTS)
     try:
         error = refusal(tmp_path)
     finally:
@@ -260,9 +260,9 @@ def test_a_half_made_folder_is_made_anew(tmp_path, monkeypatch):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(folder_module, "dump_genesis", crash)
+        patch.setattr(directory_module, "dump_genesis", crash)
         with pytest.raises(KeyboardInterrupt):
-            open_folder(tmp_path, ANY_PORTS)
+            open_directory(tmp_path, ANY_PORTS)
     assert (tmp_path / "node3" / "identity.key").exists()
     make(tmp_path)
     assert not (tmp_path / "unfinished").exists()
@@ -316,7 +316,7 @@ def test_a_folder_of_a_later_format_is_refused(tmp_path):
 @pytest.mark.parametrize("use", ["http", "peer"])
 def test_a_port_in_use_is_named(tmp_path, use):
     """Each address is tried before anything is started."""
-    folder = open_folder(tmp_path, ANY_PORTS)
+    folder = open_directory(tmp_path, ANY_PORTS)
     folder.close()
     check_ports(folder.members)
     address = getattr(folder.members[1], use)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import FREE_PORT, Shape, open_folder
+from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.cluster.local.process import Backoff, ProcessState
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.node.cli.errors import ExitCode
@@ -57,7 +57,7 @@ async def until(condition):
 
 def prepare(data_dir):
     """Make the cluster's folder, so that files can be put into it before the first start."""
-    open_folder(data_dir, Shape(http_port=FREE_PORT)).close()
+    open_directory(data_dir, Shape(http_port=FREE_PORT)).close()
 
 
 def is_listening(url):
@@ -88,12 +88,12 @@ async def test_a_start_ends_with_a_leader(tmp_path):
 async def test_a_stopped_cluster_starts_again_as_it_was(tmp_path):
     options = options_for(tmp_path)
     async with running(options) as (cluster, _):
-        genesis = cluster.folder.genesis
+        genesis = cluster.directory.genesis
     async with running(replace(options, shape=Shape())) as (other, _):
-        assert other.folder.genesis == genesis
+        assert other.directory.genesis == genesis
     await cluster.start(timeout_s=DEADLINE_S)
     await cluster.stop()
-    assert cluster.folder.genesis == genesis
+    assert cluster.directory.genesis == genesis
 
 
 @pytest.mark.asyncio
@@ -178,7 +178,7 @@ async def test_no_leader_in_time_fails_the_start(tmp_path):
 async def test_a_port_in_use_starts_nothing(tmp_path):
     """The check comes before the first process, and the folder is let go."""
     prepare(tmp_path)
-    folder = open_folder(tmp_path, Shape())
+    folder = open_directory(tmp_path, Shape())
     folder.close()
     taken = split_address(folder.members[2].http)
     with socket.create_server(taken), pytest.raises(ClusterError, match="node3") as caught:

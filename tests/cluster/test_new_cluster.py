@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from bitnexus.cluster.new import commands
 from bitnexus.cluster.new.authority import Authority, certified_hosts
-from bitnexus.cluster.new.folders import EVERYWHERE, postgres_of
+from bitnexus.cluster.new.directories import EVERYWHERE, postgres_of
 from bitnexus.node.bootstrap import Invitation
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.cli.files import read_genesis

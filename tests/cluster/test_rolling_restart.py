@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from bitnexus.cluster.local.folder import Shape
+from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.cli.init import cluster_id, introduce
 from bitnexus.node.client.ledger import LedgerClient
@@ -67,10 +67,13 @@ async def test_a_rolling_restart_is_not_noticed(tmp_path):
             one.id: (one.index, one.position) for one in callers.receipts.values()
         }
         introduction = await asyncio.to_thread(
-            introduce, cluster.urls[1], cluster_id=cluster_id(cluster.folder.genesis), timeout_s=5
+            introduce,
+            cluster.urls[1],
+            cluster_id=cluster_id(cluster.directory.genesis),
+            timeout_s=5,
         )
-        assert cluster.folder.genesis == introduction.genesis
-        assert cluster.folder.genesis.members == introduction.invitation.members
+        assert cluster.directory.genesis == introduction.genesis
+        assert cluster.directory.genesis.members == introduction.invitation.members
 
 
 async def recorded(url):

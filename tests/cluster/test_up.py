@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.local.folder import FREE_PORT, Shape, open_folder
+from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.node.cli.errors import ExitCode
 from tests.cluster.up_stage import DEADLINE_S, running, wait_for_ends, wait_for_file
 
@@ -15,7 +15,7 @@ FAKE_CLUSTER = Path(__file__).with_name("run_fake_cluster.py")
 
 def prepare(data_dir):
     """Make the cluster's folder, or find that it is free."""
-    open_folder(data_dir, Shape(http_port=FREE_PORT)).close()
+    open_directory(data_dir, Shape(http_port=FREE_PORT)).close()
 
 
 def up(data_dir, *arguments):

@@ -11,7 +11,7 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.cluster.local.folder import Shape
+from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.cli.verify import verify_folder

@@ -24,7 +24,7 @@ from bitnexus.cluster.bench.failover import TUNED_ELECTION_MS, TUNED_HEARTBEAT_M
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.stage import wait_until
 from bitnexus.cluster.bench.wrk import MISSING, find_wrk
-from bitnexus.cluster.local.folder import free_ports
+from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Program, SupervisedProcess, last_lines
 from tools.bench.loads import h2load
 from tools.bench.store import CONTENT, HOST, Store

@@ -19,7 +19,7 @@ from typing import Final
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.processes import output_of
 from bitnexus.cluster.bench.timings import Timings
-from bitnexus.cluster.local.folder import free_ports
+from bitnexus.cluster.local.directory import free_ports
 from tools.bench.node import Node
 from tools.bench.store import CONTENT, HOST, Store
 

@@ -22,7 +22,7 @@ from bitnexus.cluster.bench.processes import output_of
 from bitnexus.cluster.bench.ratios import AT_THE_PORT
 from bitnexus.cluster.bench.stage import BATCH, USER, transaction, wait_until
 from bitnexus.cluster.bench.timings import keep_calling
-from bitnexus.cluster.local.folder import free_ports
+from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.postgres import (
     POSTGRES_MAJOR,
     EmbeddedPostgres,

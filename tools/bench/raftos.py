@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.stage import transaction, wait_until
 from bitnexus.cluster.bench.timings import keep_calling
-from bitnexus.cluster.local.folder import free_ports
+from bitnexus.cluster.local.directory import free_ports
 from tools.bench.node import Node
 from tools.bench.store import HOST, Store
 

@@ -14,7 +14,7 @@ from bitnexus.cluster.bench import echo, run
 from bitnexus.cluster.bench.connection import Response, make_post, split_response
 from bitnexus.cluster.bench.figures import BenchError, Measure, Skipped, Workload
 from bitnexus.cluster.bench.limits import measure_limits
-from bitnexus.cluster.bench.machine import find_file_system, look_at_machine, look_at_versions
+from bitnexus.cluster.bench.machine import describe_machine, describe_versions, find_file_system
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import (
     cpu_s,
@@ -246,11 +246,11 @@ def test_the_file_system_is_the_innermost_mount() -> None:
 
 
 def test_this_machine_is_known() -> None:
-    machine = look_at_machine(Path("/"))
+    machine = describe_machine(Path("/"))
 
     assert len(os.sched_getaffinity(0)) == machine.cores
     assert machine.memory_mib > 0
-    assert sys.version.split()[0] == look_at_versions()["python"]
+    assert sys.version.split()[0] == describe_versions()["python"]
 
 
 def test_percentiles_are_values_that_were_measured() -> None:

@@ -24,7 +24,7 @@ from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import FaultSpec, Mix, Scenario, Workload, fitting, plan
 from bitnexus.cluster.chaos.site import SiteOptions
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.cluster.local.folder import FREE_PORT, Shape
+from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.files.folder_lock import FolderLock
@@ -94,7 +94,7 @@ async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path)
         (FaultKind.KILL, 1.8, 0.4, "node2"),
     )
     for where, planned in (
-        (str(cluster.folder.path), faults),
+        (str(cluster.directory.path), faults),
         (urls[1], ((FaultKind.TRANSFER, 0.5, 0.0, None),)),
     ):
         out = tmp_path / f"out{len(planned)}"
@@ -119,7 +119,7 @@ async def test_interrupted_run_restores_the_membership(cluster, tmp_path):
         RunOptions(
             scenario=scenario([(FaultKind.MEMBER_CHANGE, 0.0, 4.0, None)], duration_s=4),
             out=tmp_path / "out",
-            join=str(cluster.folder.path),
+            join=str(cluster.directory.path),
         )
     )
     running = asyncio.create_task(run.execute())

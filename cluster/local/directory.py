@@ -93,8 +93,8 @@ _DEFAULT: Final = _ClusterToml(
 )
 
 
-class ClusterFolder:
-    """A cluster's data directory, locked until `close`. Obtain one with `open_folder`."""
+class ClusterDirectory:
+    """A cluster's data directory, locked until `close`. Obtain one with `open_directory`."""
 
     def __init__(self, path: Path, genesis: Genesis, lock: FolderLock) -> None:
         self.path = path
@@ -196,7 +196,7 @@ class ClusterFolder:
         self._lock.release()
 
 
-def open_folder(path: Path, shape: Shape) -> ClusterFolder:
+def open_directory(path: Path, shape: Shape) -> ClusterDirectory:
     """Open and lock the cluster directory at `path`, creating it if necessary.
 
     Raises:
@@ -213,7 +213,7 @@ def open_folder(path: Path, shape: Shape) -> ClusterFolder:
     except OSError as error:
         raise _unwritable(path, error) from error
     try:
-        return ClusterFolder(path, _open_or_make(path, shape), lock)
+        return ClusterDirectory(path, _open_or_make(path, shape), lock)
     except OSError as error:
         lock.release()
         raise _unwritable(path, error) from error
