@@ -173,7 +173,7 @@ class VerdictState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The cluster in a few words, such as "All 3 nodes in step"."""
+    """The cluster in a few words, such as "All 3 nodes in sync"."""
 
     state: VerdictState
     text: str

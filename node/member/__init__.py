@@ -1,1 +1,1 @@
-"""One member's state machine, without I/O: queue, replication of input, reads, catch-up, repair."""
+"""The I/O-free state machine of one member: queuing, forwarding, reads, catch-up and repair."""

@@ -1,17 +1,16 @@
-"""Decides whether a node refuses a new transaction because it would have to wait too long.
+"""Admission control: rejects new transactions if their estimated queueing delay is too long.
 
-By Little's law the wait is the number of waiting transactions divided by the throughput. Throughput
-is a decaying average, measured only while at least a full block waits. With less waiting it would
-show demand, not capacity; nothing is refused then. So the queue is limited by time, not by memory:
-it holds what the node can answer within the longest wait, however much each transaction costs.
+By Little's law, the delay is the number of waiting transactions divided by the throughput.
+Throughput is an exponentially decaying average. It is measured only while at least a full block is
+waiting, because it would otherwise reflect demand instead of capacity. Below that backlog nothing
+is rejected. The queue is thus bounded by time, regardless of the cost of a transaction.
 
-The node checks each request for overload once, before it reads the body, and not again. Answers
-come in bursts, so the measured throughput varies. A second check refused requests that had waited
-already; the node then measured less throughput and refused more, and twice the load halved the
-number of recorded transactions. While the node refuses, a full block still waits, so it keeps
-measuring its capacity and accepts again within `MEMORY_US`. CoDel measures the wait of the oldest
-transaction, and so refuses too late when ten times the load comes at once. Pure: times are
-microseconds of the monotonic clock. Relies on the sizes of a full block.
+Each request is checked once, before its body is read. Responses come in bursts, so the estimate
+fluctuates. A second check would reject requests that have already waited, which lowers the measured
+throughput and causes more rejections: in a test, twice the load then halved the goodput. While the
+node rejects requests, a full block is still waiting, so measurement continues and the node recovers
+within `MEMORY_US`. CoDel is not used because it measures the delay of the oldest transaction, and
+so reacts too late to a tenfold burst.
 """
 
 from __future__ import annotations
@@ -28,19 +27,19 @@ if TYPE_CHECKING:
 MEMORY_US: Final = 500_000
 """Time constant of the decaying average, in busy time."""
 FIRST_US: Final = 100_000
-"""The busy time after which the measured throughput is used: the first answer takes a while."""
+"""The busy time before the estimate is trusted, because the first response is slow."""
 _MICROS_PER_S: Final = 1_000_000
 
 
 class Admission:
-    """Decides for one node whether it accepts more transactions of its own clients."""
+    """Decides whether a node accepts more transactions from its own clients."""
 
     def __init__(self, *, wait_us: int, arriving: Callable[[], int] = lambda: 0) -> None:
-        """Transactions that would have to wait longer than `wait_us` are refused.
+        """Reject transactions that would wait longer than `wait_us`.
 
-        `arriving` estimates how many transactions the HTTP and ZeroMQ servers have received but not
-        read: they wait too. Those being decoded do not count, or one large batch would make an idle
-        node look slow.
+        `arriving` estimates the transactions that the servers have received but not read yet.
+        Transactions being decoded are excluded, or one large batch would make an idle node seem
+        slow.
         """
         self.arriving = arriving
         self._wait_us = wait_us
@@ -49,28 +48,28 @@ class Admission:
         self._busy_us = self._answered = 0.0
 
     def observe(self, now_us: int, load: Load, answered: int) -> None:
-        """Measures: `load` is what waits now, `answered` counts the answers since the last call.
+        """Update the throughput. `answered` counts the responses since the last call.
 
-        Times do not fall from call to call.
+        `now_us` must not decrease.
         """
         passed_us, self._seen_us = now_us - self._seen_us, now_us
         was_full, self._was_full = self._was_full, _fills_block(load)
-        if was_full and (self._was_full or answered):  # else the waiting clients gave up
+        if was_full and (self._was_full or answered):  # otherwise the waiting clients gave up
             left = MEMORY_US / (MEMORY_US + passed_us)
             self._busy_us = left * self._busy_us + passed_us
             self._answered = left * self._answered + answered
 
     def wait_us(self, load: Load) -> int:
-        """How long one more transaction would wait.
+        """Return the estimated delay of one more transaction.
 
-        0 while less than a full block waits, or too little has been measured.
+        It is 0 if less than a full block is waiting or there are too few measurements.
         """
         if self._busy_us < FIRST_US or not _fills_block(load):
             return 0
         return int(load.waiting * self._busy_us / max(1.0, self._answered))
 
     def refuses(self, load: Load) -> bool:
-        """Whether one more transaction would wait too long."""
+        """Return True if one more transaction would wait too long."""
         return self.wait_us(load) > self._wait_us
 
 

@@ -1,12 +1,11 @@
-"""Repairs blocks that are damaged on this member's disk, with copies from other nodes.
+"""Repairs blocks that are damaged on this member's disk, using copies from other nodes.
 
-A damaged block is not the end of the log (Alagappan et al., "Protocol-Aware Recovery for
-Consensus-Based Storage", FAST 2018). Its hash is still known, from the block that follows it or
-from the tip, so nothing is truncated and no answer is taken back. Any block with that hash is the
-right one, also if a stranger sends it. Each read is verified, so nobody is served the damaged block
-meanwhile. If no node has the block, this member asks again and again, and an alarm names it. After
-each such round it also reads its own copy again, since a disk that failed once may work later.
-Pure; time comes in as microseconds. Relies on `consensus.block` for what makes a block whole.
+The log is never truncated at a damaged block (Alagappan et al., "Protocol-Aware Recovery for
+Consensus-Based Storage", FAST 2018). The block's hash is still known from the next block or from
+the tip, so a matching copy from any source is correct. Every read is verified, so the damaged block
+is never served. If no node has a copy, the member raises an alarm and keeps asking. After each
+round it also rereads its own copy, because the disk error may have been transient. This module does
+no I/O.
 """
 
 from __future__ import annotations
@@ -27,40 +26,40 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import BlocksReply, MemberId
 
 ANSWER_TIMEOUT_US: Final = 2_000_000
-"""An answer that takes longer is taken for lost, and another member is asked."""
+"""The time after which a request counts as lost and another member is asked."""
 FIRST_PAUSE_US: Final = 500_000
 LONGEST_PAUSE_US: Final = 30_000_000
-"""Between two rounds of asking everybody; each pause is twice as long as the one before."""
+"""The maximum of the exponential backoff between rounds of asking all members."""
 MAX_ASKED: Final = 4
-"""Blocks that are asked for at one time: the ledger's own work comes first."""
+"""The limit on concurrent repair requests, so that repairs do not slow normal traffic."""
 MAX_NAMED: Final = 8
-"""Blocks that the alarm names; of more it says how many."""
+"""The maximum number of blocks that the alarm lists."""
 
 
 class LookAgain(NamedTuple):
-    """The damaged copy at `index` is to be read once more, and offered if it is sound now."""
+    """An instruction to reread the damaged block at `index` and offer it if it now verifies."""
 
-    index: int  # type: ignore[assignment]  # the field hides tuple.index(), which is of no use here
+    index: int  # type: ignore[assignment]  # hides the unused tuple.index()
 
 
 @dataclass(slots=True)
 class _Damage:
-    """One damaged block, and how far its repair has come."""
+    """The repair state of one damaged block."""
 
     what: str
     asked: set[MemberId] = field(default_factory=set)
-    """The members that were asked in this round."""
+    """The members asked in the current round."""
     target: MemberId | None = None
     due_us: int = 0
-    """When the answer is overdue; without a target, when the next may be asked."""
+    """The response deadline or, without a `target`, the earliest time of the next request."""
     rounds: int = 0
-    """How many rounds have ended in which no member had the block."""
+    """The number of rounds in which no member supplied the block."""
     is_found: bool = False
-    """A good copy is on its way to the disk."""
+    """True while a valid copy is being written."""
 
 
 class BlockRepair:
-    """The damaged blocks of one member. The caller sends its requests and writes its repairs."""
+    """Tracks a member's damaged blocks. The caller sends the requests and writes the repairs."""
 
     def __init__(
         self,
@@ -69,11 +68,11 @@ class BlockRepair:
         held: Callable[[int], Block | None],
         random: Random,
     ) -> None:
-        """`expected_hash` says which block belongs there, `held` has what is still in memory."""
+        """`expected_hash` returns the correct hash at an index; `held` a block still in memory."""
         self.found = 0
-        """How many damaged blocks were come upon."""
+        """The number of damaged blocks detected."""
         self.repaired = 0
-        """How many of them were put back."""
+        """The number of damaged blocks repaired."""
         self._expected_hash = expected_hash
         self._held = held
         self._random = random
@@ -82,34 +81,34 @@ class BlockRepair:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is damaged, and nothing is to be put back."""
+        """True if no block is damaged and no repair is queued."""
         return not (self._damaged or self._repairs)
 
     @property
     def damaged(self) -> list[int]:
-        """The blocks that cannot be read here now, ascending."""
+        """The sorted indexes of the damaged blocks."""
         return sorted(self._damaged)
 
     @property
     def missed(self) -> list[int]:
-        """The damaged blocks that no member could send, ascending."""
+        """The sorted indexes of the damaged blocks that no member could supply."""
         return sorted(index for index, one in self._damaged.items() if one.rounds)
 
     def alarm(self, asked: Sequence[str]) -> str | None:
-        """The alarm for the operator; None while nothing is damaged. `asked` names the others."""
+        """Return the DAMAGED alarm, or None. `asked` names the possible sources of a copy."""
         missed = self.missed
         if missed:
             return (
-                f"DAMAGED: no sound copy of {_names(missed)} is left here or with any that answers "
-                f"of {', '.join(asked) or 'no other member'}; nothing is cut off, and all are "
-                "asked again: start those that are down"
+                f"DAMAGED: no intact copy of {_names(missed)} was found on this node or any "
+                f"reachable source (asked: {', '.join(asked) or 'no other member'}). The chain is "
+                "not truncated and the node keeps asking. Start any sources that are down"
             )
         if self._damaged:
-            return f"DAMAGED: {_names(self.damaged)} cannot be read here; repair is under way"
+            return f"DAMAGED: this node cannot read {_names(self.damaged)}. Repair is in progress"
         return None
 
     def note(self, index: int, what: str) -> bool:
-        """Notes that a block is damaged; True if that was not known."""
+        """Mark a block as damaged. Return False if it was already marked."""
         if index in self._damaged:
             return False
         self._damaged[index] = _Damage(what)
@@ -119,9 +118,9 @@ class BlockRepair:
     def go_on(
         self, now_us: int, peers: AbstractSet[MemberId], *, last_index: int
     ) -> list[tuple[MemberId, RepairRequest]]:
-        """The requests to send now, with their targets; call it again whenever time has passed.
+        """Return the repair requests that are due, each with its target.
 
-        Damaged blocks beyond `last_index` were truncated, and need no repair.
+        Damaged blocks above `last_index` were truncated and need no repair.
         """
         requests: list[tuple[MemberId, RepairRequest]] = []
         for index in self.damaged:
@@ -140,12 +139,12 @@ class BlockRepair:
         return requests
 
     def wake_us(self, now_us: int) -> int:
-        """When time alone brings the next question."""
+        """Return the time of the next timeout or retry."""
         due_us = (one.due_us for one in self._damaged.values() if one.due_us > now_us)
         return min(due_us, default=NEVER_US)
 
     def arrived(self, source: MemberId, reply: BlocksReply) -> bool:
-        """Takes an answer; False where it is not one to a question of this object's."""
+        """Process a reply. Return False if it does not match a pending repair request."""
         damage = self._damaged.get(reply.first)
         if damage is None or damage.target != source:
             return False
@@ -154,11 +153,11 @@ class BlockRepair:
             try:
                 self.offer(decode_block(raw))
             except InvalidBlockError:
-                break  # it is the next one's turn
+                break  # the next member will be asked
         return True
 
     def offer(self, block: Block) -> bool:
-        """Takes a block from wherever; whether it is whole and the one that is missing."""
+        """Queue a block as a repair if it is valid and has the expected hash. Return True if so."""
         damage = self._damaged.get(block.index)
         if damage is None or damage.is_found or self._expected_hash(block.index) != block.hash:
             return False
@@ -172,17 +171,17 @@ class BlockRepair:
         return True
 
     def take_repairs(self) -> tuple[Block | LookAgain, ...]:
-        """The blocks to write now, and those to read again."""
+        """Return and clear the blocks to write and the blocks to reread."""
         repairs, self._repairs = tuple(self._repairs), []
         return repairs
 
     def written(self, index: int, *, is_repaired: bool) -> None:
-        """That block is on the disk again, or another one has lawfully taken its place."""
+        """Finish a repair: the block was rewritten, or another block has replaced it in the log."""
         if self._damaged.pop(index, None) is not None:
             self.repaired += is_repaired
 
     def unwritten(self, index: int, now_us: int) -> None:
-        """The disk has no room for that block: it is asked for again in a while."""
+        """Schedule a later retry of a repair that failed because the disk is full."""
         damage = self._damaged.get(index)
         if damage is not None:
             damage.is_found = False
@@ -194,7 +193,7 @@ class BlockRepair:
         return asked < MAX_ASKED
 
     def _wanted(self, index: int) -> bytes | None:
-        """The hash of the block to ask for; None where it is in memory, or cannot be told yet."""
+        """Return the hash to request, or None if the block is in memory or its hash is unknown."""
         held = self._held(index)
         if held is not None and self.offer(held):
             return None
@@ -203,7 +202,7 @@ class BlockRepair:
     def _ask(
         self, index: int, wanted: bytes, now_us: int, peers: AbstractSet[MemberId]
     ) -> list[tuple[MemberId, RepairRequest]]:
-        """Asks somebody whom this round has not asked, or ends the round."""
+        """Ask a member that was not asked in this round, or end the round."""
         damage = self._damaged[index]
         others = sorted(peers - damage.asked)
         if not others:
@@ -220,7 +219,7 @@ class BlockRepair:
 
 
 def _names(indexes: list[int]) -> str:
-    """Name some blocks for a person: `block 5`, or `blocks 5, 9 and 3 more`."""
+    """Format block indexes for a message: `block 5`, or `blocks 5, 9 and 3 more`."""
     named = ", ".join(map(str, indexes[:MAX_NAMED]))
     more = f" and {len(indexes) - MAX_NAMED} more" if len(indexes) > MAX_NAMED else ""
     return f"block{'s' if len(indexes) > 1 else ''} {named}{more}"

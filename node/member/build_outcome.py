@@ -30,14 +30,14 @@ def receipts(
 def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: int) -> Outcome:
     """Return the receipt of a recorded id, or a conflict if `raw` differs from the record."""
     if block.transactions[position] != raw:
-        detail = "the id is recorded with other content"
+        detail = "a transaction with this id is already recorded with different content"
         return Refusal(transaction_id, RefusalReason.CONFLICT, detail)
     return receipts((transaction_id,), (block.index, position), block.hash, block.timestamp_us)[0]
 
 
 def queue_full(transaction_id: bytes) -> Refusal:
     """Return the refusal of a transaction that did not fit into the queue."""
-    detail = "the queue is full, or too slow; it was not taken by this call"
+    detail = "the node is overloaded and did not accept the transaction. Retry later"
     return Refusal(transaction_id, RefusalReason.QUEUE_FULL, detail)
 
 
@@ -53,12 +53,12 @@ def unavailable(transaction_id: bytes, detail: str) -> Refusal:
 
 def timed_out(transaction_id: bytes, cause: str) -> Refusal:
     """Return the unknown outcome at a request's deadline. `cause` may explain the delay."""
-    detail = "no answer in time: it may be recorded; retry with the same id"
+    detail = "timed out, but the transaction may still be recorded. Retry with the same id"
     detail = f"{cause}; {detail}" if cause else detail
     return Refusal(transaction_id, RefusalReason.UNKNOWN, detail, RETRY_AFTER_S)
 
 
 def unreadable(transaction_id: bytes, place: Place) -> Refusal:
     """Return the unknown outcome of an id whose block is damaged on this node."""
-    detail = f"it is in block {place.index}, which cannot be read here: ask another node"
+    detail = f"the id is in block {place.index}, which this node cannot read. Try another node"
     return Refusal(transaction_id, RefusalReason.UNKNOWN, detail, RETRY_AFTER_S)

@@ -1,11 +1,11 @@
-"""How a member that is far behind fetches blocks from the other members.
+"""Catch-up: a member that is far behind fetches committed blocks from the other members.
 
-The leader sends from memory alone, and tells a member that needs older blocks how far to fetch
-(`Heartbeat.fetch_through`). That member asks several others for ranges of committed blocks at the
-same time, those that do not lead first, and takes the answers in order. It verifies every block
-like a leader's. A member that hears from no leader asks the others too: so a new member learns who
-the members are, a removed one learns of its removal, and one that missed a change finds its way
-back. Pure; time comes in as microseconds. Relies on `Raft.take_fetched`, which takes the blocks.
+The leader replicates only from memory. If a member needs older blocks, `Heartbeat.fetch_through`
+specifies how far to fetch. The member requests ranges from several members in parallel, preferring
+followers, and passes the replies in order to `Raft.take_fetched`, which verifies every block. A
+member without a leader also polls the others. That is how a new member learns the membership, a
+removed member learns of its removal, and a member that missed a change rejoins. This module does no
+I/O.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 MAX_RANGE_BLOCKS: Final = 64
-"""Blocks of one answer; to verify them takes a few milliseconds of the loop."""
+"""The block limit of one reply. Verifying that many takes a few milliseconds."""
 MAX_RANGE_BYTES: Final = 1 << 20
 FIRST_RANGE_BLOCKS: Final = 4
-"""The first range, before an answer has told how large blocks are and how long they take."""
+"""The size of the first request, before the size of the blocks is known."""
 MAX_LATE: Final = 64
-"""Ranges given up whose answer is still taken when it comes."""
+"""The number of timed-out requests whose late replies are still accepted."""
 RANGES_IN_FLIGHT: Final = 4
 ANSWER_TIMEOUT_US: Final = 2_000_000
-"""An answer that takes longer is taken for lost, and another member is asked."""
+"""The time after which a request counts as lost and another member is asked."""
 FIRST_TIMEOUT_US: Final = 500_000
-"""The same for a member's first answer: most of those that a new node is told of may be gone."""
+"""The timeout of a member's first reply. Many members in an invitation may be gone."""
 SHUN_US: Final = 1_000_000
-"""A member that lacks the blocks is asked again after this long."""
+"""The backoff for a member that does not have the requested blocks."""
 SILENCE_SHUN_US: Final = 2 * ANSWER_TIMEOUT_US
-"""A member that did not answer is asked again after this long, and each time after twice as long.
+"""The initial backoff for a member that did not reply. It doubles each time.
 
-Longer than to wait for another one: else two members that are gone, one of them shunned while the
-other is waited for, would keep this one from ever asking the leader.
+It exceeds the request timeout. Otherwise requests could alternate between two dead members forever
+and never reach the leader.
 """
 MAX_SHUN_US: Final = 64_000_000
 
@@ -60,7 +60,7 @@ class _RangeRequest:
 
 
 class FetchedRange(NamedTuple):
-    """Encoded blocks from `first` on, and who sent them."""
+    """Consecutive encoded blocks from index `first`, and their sender."""
 
     source: MemberId
     term: int
@@ -74,12 +74,11 @@ class FetchedRange(NamedTuple):
 
 
 class CatchUp:
-    """The ranges that one member has asked for and not taken yet."""
+    """Tracks the block ranges that a member has requested and not yet appended."""
 
     def __init__(self, *, election_max_us: int, random: Random) -> None:
-        """Idle until `requests` finds something to ask for."""
         self.target_index = 0
-        """How far others are known to have committed."""
+        """The highest commit index known from other members."""
         self._election_max_us = election_max_us
         self._random = random
         self._asked: dict[int, _RangeRequest] = {}
@@ -94,7 +93,7 @@ class CatchUp:
         self._orphan_since_us: int | None = None
 
     def rests(self, commit_index: int, fetch_through: int, leader: MemberId | None) -> bool:
-        """Whether nothing is on its way or to be asked for, as nearly always."""
+        """Return True if there is nothing to request or wait for, which is the usual case."""
         if leader is None or self._asked or self._arrived:
             return False
         self._orphan_since_us = None
@@ -108,7 +107,7 @@ class CatchUp:
         leader: MemberId | None,
         peers: AbstractSet[MemberId],
     ) -> list[tuple[MemberId, BlocksRequest]]:
-        """What to ask now, and whom; `commit_index` is how far this member has come."""
+        """Return the requests to send now, each with its target."""
         self._forget_lost(now_us, commit_index)
         if self.target_index <= commit_index:
             return self._ask_around(now_us, commit_index, leader, peers)
@@ -121,7 +120,7 @@ class CatchUp:
         return asked
 
     def wake_us(self, now_us: int) -> int:
-        """When time alone may bring the next question: whoever is shunned may be asked by then."""
+        """Return the time at which the next timeout or backoff expires."""
         times_us = [asked.due_us for asked in self._asked.values()]
         times_us += self._shunned.values()
         if self._orphan_since_us is not None:
@@ -129,7 +128,7 @@ class CatchUp:
         return min((due_us for due_us in times_us if due_us > now_us), default=NEVER_US)
 
     def arrived(self, source: MemberId, reply: BlocksReply, now_us: int) -> bool:
-        """Takes an answer; False where nobody asked for it, or it says nothing."""
+        """Process a reply. Return False if it is unsolicited or has no usable blocks."""
         through = self._through(source, reply.first)
         if through is None:
             return False
@@ -137,7 +136,7 @@ class CatchUp:
         self._unreached.discard(source)
         self.heard(source)
         self.target_index = max(self.target_index, reply.commit_index)
-        # A late answer to a request for repair may hold a block that is not committed.
+        # A late reply to a repair request may contain an uncommitted block.
         through = min(through, reply.commit_index)
         blocks = reply.blocks[: max(0, through - reply.first + 1)]
         if not blocks:
@@ -148,15 +147,16 @@ class CatchUp:
         return True
 
     def shun(self, member: MemberId, now_us: int) -> None:
-        """That member has not got the blocks, or not the right ones: ask others for a while."""
+        """Avoid a member for a while because it sent no blocks or wrong blocks."""
         self._shunned[member] = now_us + SHUN_US
         for first in [first for first, one in self._arrived.items() if one.source == member]:
             del self._arrived[first]
 
     def heard(self, member: MemberId) -> None:
-        """That member has said something: it is asked rather than others.
+        """Record that a member is alive, so that it is preferred, and end its timeout backoff.
 
-        Unless it spoke before and did not answer: it may be elsewhere than this member looks.
+        The backoff stays if the member sends messages but ignores requests, because this node may
+        have an outdated address for it.
         """
         self._alive.add(member)
         if member in self._unreached:
@@ -165,18 +165,18 @@ class CatchUp:
             self._shunned.pop(member, None)
 
     def reachable(self, member: MemberId) -> None:
-        """The connection to that member is there (again): what is asked of it arrives."""
+        """Record that a connection to a member was established."""
         self._unreached.discard(member)
         self.heard(member)
 
     def unreachable(self, member: MemberId) -> None:
-        """The connection broke, and what was asked of that member will not be answered."""
+        """Cancel the pending requests to a member whose connection broke."""
         self._alive.discard(member)
         for first in [first for first, asked in self._asked.items() if asked.target == member]:
             del self._asked[first]
 
     def take(self, commit_index: int, max_bytes: int) -> FetchedRange | None:
-        """The next blocks in order, if they are there: at least one, about `max_bytes` at most."""
+        """Return the blocks after `commit_index`, if received: up to about `max_bytes`."""
         fetched = self._arrived.pop(commit_index + 1, None)
         if fetched is None:
             return None
@@ -191,9 +191,9 @@ class CatchUp:
         return fetched._replace(blocks=fetched.blocks[:count])
 
     def _through(self, source: MemberId, first: int) -> int | None:
-        """How far that member was asked from `first` on; None where it was not, or it is here.
+        """Return the end of the range requested from `source`, or None if no reply is needed.
 
-        An answer that comes late is taken all the same: over a slow link none comes in time.
+        Late replies are accepted, because on a slow link every reply is late.
         """
         asked = self._asked.get(first)
         if asked is not None and asked.target == source:
@@ -206,7 +206,7 @@ class CatchUp:
         return None
 
     def _forget_lost(self, now_us: int, commit_index: int) -> None:
-        """Ranges whose answer is overdue are open again; those left behind are of no use."""
+        """Expire overdue requests, and drop the ranges that start at or below `commit_index`."""
         lost = [first for first, asked in self._asked.items() if now_us >= asked.due_us]
         for first in lost:
             self._late[first, self._asked[first].target] = self._asked[first].through
@@ -215,7 +215,7 @@ class CatchUp:
         for target in sorted({self._asked.pop(first).target for first in lost}):
             shun_us, longest_us = SILENCE_SHUN_US, MAX_SHUN_US
             if target in self._alive:
-                # It lives, so it is looked for again before long.
+                # The member is alive, so use a shorter backoff.
                 self._unreached.add(target)
                 shun_us, longest_us = SHUN_US, SILENCE_SHUN_US
             self._alive.discard(target)
@@ -228,9 +228,9 @@ class CatchUp:
                 del known[first]
 
     def _open_ranges(self, commit_index: int) -> list[tuple[int, int]]:
-        """The next ranges to ask for: what is neither here nor on its way, in order.
+        """Return the next ranges that are neither received nor requested, in order.
 
-        Until the first answer has told how large the blocks are, one range is asked for.
+        Only one range is requested until the first reply shows the size of the blocks.
         """
         size, limit = FIRST_RANGE_BLOCKS, 1
         if self._block_bytes is not None:
@@ -240,7 +240,7 @@ class CatchUp:
         first = commit_index + 1
         room = limit - len(self._asked) - len(self._arrived)
         if first not in self._asked and first not in self._arrived:
-            room = max(1, room)  # without these nothing that is here can be taken
+            room = max(1, room)  # later ranges are unusable without this range
         while first <= self.target_index and len(ranges) < room:
             if first in self._arrived:
                 first = self._arrived[first].last_index + 1
@@ -253,7 +253,7 @@ class CatchUp:
         return ranges
 
     def _next_known(self, first: int) -> int:
-        """The first range beyond `first` that is here or on its way."""
+        """Return the start of the next received or requested range after `first`."""
         beyond = [known for known in (*self._asked, *self._arrived) if known > first]
         return min(beyond, default=self.target_index + 1)
 
@@ -264,7 +264,7 @@ class CatchUp:
         leader: MemberId | None,
         peers: AbstractSet[MemberId],
     ) -> list[tuple[MemberId, BlocksRequest]]:
-        """Without a leader for an election timeout: ask one member, and another after a while."""
+        """Poll one member after each election timeout without a leader."""
         if leader is not None:
             self._orphan_since_us = None
             return []
@@ -287,10 +287,11 @@ class CatchUp:
     def _choose(
         self, now_us: int, leader: MemberId | None, peers: AbstractSet[MemberId]
     ) -> MemberId | None:
-        """Anyone who is alive and not shunned, then the leader, then whoever else is not shunned.
+        """Choose a member to ask: a live follower, else the leader, else any other member.
 
-        The leader has enough to do; but of those that nothing was heard of, most may be gone. Who
-        did not answer last time is asked one thing at a time, so that several are tried at once.
+        The leader is busy, but members that have sent nothing are probably gone. Members in backoff
+        are skipped. A member that has not replied yet gets one request at a time, so that several
+        are probed in parallel.
         """
         busy = {asked.target for asked in self._asked.values()} - self._answered
         willing = sorted(p for p in peers - busy if self._shunned.get(p, 0) <= now_us)
@@ -303,10 +304,10 @@ class CatchUp:
 def serve(
     chain: Chain, serving: Serving, *, on_damage: Callable[[DamagedBlockError], None]
 ) -> BlocksReply:
-    """Reads what a peer asked for, as far as the first block that is damaged here.
+    """Read the blocks that a peer requested, up to the first block that is damaged here.
 
-    That one is for another member to serve, and `on_damage` hears of it. It may be a later one than
-    was asked for, without which nothing tells whether the others are of the chain.
+    `on_damage` receives the error. The damaged block can lie beyond the range, if it is needed to
+    verify the requested blocks.
     """
     blocks: list[Block] = []
     count = serving.count

@@ -1,4 +1,4 @@
-"""The two channels to a peer. In a file of its own, so that the pure replica needs no sockets."""
+"""The two channels to a peer. They are defined here so that the replica imports no socket code."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 @unique
 class Channel(StrEnum):
-    """Which of two connections to a peer a message takes. There is no order between channels."""
+    """One of the two connections to a peer. Messages are not ordered across channels."""
 
     CONTROL = "control"
-    """Votes, heartbeats, acknowledgements: small and urgent."""
+    """Small, urgent messages: votes, heartbeats and acknowledgements."""
     BULK = "bulk"
     """Blocks and forwarded transactions."""
 
 
 def channel_of(message: AnyMessage) -> Channel:
-    """Blocks take the bulk channel, everything small the urgent one."""
+    """Return the bulk channel for a message with blocks, else the control channel."""
     return Channel.BULK if isinstance(message, Append) and message.blocks else Channel.CONTROL

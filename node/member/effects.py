@@ -1,7 +1,4 @@
-"""The output of a replica: what the loop that drives it must send, save and read.
-
-Relies on nothing but the types it carries.
-"""
+"""The output of a replica: the messages, saves and reads that its event loop must perform."""
 
 from __future__ import annotations
 
@@ -33,17 +30,17 @@ class Envelope(NamedTuple):
 
 
 class Recorded(NamedTuple):
-    """A submitted transaction whose id is in the chain, in a block that is not in memory."""
+    """A retry of a recorded transaction whose block must be read to settle it."""
 
     submission: Submission
     slot: int
     place: Place
 
     def settle(self, block: Block | None) -> None:
-        """Answers from the block that was read; None where it cannot be read.
+        """Settle the retry from its block, or as unknown if `block` is None (unreadable).
 
         Raises:
-            IndexMistakenError: another transaction stands at that place; nobody is told so.
+            IndexMistakenError: the location holds another transaction. The outcome is unknown.
         """
         submission, slot, place = self
         transaction_id, raw = submission.ids[slot], submission.transactions[slot]
@@ -51,13 +48,15 @@ class Recorded(NamedTuple):
             submission.settle(slot, unreadable(transaction_id, place))
         elif [transaction_id] != [id_of(one) for one in block.transactions[place.position :][:1]]:
             submission.settle(slot, unreadable(transaction_id, place))
-            raise IndexMistakenError(f"an id is at {place}, and another transaction")
+            raise IndexMistakenError(
+                f"an id is indexed at {place}, which holds another transaction"
+            )
         else:
             submission.settle(slot, recorded_outcome(transaction_id, raw, block, place.position))
 
 
 class Load(msgspec.Struct, frozen=True):
-    """Transactions in the leader's queue, and of this node's clients those that are not settled."""
+    """The transactions in the leader's mempool (`queued`) and of local clients (`waiting`)."""
 
     queued: int
     waiting: int
@@ -66,9 +65,9 @@ class Load(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Serving:
-    """Committed blocks that a peer asked for: `count` of them at most, from `first`.
+    """A peer's request for up to `count` committed blocks, starting at index `first`.
 
-    With a `hash` it is the one block of that hash, committed or not, for a copy that is damaged.
+    If `hash` is set, the peer needs exactly that block for a repair, even if it is uncommitted.
     """
 
     target: MemberId
@@ -80,13 +79,16 @@ class Serving:
 
 
 class Effects(NamedTuple):
-    """The work for the loop: send the envelopes at once, and run `save` beside everything else.
+    """The work that one pump of the replica hands to the event loop.
 
-    For each of `recorded` it reads the block, beside the loop, and calls `settle`. For
-    each of `servings` it reads the blocks, beside the loop, and sends what `catchup.serve` makes of
-    them. `repairs` are blocks that go to the disk in the place of damaged copies, and damaged
-    copies to read again. `has_new_members` asks for the connections of `Fetching.peers`. `more`
-    asks for another pump as soon as other work had its turn.
+    Attributes:
+        envelopes: messages to send immediately.
+        save: a durable write to run in the background.
+        recorded: retries to settle after reading their blocks in the background.
+        servings: peers' requests to run through `catchup.serve` in the background.
+        repairs: blocks that replace damaged copies, and damaged blocks to reread.
+        has_new_members: True if the peer connections must be updated.
+        more: True if the replica should be pumped again in the next iteration.
     """
 
     envelopes: tuple[Envelope, ...]

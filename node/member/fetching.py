@@ -1,7 +1,4 @@
-"""Fetches blocks from other members and serves them blocks, for `catchup` and `block_repair`.
-
-Relies on the core for the committed blocks, and to take those that arrive; pure.
-"""
+"""Exchanges blocks with other members for catch-up and block repair, without doing I/O."""
 
 from __future__ import annotations
 
@@ -27,21 +24,20 @@ if TYPE_CHECKING:
     from bitnexus.node.member.block_repair import LookAgain
 
 MAX_UNSAVED_BLOCKS: Final = MAX_RANGE_BLOCKS * RANGES_IN_FLIGHT
-"""With so many unsaved blocks the disk is the bottleneck, and no more blocks are fetched."""
+"""Fetching pauses at this many unsaved blocks, because the disk is then the bottleneck."""
 MAX_SERVINGS: Final = RANGES_IN_FLIGHT
-"""Ranges that are read for one peer at a time. Further requests are dropped; the peer repeats
-them."""
+"""The limit on concurrent reads per peer. Further requests are dropped, and the peer retries."""
 SLICE_BYTES: Final = 256 << 10
-"""Blocks taken in one turn of the loop: verifying them takes some ten milliseconds."""
+"""The bytes appended per event-loop iteration. Verifying them takes about 10 ms."""
 MAX_FORMER: Final = 9
-"""How many removed members, the latest, stay connected so that they learn of their removal."""
+"""The number of most recently removed members that stay connected to learn of their removal."""
 
 
 class Fetching:
-    """The blocks that this member requests from others, and reads for them."""
+    """Requests blocks from other members and serves their requests."""
 
     def __init__(self, raft: Raft, seeds: Mapping[MemberId, Member], seeds_index: int) -> None:
-        """`seeds` were members when `seeds_index` was committed; see `find_members`."""
+        """`seeds` are the members as of block `seeds_index`; see `find_members`."""
         self._raft = raft
         self._seeds = {key: seed for key, seed in seeds.items() if key != raft.member}
         self._seeds_index = seeds_index
@@ -56,7 +52,7 @@ class Fetching:
 
     @property
     def peers(self) -> dict[MemberId, Member]:
-        """The members to connect to, with their addresses, and those removed of late."""
+        """The members to connect to, including recently removed members."""
         log = self._raft.log
         members = find_members(log, self._seeds, self._seeds_index)
         taken = {member.peer for member in members.values()}
@@ -69,7 +65,7 @@ class Fetching:
 
     @property
     def former_places(self) -> dict[MemberId, list[str]]:
-        """The former addresses of those `peers` that have moved."""
+        """The previous addresses of the `peers` that have moved."""
         return former_places(self._raft.log.roster, self.peers)
 
     @property
@@ -78,14 +74,14 @@ class Fetching:
 
     @property
     def rests(self) -> bool:
-        """Whether nothing is to be fetched, repaired or served, as nearly always."""
+        """True if there is nothing to fetch, repair or serve, which is the usual case."""
         raft = self._raft
         if self._envelopes or self._servings or not self.block_repair.is_idle:
             return False
         return self._catch_up.rests(raft.log.commit_index, raft.fetch_through, raft.leader)
 
     def note_members(self) -> bool:
-        """Whether the latest or the committed membership is another than at the last call."""
+        """Return True if the latest or the committed membership changed since the last call."""
         log = self._raft.log
         before, self._memberships = self._memberships, [log.roster.latest]
         if log.roster.latest_index > log.commit_index:
@@ -93,10 +89,7 @@ class Fetching:
         return self._memberships != before
 
     def go_on(self, now_us: int) -> bool:
-        """Takes what has arrived, one answer in a turn of the loop, and asks for more.
-
-        True where more may be there for the next turn.
-        """
+        """Append a slice of received blocks and request more. Return True if more may be ready."""
         log, catch_up = self._raft.log, self._catch_up
         if self._raft.alarm is not None or self._catch_up.rests(
             log.commit_index, self._raft.fetch_through, self._raft.leader
@@ -116,7 +109,7 @@ class Fetching:
         return fetched is not None
 
     def wake_us(self, now_us: int) -> int:
-        """When time alone brings something to ask for."""
+        """Return the time at which the next timeout or backoff expires."""
         log, raft = self._raft.log, self._raft
         due_us = NEVER_US if self.block_repair.is_idle else self.block_repair.wake_us(now_us)
         if raft.alarm is not None or raft.leadership is not None:
@@ -131,7 +124,7 @@ class Fetching:
         message: BlocksRequest | BlocksReply | RepairRequest,
         now_us: int,
     ) -> None:
-        """Takes what a member asks for or answers."""
+        """Dispatch a peer's request or reply."""
         match message:
             case BlocksRequest():
                 self.on_request(source, message)
@@ -141,7 +134,7 @@ class Fetching:
                 self.on_repair_request(source, message)
 
     def on_request(self, source: MemberId, request: BlocksRequest) -> None:
-        """Serves committed blocks; who was a member is told of its removal, and no more."""
+        """Serve committed blocks. A removed member receives blocks only up to its removal."""
         log = self._raft.log
         term, commit_index = self._raft.known_commits
         through = min(commit_index, log.saved_index)
@@ -158,7 +151,7 @@ class Fetching:
             self._servings.append(Serving(source, request.first, count, term, through))
 
     def on_repair_request(self, source: MemberId, request: RepairRequest) -> None:
-        """Serves one block by its hash, also one that is not committed: it cannot be another."""
+        """Serve one block by hash. It may be uncommitted, because the hash identifies it."""
         log = self._raft.log
         if source not in self._members or self._reading[source] >= MAX_SERVINGS:
             return
@@ -171,29 +164,29 @@ class Fetching:
         self._servings.append(Serving(source, request.index, 1, term, commit_index, request.hash))
 
     def served(self, target: MemberId) -> None:
-        """The blocks read for a peer were sent, or could not be read."""
+        """Record that a read for `target` has ended, successfully or not."""
         self._reading[target] -= 1
 
     def on_reply(self, source: MemberId, reply: BlocksReply, now_us: int) -> None:
-        """Takes blocks that this member requested, to be used in their order."""
+        """Pass a reply to block repair or, if it is not a repair, to catch-up."""
         if self.block_repair.arrived(source, reply):
             return
         self._catch_up.arrived(source, reply, now_us)
 
     def heard(self, peer: MemberId) -> None:
-        """A message from `peer` arrived."""
+        """Record that a message from `peer` arrived."""
         self._catch_up.heard(peer)
 
     def reachable(self, peer: MemberId) -> None:
-        """A connection to `peer` was made (again)."""
+        """Record that a connection to `peer` was established."""
         self._catch_up.reachable(peer)
 
     def unreachable(self, peer: MemberId) -> None:
-        """The connection to `peer` broke."""
+        """Record that the connection to `peer` broke."""
         self._catch_up.unreachable(peer)
 
     def take_repairs(self, now_us: int) -> tuple[Block | LookAgain, ...]:
-        """Requests damaged blocks; returns the blocks to put back, and those to read again."""
+        """Queue the due repair requests, and return the blocks to write or reread."""
         if self.block_repair.is_idle:
             return ()
         peers = self._members - {self._raft.member}
@@ -204,25 +197,25 @@ class Fetching:
         return self.block_repair.take_repairs()
 
     def take_envelopes(self) -> list[Envelope]:
-        """Hands out the messages to send now."""
+        """Return and clear the messages to send."""
         envelopes, self._envelopes = self._envelopes, []
         return envelopes
 
     def take_servings(self) -> tuple[Serving, ...]:
-        """Hands out the ranges to read and send now."""
+        """Return and clear the ranges to read and send to peers."""
         servings, self._servings = tuple(self._servings), []
         return servings
 
     @property
     def _members(self) -> frozenset[MemberId]:
-        """A change that is not committed may be undone by the very blocks that are asked for."""
+        """The latest and the committed members, since fetched blocks can undo a pending change."""
         log = self._raft.log
         return log.roster.latest.keys | log.roster.at(log.commit_index).keys
 
     def _ask(self, now_us: int) -> None:
         log, keys = self._raft.log, self._members
         if self._is_behind_seeds or self._raft.leader is None:
-            # A removed member has nothing newer, and need not mean well any more.
+            # Skip removed members: they have no newer blocks and are no longer trusted.
             keys |= self._seeds.keys() - log.roster.former(log.commit_index).keys()
         for target, request in self._catch_up.requests(
             now_us=now_us,

@@ -1,9 +1,4 @@
-"""How a leader checks the transactions that a follower forwards, and how a follower takes refusals.
-
-The follower sends them with `Replica._send_forwards`, from `node.member.forward_queue`. The leader
-validates each transaction again. The caller says which are already committed or queued. Relies on
-the rules of `consensus.block`, and on `consensus.fast_codec` to check most of them at once.
-"""
+"""Validates forwarded transactions on the leader, and handles its refusals on the follower."""
 
 from __future__ import annotations
 
@@ -29,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def valid_transactions(pairs: Identified, dropped: Counter[str]) -> Identified:
-    """The pairs (id, transaction) whose transaction is valid; `dropped` counts the others."""
+    """Return the valid (id, transaction) pairs, and count the invalid pairs in `dropped`."""
     if are_plain([raw for _, raw in pairs]):
         return pairs
     valid = [one for one in pairs if _is_valid(one[1])]
@@ -39,10 +34,12 @@ def valid_transactions(pairs: Identified, dropped: Counter[str]) -> Identified:
 
 
 def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None:
-    """Tell this node's clients which of their transactions the leader refused."""
+    """Pass the leader's refusal of forwarded transactions on to this node's clients."""
     refusal_of = queue_full
     if refusal.is_disk_full:
-        refusal_of = partial(no_space, detail="NOSPACE: the leader takes none: disks are full")
+        refusal_of = partial(
+            no_space, detail="NOSPACE: the leader rejected the transaction because disks are full"
+        )
     for transaction_id in refusal.transaction_ids:
         pending.refuse(transaction_id, refusal.number, refusal_of)
 

@@ -1,8 +1,7 @@
 """A follower's queue of transactions to forward to the leader, in numbered batches.
 
-`Replica._send_forwards` sends the batches; a refusal from the leader names the number of its batch.
-A member uses no number twice before it is restarted. Relies on `PendingSubmissions`, which holds
-the bytes and notes in which batch an id was sent.
+A refusal from the leader carries the number of its batch. Numbers are unique until the member
+restarts. `PendingSubmissions` holds the bytes and records the batch in which each id was sent.
 """
 
 from __future__ import annotations
@@ -21,31 +20,28 @@ FORWARD_TRANSACTIONS: Final = 2_000
 
 
 class ForwardQueue:
-    """Ids to be forwarded, oldest first."""
+    """The ids of the transactions to forward, oldest first."""
 
     def __init__(self, pending: PendingSubmissions, *, number: int) -> None:
-        """Forwards are numbered from `number` on."""
+        """Batch numbers start after `number`."""
         self._pending = pending
         self._number = number
         self._ids: list[bytes] = []
 
     def __len__(self) -> int:
-        """How many ids are to be forwarded."""
+        """Return the number of queued ids."""
         return len(self._ids)
 
     def add(self, ids: Iterable[bytes]) -> None:
-        """Queues these ids behind all others."""
+        """Append ids to the queue."""
         self._ids += ids
 
     def clear(self) -> None:
-        """Empties the queue."""
+        """Empty the queue."""
         self._ids.clear()
 
     def take(self) -> Forward | None:
-        """The next batch, with a new number: the oldest transactions that fit one message.
-
-        Transactions that were settled meanwhile are left out. None if no transaction is left.
-        """
+        """Remove and return the oldest unsettled transactions that fit one message, or None."""
         self._number += 1
         batch: list[bytes] = []
         size_bytes = taken = 0

@@ -1,7 +1,4 @@
-"""Finds the addresses of the members: in the chain, or in `join.json` while that is newer.
-
-Relies on the roster; pure.
-"""
+"""Finds the members' addresses in the chain, or in `join.json` while that file is newer."""
 
 from __future__ import annotations
 
@@ -15,30 +12,29 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import MemberId
 
 MAX_FORMER_PLACES: Final = 3
-"""Former addresses at which a member that has moved is looked for."""
+"""The number of previous addresses that are tried for a member that has moved."""
 
 
 class MembershipView(Protocol):
-    """The members by a chain: that of a log, or the rest of a damaged one."""
+    """The membership history of a log, or of the readable part of a damaged chain."""
 
     @property
     def roster(self) -> Roster:
-        """The memberships."""
+        """All known memberships."""
 
     @property
     def commit_index(self) -> int:
-        """Through which block they are known, and committed."""
+        """The index up to which the memberships are known to be committed."""
 
 
 def find_members(
     known: MembershipView, seeds: Mapping[MemberId, Member], seeds_index: int
 ) -> dict[MemberId, Member]:
-    """The members of the latest and the committed membership, and seeds not removed, by key.
+    """Return the members to contact by key: the latest and committed members, and the seeds.
 
-    Until a change is committed it may be undone: who is removed is looked for all the same, and who
-    moves where it was. `seeds` were members when `seeds_index` was committed. Until the chain has
-    come as far, what it says of them may be out of date, and theirs counts; after that, they are
-    for when nobody else leads or answers.
+    An uncommitted change can be undone, so a member keeps its committed entry and address until the
+    change commits. `seeds` are the members as of block `seeds_index`. They override the chain until
+    it reaches that block. After that, seeds that were not removed serve as fallback contacts.
     """
     roster = known.roster
     both = (*roster.latest.members, *roster.at(known.commit_index).members)
@@ -50,10 +46,10 @@ def find_members(
 
 
 def former_places(roster: Roster, peers: Mapping[MemberId, Member]) -> dict[MemberId, list[str]]:
-    """Where those of `peers` that have moved were before, the latest first.
+    """Return the previous addresses of the `peers` that have moved, most recent first.
 
-    There they are until they are restarted, or for good where the new address is mistyped. If that
-    cost the quorum, no commit could correct the address any more.
+    A moved member stays at its old address until it restarts, or permanently if the new address is
+    mistyped. If that cost the quorum, the cluster could not commit a correction.
     """
     taken = {member.peer for member in peers.values()}
     places = {

@@ -1,8 +1,8 @@
-"""Clients' submit calls whose transactions are neither committed nor refused yet, by their ids.
+"""Tracks the transactions of this node's clients until they are committed or refused.
 
-A `Submission` is one call: a single transaction or a batch. `PendingSubmissions` holds the bytes of
-every such transaction of this node's own clients, so that the node can offer it to the next leader
-again. Relies on canonical bytes: equal content is equal bytes.
+A `Submission` is one request, with a single transaction or a batch. `PendingSubmissions` keeps the
+bytes of every unsettled transaction, so that the node can resend it to the next leader. The
+encoding is canonical, so contents are compared as bytes.
 """
 
 from __future__ import annotations
@@ -20,18 +20,16 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
 
 WAITERS_PER_ID: Final = 16
-"""How many calls may wait for one id; real retries need fewer. The queue's limits count ids and
-bytes, which repeats of one transaction do not increase."""
+"""The limit on submissions waiting for one id. Duplicates do not count toward the queue limits."""
 
 
 class Submission:
-    """One call's transactions and their outcomes, in the order sent; a slot is a place in it.
+    """The transactions of one request and their outcomes. A slot is a position in the request.
 
-    `on_done` is called once, with all outcomes, as soon as each transaction has one. `on_settled`
-    is called with each run of outcomes as soon as it is known, and with the slot of the first.
-    `on_end` is called, perhaps repeatedly, once the call is over: just before the last
-    `on_settled`. A call that does not wait for the commit is over only when none of its
-    transactions is held any more.
+    `on_done` is called once, when every transaction has an outcome. `on_settled` is called for each
+    run of consecutive outcomes, with the first slot of the run. `on_end` is called at least once
+    when the submission ends, just before the last `on_settled`. A submission that does not wait for
+    the commit ends only when `PendingSubmissions` holds none of its transactions.
     """
 
     __slots__ = (
@@ -57,7 +55,6 @@ class Submission:
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
         on_end: Callable[[Submission], None] | None = None,
     ) -> None:
-        """Takes canonical bytes; at least one."""
         assert transactions, "a submission is never empty"
         self.transactions = transactions
         self.ids = transaction_ids(transactions)
@@ -73,39 +70,39 @@ class Submission:
 
     @property
     def is_done(self) -> bool:
-        """Whether every transaction has its outcome."""
+        """True if every transaction has an outcome."""
         return self._open == 0
 
     def settle(self, slot: int, outcome: Outcome) -> None:
-        """Sets the outcome of one transaction; the first one counts."""
+        """Set the outcome of one transaction, unless it already has an outcome."""
         if self._outcomes[slot] is not None:
             return
         self._outcomes[slot] = outcome
         self._open -= 1
-        self._tell(slot, [outcome])
+        self._notify(slot, [outcome])
 
     def settle_run(self, slot: int, receipts: list[Receipt]) -> None:
-        """Sets the outcomes of a run of transactions from `slot` on, and releases them.
+        """Set the receipts of consecutive transactions from `slot`, and release them.
 
-        Each of them was held once, and none has an outcome yet.
+        Each of the transactions must be held exactly once and have no outcome yet.
         """
         end = slot + len(receipts)
         self._outcomes[slot:end] = receipts
         self._open -= len(receipts)
-        assert self._open >= 0, "each has one outcome"
+        assert self._open >= 0, "each transaction has only one outcome"
         self._held -= len(receipts)
         self._next = end
-        self._tell(slot, receipts)
+        self._notify(slot, receipts)
 
-    def _tell(self, slot: int, outcomes: Sequence[Outcome]) -> None:
-        """Calls the callbacks for outcomes that were just set, from `slot` on."""
+    def _notify(self, slot: int, outcomes: Sequence[Outcome]) -> None:
+        """Run the callbacks for the outcomes that were just set, starting at `slot`."""
         is_done = self._open == 0
         is_over = is_done and (self._held == 0 or self.wait is Wait.COMMITTED)
         if is_over and self._on_end is not None:
             self._on_end(self)
         on_settled, on_done = self._on_settled, self._on_done
         if is_done:
-            # The callbacks may refer to this call, and a node hardly ever collects cyclic garbage.
+            # Break the reference cycle, because the node rarely runs the cyclic garbage collector.
             self._on_settled = self._on_done = None
         if on_settled is not None:
             on_settled(slot, outcomes)
@@ -113,7 +110,7 @@ class Submission:
             on_done([outcome for outcome in self._outcomes if outcome is not None])
 
     def slot_of(self, transaction_id: bytes) -> int:
-        """The slot of an id that occurs once; mostly the one after the last that was settled."""
+        """Return the slot of a unique id. The fast path is the slot after the last settled run."""
         if self._next < len(self.ids) and self.ids[self._next] == transaction_id:
             return self._next
         if self._slots is None:
@@ -122,31 +119,31 @@ class Submission:
 
     @property
     def is_all_open(self) -> bool:
-        """Whether no transaction has an outcome: a caller may give up before all are offered."""
+        """True if no transaction has an outcome. A caller can abandon slots at any time."""
         return self._open == len(self.ids)
 
     def is_open(self, slot: int) -> bool:
-        """Whether that transaction has no outcome."""
+        """Return True if the transaction in `slot` has no outcome."""
         return self._outcomes[slot] is None
 
     def hold(self, count: int = 1) -> None:
-        """Notes that `PendingSubmissions` holds `count` more of its transactions."""
+        """Record that `PendingSubmissions` holds `count` more of this submission's transactions."""
         self._held += count
 
     def release(self) -> None:
-        """Notes that it holds one less."""
+        """Record that `PendingSubmissions` has dropped one of this submission's transactions."""
         self._held -= 1
         if self._held == 0 and self.is_done and self._on_end is not None:
             self._on_end(self)
 
     @property
     def is_held(self) -> bool:
-        """Whether `PendingSubmissions` holds any of its transactions, to offer it again."""
+        """True if `PendingSubmissions` still holds a transaction of this submission."""
         return self._held > 0
 
 
 class Waiter(NamedTuple):
-    """One transaction of a submission that waits for its outcome, with its bytes."""
+    """A slot of a submission that waits for its outcome, with the transaction's bytes."""
 
     raw: bytes
     submission: Submission
@@ -155,11 +152,11 @@ class Waiter(NamedTuple):
 
 @dataclass(slots=True)
 class _Entry:
-    """The waiters of one id, and how the id was offered to leaders.
+    """The waiters for one id, and how the id was sent to leaders.
 
-    `forward` is the number of the message that forwarded the id. `is_traceable` is False once the
-    id was offered a second time, or queued by this member as leader: one refusal then no longer
-    proves that no leader accepted it.
+    `forward` is the number of the batch that forwarded the id. `is_traceable` becomes False when
+    the id is sent a second time or is queued by this member as leader. A single refusal then no
+    longer proves that no leader accepted the id.
     """
 
     waiters: list[Waiter]
@@ -170,45 +167,41 @@ class _Entry:
 class PendingSubmissions:
     """The unsettled transactions of this node's own clients, by id.
 
-    Most come in batches, and no other call waits for their ids. Then the entry of each id is the
-    submission itself, which takes a tenth of the time that an `_Entry` would.
+    Usually only one submission waits for an id. The id then maps directly to that submission, which
+    is ten times faster than creating an `_Entry`.
     """
 
     def __init__(self) -> None:
-        """Starts empty."""
         self._entries: dict[bytes, _Entry | Submission] = {}
         self._forwards: dict[bytes, int | None] = {}
-        """Of ids whose entry is a submission: the forward that each was sent in, None before that.
-
-        It is missing where the entry would not be traceable.
-        """
+        """The batch number of each traceable id that maps to a submission; None if unsent."""
         self.size_bytes = 0
-        """The size of all transactions that are held."""
+        """The total size of the held transactions."""
 
     def __len__(self) -> int:
-        """How many ids are unsettled."""
+        """Return the number of unsettled ids."""
         return len(self._entries)
 
     def __contains__(self, transaction_id: bytes) -> bool:
-        """Whether that id is unsettled."""
+        """Return True if the id is unsettled."""
         return transaction_id in self._entries
 
     def __iter__(self) -> Iterator[bytes]:
-        """The ids, in order of arrival."""
+        """Iterate over the unsettled ids in order of arrival."""
         return iter(self._entries)
 
     def is_disjoint(self, fresh: dict[bytes, bytes]) -> bool:
-        """Whether none of these ids is unsettled."""
+        """Return True if none of these ids is unsettled."""
         return fresh.keys().isdisjoint(self._entries.keys())
 
     def unsettled(self, ids: Sequence[bytes]) -> list[bytes]:
-        """The ids among `ids` that are unsettled. Mostly none is."""
+        """Return the unsettled ids among `ids`. The fast path is an empty result."""
         if self._entries.keys().isdisjoint(ids):
             return []
         return [transaction_id for transaction_id in ids if transaction_id in self._entries]
 
     def may_join(self, transaction_id: bytes, submission: Submission) -> bool:
-        """Whether one more call may wait for an id; a call that waits already always may."""
+        """Return True if the id has capacity for another waiter or `submission` already waits."""
         entry = self._entries.get(transaction_id)
         if not isinstance(entry, _Entry) or len(entry.waiters) < WAITERS_PER_ID:
             return True
@@ -217,10 +210,10 @@ class PendingSubmissions:
     def add_whole(
         self, submissions: Sequence[Submission], size_bytes: int, *, is_queued: bool
     ) -> None:
-        """Adds all ids of some submissions; `is_queued` where this member queued them as leader.
+        """Add whole submissions. `is_queued` is True if this member queued them as leader.
 
-        The submissions wait for the commit, each id is in them once, and no other call waits for
-        one of them yet. `size_bytes` is the size of their transactions.
+        The submissions must wait for the commit, and their ids must be unique and not pending yet.
+        `size_bytes` is the total size of their transactions.
         """
         for submission in submissions:
             submission.hold(len(submission.ids))
@@ -230,7 +223,7 @@ class PendingSubmissions:
         self.size_bytes += size_bytes
 
     def add(self, transaction_id: bytes, waiter: Waiter) -> None:
-        """Adds a waiter for an id. Equal bytes are held once."""
+        """Add a waiter for an id. Identical transaction bytes are stored once."""
         waiter.submission.hold()
         entry = self._find(transaction_id)
         if entry is None:
@@ -245,14 +238,14 @@ class PendingSubmissions:
             waiter.submission.settle(waiter.slot, Accepted(transaction_id))
 
     def raw_of(self, transaction_id: bytes) -> bytes | None:
-        """The bytes to offer for an id: those of its first waiter."""
+        """Return the bytes of an id's first waiter, or None if the id is not pending."""
         entry = self._entries.get(transaction_id)
         if isinstance(entry, Submission):
             return entry.transactions[entry.slot_of(transaction_id)]
         return None if entry is None else entry.waiters[0].raw
 
     def note_queued(self, transaction_id: bytes) -> None:
-        """Notes that this member queued an id as leader: another leader may still commit it."""
+        """Record that this member queued an id as leader. A later leader may still commit it."""
         entry = self._entries[transaction_id]
         if isinstance(entry, _Entry):
             entry.is_traceable = False
@@ -260,7 +253,7 @@ class PendingSubmissions:
             self._forwards.pop(transaction_id, None)
 
     def note_forward(self, transaction_id: bytes, number: int) -> None:
-        """Notes that an id is sent in the forward `number`."""
+        """Record that an id is being forwarded in batch `number`."""
         entry = self._entries[transaction_id]
         if isinstance(entry, _Entry):
             entry.is_traceable = entry.is_traceable and entry.forward is None
@@ -271,7 +264,7 @@ class PendingSubmissions:
             self._forwards.pop(transaction_id, None)
 
     def settle_block(self, block: Block, ids: Sequence[bytes]) -> None:
-        """Answers the waiters of an applied block's ids with receipts, or with conflicts."""
+        """Settle the waiters for an applied block's ids with receipts or conflicts."""
         if self._entries.keys().isdisjoint(ids):
             return
         position = 0
@@ -286,7 +279,7 @@ class PendingSubmissions:
     def _settle_run(
         self, submission: Submission, block: Block, ids: Sequence[bytes], position: int
     ) -> int:
-        """Settles the ids that follow in the block as in the submission; returns how many."""
+        """Settle the run of ids that the block and the submission share. Return its length."""
         slot = submission.slot_of(ids[position])
         own_ids = submission.ids[slot : slot + len(ids) - position]
         end = position + len(own_ids)
@@ -320,12 +313,12 @@ class PendingSubmissions:
     def refuse(
         self, transaction_id: bytes, number: int, refusal_of: Callable[[bytes], Refusal]
     ) -> None:
-        """The leader refused an id in the forward `number`.
+        """Process the leader's refusal of an id in the forwarded batch `number`.
 
-        The waiters get the refusal only if that was the only offer. Another offer may still be
-        committed, so they go on waiting, and are answered "unknown" at their deadline. Transactions
-        that were accepted without waiting for the commit are kept and offered again. This relies on
-        the transport, which delivers at most once: a second copy of a forward might be accepted.
+        The waiters receive the refusal only if the id was sent exactly once. Otherwise another copy
+        may still commit, so they wait until their deadline. Transactions that were accepted without
+        waiting for the commit are kept and resent. This requires a transport that delivers at most
+        once, because the leader could accept a duplicate of the batch.
         """
         entry = self._find(transaction_id)
         if entry is None or not entry.is_traceable or entry.forward != number:
@@ -336,11 +329,11 @@ class PendingSubmissions:
         self._keep(transaction_id, lambda waiter: waiter.submission.wait is Wait.ACCEPTED)
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
-        """Settles a call, or one slot, as "unknown" at its deadline. `cause` explains the delay."""
+        """Settle a submission, or one slot, as unknown. `cause` explains the delay."""
         slots = range(len(submission.ids)) if slot is None else range(slot, slot + 1)
         ids = submission.ids[slots.start : slots.stop]
         if submission.is_held:
-            # In the order of the call, never in that of hashes: it becomes the order of forwards.
+            # Keep the submission's order, not hash order, because it becomes the forwarding order.
             for transaction_id in dict.fromkeys(ids):
                 if transaction_id in self._entries:
                     self._keep(
@@ -353,7 +346,7 @@ class PendingSubmissions:
             submission.settle(open_slot, timed_out(submission.ids[open_slot], cause))
 
     def _keep(self, transaction_id: bytes, stays: Callable[[Waiter], bool]) -> None:
-        """Drops the waiters of an id for which `stays` is false."""
+        """Drop the waiters of an id for which `stays` returns False."""
         entry = self._pop(transaction_id)
         kept: list[Waiter] = []
         gone: list[Waiter] = []
@@ -367,7 +360,7 @@ class PendingSubmissions:
             waiter.submission.release()
 
     def _find(self, transaction_id: bytes) -> _Entry | None:
-        """The entry of an id, if there is one. A submission is replaced by an `_Entry` first."""
+        """Return the entry of an id, or None. Converts a bare submission to an `_Entry`."""
         entry = self._entries.get(transaction_id)
         if isinstance(entry, Submission):
             slot = entry.slot_of(transaction_id)
@@ -379,14 +372,14 @@ class PendingSubmissions:
 
     def _pop(self, transaction_id: bytes) -> _Entry:
         entry = self._find(transaction_id)
-        assert entry is not None, "somebody waits for it"
+        assert entry is not None, "the id is pending"
         del self._entries[transaction_id]
         self.size_bytes -= _held_bytes(entry.waiters)
         return entry
 
 
 def _held_bytes(waiters: list[Waiter]) -> int:
-    """The bytes that waiters of one id hold: equal transactions are one object."""
+    """Return the total size of the distinct transactions of these waiters."""
     if len(waiters) == 1:
         return len(waiters[0].raw)
     return sum(len(raw) for raw in {waiter.raw for waiter in waiters})

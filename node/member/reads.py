@@ -1,8 +1,8 @@
-"""Linearizable reads of one member: all that come meanwhile share one request to the core.
+"""Batches a member's linearizable reads, so that concurrent reads share one ReadIndex request.
 
-A read passes three stages: *waiting* to be asked for, *asked* for under a token of the core, and
-*behind* until its read index is applied here. It goes on over changes of leader until it is
-answered or forgotten. Pure; relies on the tokens rising.
+A read has three stages: waiting for the next request, asked under a request token, and behind until
+its read index is applied on this member. It survives leader changes until it completes or is
+cancelled. Tokens increase monotonically.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class _ReadRequest(NamedTuple):
-    """A read that the core was asked for; `token` is the first it was asked under."""
+    """A read that was passed to Raft. `token` identifies the first request that included it."""
 
     token: int
     on_applied: OnApplied
@@ -34,10 +34,10 @@ class _ConfirmedRead(NamedTuple):
 
 
 class ReadBarriers:
-    """Reads by a number of their own, which `forget` takes."""
+    """Tracks a member's pending linearizable reads by number."""
 
     def __init__(self, *, timeout_us: int) -> None:
-        """A request without an answer is repeated after `timeout_us`."""
+        """An unanswered request is repeated after `timeout_us`."""
         self._timeout_us = timeout_us
         self._next = 0
         self._token = 0
@@ -47,47 +47,47 @@ class ReadBarriers:
         self._behind: dict[int, _ConfirmedRead] = {}
 
     def __len__(self) -> int:
-        """How many reads are not answered."""
+        """Return the number of pending reads."""
         return len(self._waiting) + len(self._asked) + len(self._behind)
 
     @property
     def has_waiting(self) -> bool:
-        """Whether there are reads that the core was not asked for."""
+        """True if some reads have not been included in a request yet."""
         return bool(self._waiting)
 
     @property
     def due_us(self) -> int:
-        """When the core is asked again, unless it answers."""
+        """The time at which an unanswered request is repeated."""
         return self._asked_us + self._timeout_us if self._asked else NEVER_US
 
     def add(self, on_applied: OnApplied) -> int:
-        """Takes a read; `on_applied` is called once with the read index. The read's number."""
+        """Register a read and return its number. `on_applied` later receives the read index."""
         self._next += 1
         self._waiting[self._next] = on_applied
         return self._next
 
     def settle(self, read: ConfirmedRead) -> None:
-        """The core has an answer to a token, or has lost the question."""
+        """Process Raft's result for a request, which was either confirmed or lost."""
         if read.read_index is None:
             self.lose(read.token)
         else:
             self.confirm(read.token, read.read_index)
 
     def forget(self, number: int) -> None:
-        """Nobody waits for this read any more; harmless once it is answered."""
+        """Cancel a read. Does nothing if the read has completed."""
         for stage in (self._waiting, self._asked, self._behind):
             stage.pop(number, None)
 
     def confirmed_index(self, number: int) -> int | None:
-        """The index for which a confirmed read waits, or None if the read is not confirmed."""
+        """Return the index for which a confirmed read waits, or None if it is not confirmed."""
         behind = self._behind.get(number)
         return None if behind is None else behind.read_index
 
     def next_token(self, now_us: int) -> int | None:
-        """The token to ask the core with now, or None where nothing is to be asked.
+        """Return the token for a new ReadIndex request, or None if no request is due.
 
-        While a request is under way the reads that come wait for its answer, and for no longer than
-        the timeout: then one request is made for all.
+        While a request is in flight, new reads wait for its result or its timeout. The next request
+        then covers all of them.
         """
         if self._asked and now_us - self._asked_us < self._timeout_us:
             return None
@@ -101,14 +101,14 @@ class ReadBarriers:
         return self._token
 
     def confirm(self, token: int, read_index: int) -> None:
-        """An index confirmed for `token` holds for every read first asked under it or before."""
+        """Assign `read_index` to every read that was first requested with `token` or earlier."""
         for number, asked in list(self._asked.items()):
             if asked.token <= token:
                 del self._asked[number]
                 self._behind[number] = _ConfirmedRead(read_index, asked.on_applied)
 
     def lose(self, token: int) -> None:
-        """The request of that token was lost with its leader: its reads are asked for again."""
+        """Queue the reads again if their latest request was lost in a leader change."""
         if token != self._token:
             return
         again = {number: asked.on_applied for number, asked in self._asked.items()}
@@ -116,7 +116,7 @@ class ReadBarriers:
         self._waiting = again | self._waiting
 
     def release(self, applied_index: int) -> None:
-        """Answers the reads whose index is applied."""
+        """Complete the reads whose read index has been applied."""
         if not self._behind:
             return
         ready = [n for n, behind in self._behind.items() if behind.read_index <= applied_index]

@@ -1,15 +1,10 @@
-"""One member's state machine: Raft, the queue, look-ups, deduplication and pending submissions.
+"""The state machine of one member: Raft, the mempool, forwarding and pending submissions.
 
-It does no I/O. The server feeds it time, peers' messages, clients' submissions and finished saves,
-and calls `pump()`, which returns the messages to send and the save to run. The same object runs in
-the simulator. Order of a transaction: `submit` → queue here or forwarded to the leader → sealed →
-saved by a majority → committed → applied here → the client gets its receipt.
-
-Each transaction is recorded exactly once because ids are deduplicated: the leader seals no id that
-is in the index, in its unapplied blocks or in its queue. So a transaction may be offered again, to
-any leader, as often as it takes, and a client's retry gets the first receipt (`_answer_retry`).
-Relies on the core (`consensus`) and on look-ups that answer for every applied block
-(`storage.index.recent`).
+It does no I/O, so the simulator runs the same code. The driver passes in time, peer messages,
+submissions and completed saves, and calls `pump()` to get the messages to send and the save to run.
+A transaction is submitted, queued locally or forwarded to the leader, sealed into a block, saved by
+a majority, committed and applied (`apply.py`). Its client then receives a receipt. Resending a
+transaction is always safe (`deduplication.py`).
 """
 
 from __future__ import annotations
@@ -59,19 +54,19 @@ if TYPE_CHECKING:
 
 PIPELINE_BLOCKS: Final = 16
 SEALS_PER_PUMP: Final = 2
-"""Full blocks sealed in one turn of the loop, a few milliseconds each.
+"""The limit on blocks sealed per pump, at a few milliseconds each.
 
-With one the blocks become smaller, and the loop stands still for as long.
+A limit of one produces smaller blocks without shortening event-loop stalls.
 """
 RECENT_TRANSACTIONS: Final = 500_000
-"""Applied transactions that may wait for the index; beyond, the leader seals no more."""
+"""The index backlog, in applied transactions, at which sealing and fetching pause."""
 FORWARDS_PER_PUMP: Final = 4
 RESEND_US: Final = 1_000_000
-"""An unsettled transaction is offered again after this, then after twice as long, and so on."""
+"""The initial delay before an unsettled transaction is resent. It doubles each time."""
 
 
 class Replica:
-    """The state of one member, without sockets, clocks, disks and threads."""
+    """The state machine of one member. It uses no sockets, clocks, disks or threads."""
 
     def __init__(
         self,
@@ -84,15 +79,15 @@ class Replica:
         seeds_index: int = 0,
         decoding: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`lookup` answers for all that is applied; for the seeds see `Fetching`.
+        """`lookup` must cover every applied block. For `seeds`, see `find_members`.
 
-        `decoding` estimates how many transactions are about to be submitted; see `SealingPace`.
+        `decoding` estimates the transactions that are about to be submitted; see `SealingPace`.
         """
         self.raft = raft
         self.dropped: Counter[str] = Counter()
         self.transactions_applied = 0
         self.transactions_answered = 0
-        """Of this node's own clients, by blocks that were applied."""
+        """The number of local clients' transactions settled by applied blocks."""
         self.blocks_sealed = 0
         self._recent = recent
         self._lookup = lookup
@@ -104,7 +99,7 @@ class Replica:
         self._resends = ResendSchedule()
         self._pace = SealingPace()
         self.seal_us = NEVER_US
-        """When the next pump is to seal what gathers, if no event brings one sooner."""
+        """The time at which a waiting partial block must be sealed."""
         self._decoding = decoding
         self._leadership: Leadership | None = None
         self._leader: MemberId | None = None
@@ -120,11 +115,11 @@ class Replica:
 
     @property
     def applied_index(self) -> int:
-        """The last block whose transactions this member answers for."""
+        """The index of the last applied block."""
         return self.raft.log.applied_index
 
     def wake_us(self) -> int:
-        """When there is something to do next if nothing else happens; a pump finds it."""
+        """Return the time of the next deadline, at which the replica must be pumped."""
         due_us = min(self.raft.wake_us(), self.seal_us, self._resends.due_us)
         if self._leader is not None:
             due_us = min(due_us, self._barriers.due_us)
@@ -132,27 +127,27 @@ class Replica:
 
     @property
     def load(self) -> Load:
-        """How much is under way here."""
+        """The transactions that are queued or pending on this member."""
         return Load(len(self._mempool), len(self._pending), self._pending.size_bytes)
 
     @property
     def is_full(self) -> bool:
-        """Whether not even one more transaction would find room now."""
+        """True if this member has no capacity for another transaction."""
         return not (self._has_room(1) and (self._leadership is None or self._mempool.has_room(1)))
 
     @property
     def awaits_others(self) -> bool:
-        """Whether a leader can do nothing for anybody until a follower or its own disk answers."""
+        """True if this leader has no work until a follower or its own disk responds."""
         return not self._mempool and self.raft.awaits_others
 
     @property
     def awaits_index(self) -> bool:
-        """Whether the index is so far behind that this member neither seals nor fetches blocks."""
+        """True if the index is so far behind that this member neither seals nor fetches blocks."""
         return self._recent.transactions >= RECENT_TRANSACTIONS
 
     @property
     def only_follows(self) -> bool:
-        """Whether none but the leader waits for this follower: see `Raft.take_urgent`."""
+        """True if only the leader is waiting for this follower; see `Raft.take_urgent`."""
         raft = self.raft
         if raft.leadership is not None or raft.leader is None:
             return False
@@ -162,40 +157,40 @@ class Replica:
 
     @property
     def halt_reason(self) -> str | None:
-        """Why this member accepts no transactions until an operator acts; None if it does."""
+        """The alarm that keeps this member out of service until an operator acts, or None."""
         removed_at = self.raft.removed_at
         if self.raft.alarm is None and removed_at is not None:
             return (
-                f"REMOVED: block {removed_at} removed this node from the cluster; "
-                "to come back, add it as a new member with a new data folder"
+                f"REMOVED: block {removed_at} removed this node from the cluster. "
+                "To rejoin, add it as a new member with an empty data directory"
             )
         return self.raft.alarm
 
     @property
     def no_space_reason(self) -> str:
-        """Why this member refuses transactions for now: disks are full. Empty if there is room."""
+        """The NOSPACE alarm if full disks block transactions, else an empty string."""
         if self.raft.is_disk_full:
             return self._no_space_reason
         if self.raft.lacks_disk_space:
-            return "NOSPACE: too few of the other members in contact have room on their disks"
+            return "NOSPACE: too few reachable members have free disk space to form a majority"
         return ""
 
     # Inputs
 
     def advance(self, now_us: int, wall_us: int) -> None:
-        """The clock moves, before a message is taken; see `Raft.advance`."""
+        """Advance the clocks without firing timeouts; see `Raft.advance`."""
         self._now_us = now_us
         self.raft.advance(now_us, wall_us)
 
     def tick(self, now_us: int, wall_us: int) -> None:
-        """Time passes; see `Raft.tick`."""
+        """Advance the clocks, and fire the timeouts and resends that are due."""
         self._now_us = now_us
         self.raft.tick(now_us, wall_us)
         for resend in self._resends.take_due(now_us):
             self._offer_again(resend.ids, wait_us=2 * resend.wait_us)
 
     def receive(self, source: MemberId, message: AnyMessage) -> None:
-        """Takes one decoded message from an authenticated member."""
+        """Process a decoded message from an authenticated member."""
         self.fetching.heard(source)
         match message:
             case Forward():
@@ -208,17 +203,17 @@ class Replica:
                 self._step(source, message)
 
     def _step(self, source: MemberId, message: RaftMessage) -> None:
-        """Drops a message that needs a damaged block to be checked; it will be sent again."""
+        """Pass a message to Raft. Drop it if it needs a damaged block; the peer will resend it."""
         try:
             self.raft.step(source, message)
         except DamagedBlockError as error:
-            self.dropped["stands on a damaged block"] += 1
+            self.dropped["needs a damaged block"] += 1
             self.block_repair.note(error.index, error.what)
 
     def submit(self, *submissions: Submission) -> None:
-        """Takes clients' transactions; canonical bytes, none of a reserved kind.
+        """Accept clients' transactions, which must be canonical and not of a reserved kind.
 
-        The ids of many calls are looked up together: a read of the index costs more than a look-up.
+        The ids of all submissions are looked up together, because each index read has a fixed cost.
         """
         waiting = [submission for submission in submissions if not submission.is_done]
         if (halt_reason := self.halt_reason) is not None:
@@ -239,9 +234,9 @@ class Replica:
             self._resends.add(offered, now_us=self._now_us, wait_us=RESEND_US)
 
     def _queue_whole(self, calls: Sequence[Submission], places: Sequence[Place | None]) -> bool:
-        """Queues calls as a whole if none of their ids is known and there is room for all.
+        """Queue whole submissions if all ids are new and fit. Return False otherwise.
 
-        A follower queues them for the leader, if it knows one.
+        A follower queues them for forwarding if it has a leader.
         """
         if self.raft.lacks_disk_space or any(places):
             return False
@@ -265,7 +260,7 @@ class Replica:
         return True
 
     def _offer(self, submission: Submission, places: Sequence[Place | None]) -> list[bytes]:
-        """Queues or refuses the transactions of a call; returns the ids that are queued now."""
+        """Queue or settle each transaction of a submission, and return the queued ids."""
         if self._queue_whole([submission], places):
             return submission.ids
         offered: list[bytes] = []
@@ -291,78 +286,78 @@ class Replica:
         return offered
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
-        """The deadline of a call, or of one slot, has passed: answers its open ones "unknown"."""
+        """Settle the open slots of a submission, or one slot, with an unknown outcome."""
         self._pending.expire(submission, slot, cause)
 
     def read(self, on_applied: Callable[[int], None]) -> int:
-        """Calls `on_applied(read_index)` once all that is committed now is applied here.
+        """Call `on_applied(read_index)` when all blocks committed so far are applied here.
 
-        By ReadIndex (dissertation §6.4). It goes on over changes of leader; the number returned is
-        for `forget_read`, when the caller's time is up.
+        This uses ReadIndex (Raft dissertation §6.4) and survives leader changes. Returns a number
+        for `forget_read`.
         """
         return self._barriers.add(on_applied)
 
     def forget_read(self, number: int) -> None:
-        """Forgets a read whose caller waits no longer."""
+        """Cancel a read."""
         self._barriers.forget(number)
 
     def confirmed_index(self, read_number: int) -> int | None:
-        """The index for which a confirmed read waits, or None if the read is not confirmed."""
+        """Return the index for which a confirmed read waits, or None if it is not confirmed."""
         return self._barriers.confirmed_index(read_number)
 
     def is_pending(self, transaction_id: bytes) -> bool:
-        """Whether this member knows a transaction that is not applied yet."""
+        """Return True if this member holds the transaction but has not applied it."""
         return transaction_id in self._pending or self._dedup.is_in_flight(transaction_id)
 
     def saved(self, save: Save) -> None:
-        """`save` is durable."""
+        """Record that `save` is durable."""
         self.raft.saved(save)
 
     def refused(self, save: Save, error: NoSpaceError) -> None:
-        """The disk had no room for `save`; nothing of it was written."""
+        """Record that `save` wrote nothing because the disk is full."""
         self.saves_refused += 1
         self.note_room(error)
         self.raft.refused(save)
 
     def note_room(self, error: NoSpaceError | None) -> None:
-        """Takes the result of a check of the disk; `error` is None if it has room."""
+        """Record the result of a disk check. `error` is None if there is enough free space."""
         self._no_space_reason = f"NOSPACE: {error}" if error else ""
         self.raft.note_room(is_disk_full=error is not None)
 
     def unreachable(self, peer: MemberId) -> None:
-        """The connection to `peer` broke."""
+        """Record that the connection to `peer` broke."""
         self.raft.unreachable(peer)
         self.fetching.unreachable(peer)
 
     def change_membership(self, change: Change, on_settled: Callable[[bool], None]) -> Block:
-        """Seals the block that makes `change`; `on_settled` says later whether it is committed.
+        """Seal a membership change. `on_settled` later receives True if it was committed.
 
         Raises:
-            ChangeError: the change is not made; see `Raft.change_membership`.
+            ChangeError: the change was rejected; see `Raft.change_membership`.
         """
         block = self.raft.change_membership(change)
         self._applier.watch_change(block, on_settled)
         return block
 
     def reachable(self, peer: MemberId) -> None:
-        """A connection to `peer` was made (again): messages sent to it before may be lost."""
+        """Record a new connection to `peer`. Earlier messages to it may have been lost."""
         self.fetching.reachable(peer)
         if peer == self._leader:
             self._offer_everything_again()
 
     def flushed(self, index: int) -> bool:
-        """The index store has all blocks through `index`. False if this must be called again."""
+        """Drop blocks up to `index` from the in-memory index. Call again if this returns False."""
         return self._recent.drop_through(index)
 
     # Outputs
 
     def pump(self) -> Effects:
-        """Does all that is possible without waiting; returns what the server must do next."""
+        """Do all work that is possible without waiting, and return the I/O to perform."""
         self._pumped_us = self._now_us
         self._note_leader()
         has_more = self._seal() or self._send_forwards()
         self._ask_read()
-        # While the index is behind, nothing is fetched.
+        # Pause fetching while the index is behind.
         if self._recent.transactions < RECENT_TRANSACTIONS:
             has_more = self.fetching.go_on(self._now_us) or has_more
         repairs = self.fetching.take_repairs(self._now_us)
@@ -377,9 +372,9 @@ class Replica:
         self._envelopes, envelopes = [], (*self._envelopes, *self.fetching.take_envelopes())
         recorded, self._dedup.retries = tuple(self._dedup.retries), []
         has_new_members = self.fetching.note_members()
-        if ready.committed:  # there may be more of them, and room for more to be sealed
+        if ready.committed:  # more may be committed, or can now be sealed
             has_more = has_more or self.raft.has_committed or bool(self._mempool)
-        if ready.reads:  # others may have waited behind them
+        if ready.reads:  # other reads may be queued behind them
             has_more = has_more or self._barriers.has_waiting
         servings, save = self.fetching.take_servings(), ready.save
         return Effects(envelopes, save, recorded, servings, repairs, has_new_members, has_more)
@@ -387,7 +382,7 @@ class Replica:
     # Leadership
 
     def _note_leader(self) -> None:
-        """After a change of leader, offers all unsettled transactions to the new one."""
+        """Detect a leader change, and resend all unsettled transactions to the new leader."""
         leadership, leader = self.raft.leadership, self.raft.leader
         if leader == self._leader and self.raft.term == self._leader_term:
             return
@@ -406,9 +401,9 @@ class Replica:
         self._offer_again(list(self._pending), wait_us=RESEND_US)
 
     def _has_room(self, size_bytes: int, count: int = 1) -> bool:
-        """Whether this member may hold so many more transactions of its own clients.
+        """Return True if this member can hold `count` more transactions of its own clients.
 
-        A leader holds those in its queue, which has the same limits, and those in its pipeline.
+        A leader's limit also includes the capacity of its pipeline of uncommitted blocks.
         """
         blocks = 0 if self._leadership is None else PIPELINE_BLOCKS
         limit = self._limits.transactions + blocks * MAX_BLOCK_TRANSACTIONS
@@ -417,9 +412,9 @@ class Replica:
         return len(self._pending) + count <= limit and held_bytes <= limit_bytes
 
     def _offer_one(self, transaction_id: bytes, raw: bytes) -> bool:
-        """Queues a transaction here if this member leads, else for forwarding; False if full.
+        """Queue a transaction in the mempool or for forwarding. Return False if there is no space.
 
-        Without a leader nothing is queued: the next leader is offered all unsettled transactions.
+        Without a leader nothing is queued, because the next leader receives all unsettled ids.
         """
         if self._leadership is not None:
             return self._dedup.is_in_flight(transaction_id) or self._mempool.add(
@@ -430,7 +425,7 @@ class Replica:
         return True
 
     def _offer_again(self, ids: Sequence[bytes], *, wait_us: int) -> None:
-        """Offers unsettled transactions once more; harmless if the leader has them already."""
+        """Resend the unsettled transactions among `ids`. The leader drops duplicates."""
         unsettled = self._pending.unsettled(ids)
         if not unsettled:
             return
@@ -441,7 +436,7 @@ class Replica:
             return
         for transaction_id in unsettled:
             raw = self._pending.raw_of(transaction_id)
-            assert raw is not None, "what is unsettled is held"
+            assert raw is not None, "an unsettled transaction has its bytes"
             if not self._dedup.is_in_flight(transaction_id):
                 self._mempool.add(transaction_id, raw)
             self._pending.note_queued(transaction_id)
@@ -449,9 +444,10 @@ class Replica:
     # Sealing
 
     def _seal(self) -> bool:
-        """Seals full blocks while the pipeline has room, others when it is time: see `SealingPace`.
+        """Seal full blocks while the pipeline has capacity, and partial blocks when they are due.
 
-        True where more could be sealed: a turn of the loop must not take longer than a heartbeat.
+        Returns True if more could be sealed. The work per pump is limited to keep heartbeats on
+        time.
         """
         self.seal_us = NEVER_US
         if not self._mempool or not self.raft.may_propose or self.raft.lacks_disk_space:
@@ -463,9 +459,9 @@ class Replica:
             is_full = self._mempool.fills_block
             limit = PIPELINE_BLOCKS if is_full else SMALL_PIPELINE_BLOCKS
             if log.last_index - log.commit_index >= limit:
-                return False  # a commit ends the wait, whether this member's disk is slow or not
+                return False  # wait for a commit, not for this member's own disk
             if not is_full:
-                to_apply = 1 if self.raft.has_committed else 0  # in this very pump
+                to_apply = 1 if self.raft.has_committed else 0  # applied later in this pump
                 due_us = self._pace.due_us(
                     self._now_us,
                     queued=len(self._mempool),
@@ -486,10 +482,7 @@ class Replica:
     # Forwarding
 
     def _send_forwards(self) -> bool:
-        """Forwards the transactions of a follower's own clients, never those of other members.
-
-        True if some are left for the next turn of the loop.
-        """
+        """Forward local clients' transactions to the leader. Return True if more remain."""
         if self._leadership is not None or self._leader is None or not self._forward_queue:
             return False
         for _ in range(FORWARDS_PER_PUMP):
@@ -500,7 +493,7 @@ class Replica:
         return bool(self._forward_queue)
 
     def _on_forward(self, source: MemberId, forward: Forward) -> None:
-        """Queues a follower's transactions, without duplicates, and tells it which are refused."""
+        """Queue a follower's new transactions, and send a refusal for those that do not fit."""
         self._note_leader()
         if source not in self.raft.log.roster.latest.keys:
             self.dropped["forward of a former member"] += 1
@@ -510,7 +503,7 @@ class Replica:
             return
         if self._leadership.transfer is not None and self.raft.lacks_disk_space:
             self.dropped["forward to a full leader"] += 1
-            return  # the follower offers them to the next leader again
+            return  # the follower resends them to the next leader
         news = self._dedup.without_duplicates(forward.transactions, self.dropped)
         self._pace.arrived(len(news))
         is_disk_full = self.raft.lacks_disk_space
@@ -532,7 +525,7 @@ class Replica:
         left = len(self._pending)
         self.transactions_answered += before - left
         if before and not left:
-            self._resends.clear()  # each would wake this member, to find nothing
+            self._resends.clear()  # avoid wake-ups with nothing to resend
         if self._leadership is not None:
             self._pace.answered(count, self._now_us)
 

@@ -1,8 +1,4 @@
-"""Schedules when a node offers its clients' unsettled transactions to the leader again.
-
-`Replica._offer_again` then offers them. These are the node's own repetitions; a client's retries
-are in `node.client.retrying`. Relies on nothing; time comes in as microseconds.
-"""
+"""Schedules when a node resends its clients' unsettled transactions to the leader."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from bitnexus.consensus.ready import NEVER_US
 
 
 class Resend(NamedTuple):
-    """Transactions to offer again when due; `wait_us` is how long they have waited for that."""
+    """Transactions to resend at `due_us`. `wait_us` is their current backoff."""
 
     due_us: int
     wait_us: int
@@ -22,19 +18,18 @@ class Resend(NamedTuple):
 
 
 class ResendSchedule:
-    """The transactions to offer again, in the order in which they are due."""
+    """The scheduled resends, sorted by due time."""
 
     def __init__(self) -> None:
-        """Starts empty."""
         self._waiting: list[Resend] = []
 
     @property
     def due_us(self) -> int:
-        """When the next is due."""
+        """The due time of the next resend."""
         return self._waiting[0].due_us if self._waiting else NEVER_US
 
     def add(self, ids: list[bytes], *, now_us: int, wait_us: int) -> None:
-        """Offer `ids` again in `wait_us`; the long waits are few."""
+        """Schedule `ids` to be resent after `wait_us`."""
         resend = Resend(now_us + wait_us, wait_us, ids)
         if not self._waiting or self._waiting[-1].due_us <= resend.due_us:
             self._waiting.append(resend)
@@ -42,15 +37,15 @@ class ResendSchedule:
             insort(self._waiting, resend, key=attrgetter("due_us"))
 
     def take_due(self, now_us: int) -> list[Resend]:
-        """The resends that are due, in order; removes them from the schedule."""
+        """Remove and return the resends that are due, in order."""
         count = 0
         while count < len(self._waiting) and self._waiting[count].due_us <= now_us:
             count += 1
         due = self._waiting[:count]
-        # Asked at every turn of the loop, and mostly nothing is due: the rest stays where it is.
+        # Delete in place: this runs on every tick, and usually nothing is due.
         del self._waiting[:count]
         return due
 
     def clear(self) -> None:
-        """Forget all of them."""
+        """Cancel all resends."""
         self._waiting.clear()

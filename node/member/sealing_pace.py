@@ -1,12 +1,12 @@
-"""Decides when the leader seals a block that is not full: at once, unless many clients wait.
+"""Decides when the leader seals a partial block: immediately, unless many clients are waiting.
 
-A block costs some milliseconds of processor time over all members, however small it is, so clients
-who wait together should share one. While few wait, each transaction is sealed at once, beside one
-block that is not committed yet. While many do, one block is under way at a time. Once it is
-committed the leader waits for the clients that have their answers, since most send again at once,
-but no longer than that block took. Where they do not come in time, since they have other work or
-are far away, it waits ever more rarely. 64 clients then have half as many blocks, and a transaction
-takes a quarter less processor time. A batch waits for the next one where that is being decoded.
+Every block costs the cluster several milliseconds of CPU regardless of its size, so concurrent
+clients should share a block. With few clients, a transaction is sealed immediately, even if one
+earlier block is uncommitted. With many clients, only one block is in flight. After it commits, the
+leader waits for the clients that just received responses, because most submit again immediately. It
+waits no longer than that block took to commit, and backs off exponentially from waiting if the
+clients do not return in time. With 64 clients this halves the number of blocks and saves 25 % of
+the CPU time per transaction. A large batch also waits for another batch that is being decoded.
 """
 
 from __future__ import annotations
@@ -14,37 +14,36 @@ from __future__ import annotations
 from typing import Final
 
 SMALL_PIPELINE_BLOCKS: Final = 2
-"""Uncommitted blocks beyond which only full ones are sealed: transactions gather meanwhile."""
+"""With this many uncommitted blocks, only full blocks are sealed."""
 MANY_WAITING: Final = 4
-"""With so many clients who wait, or were answered a moment ago, many do."""
+"""The number of waiting or just-served clients at which batching starts."""
 APART_US: Final = 20_000
-"""After this long a block on its way is not waited for: the disks or the network are slow."""
+"""The longest wait for an in-flight block. A longer commit means slow disks or networks."""
 GATHER_US: Final = 20_000
-"""For so long at most clients are waited for, however long their block took."""
+"""The longest wait for returning clients."""
 ENOUGH: Final = 32
-"""Once all but one in so many of those answered have sent again, the rest is not waited for."""
+"""Waiting ends when at most 1/`ENOUGH` of the expected clients are still missing."""
 LARGE_BATCH: Final = 500
-"""More transactions in a block are those of batches, whose few senders nobody should wait for."""
+"""A block with more transactions comes from a few bulk senders, which are not waited for."""
 FILL_US: Final = 80_000
-"""Until so long after the last block a batch waits for others that are being decoded."""
+"""How long after the last block a large batch may wait for batches that are being decoded."""
 MOST_SKIPPED: Final = 64
-"""So many blocks are at most not waited after, before it is tried again."""
+"""The maximum backoff, in blocks, before the leader waits for returning clients again."""
 
 
 class SealingPace:
-    """Of one leadership. Times in microseconds, of the monotonic clock."""
+    """The batching state of one leader term. Times are monotonic microseconds."""
 
     def __init__(self) -> None:
-        """Nobody was answered yet."""
         self._sealed_us = 0
         self._expected = self._due_back = 0
-        """How many are waited for, and how many of them have not sent again."""
+        """The number of clients expected to return, and how many have not returned yet."""
         self._gather_until_us = 0
         self._skipped = self._to_skip = 0
-        """After so many blocks nobody is waited for, since it was in vain; how many are left."""
+        """The current backoff in blocks, and how many of those blocks remain."""
 
     def answered(self, count: int, now_us: int) -> None:
-        """A block was applied, so as many clients, here and elsewhere, may send again."""
+        """Record that `count` transactions were applied, so their clients may submit again."""
         if now_us >= self._gather_until_us:
             self._expected = self._due_back = 0
         if count > LARGE_BATCH:
@@ -57,30 +56,30 @@ class SealingPace:
         self._gather_until_us = now_us + min(now_us - self._sealed_us, GATHER_US)
 
     def arrived(self, count: int) -> None:
-        """So many transactions have come, from clients or from another member."""
+        """Record that `count` transactions arrived from clients or from another member."""
         self._due_back = max(0, self._due_back - count)
 
     def sealed(self, now_us: int) -> None:
-        """A block was sealed."""
+        """Record that a block was sealed, and back off if waiting for clients did not pay off."""
         self._sealed_us = now_us
         if not self._expected:
             return
         if 2 * self._due_back <= self._expected:
             self._skipped = 0
-        elif now_us >= self._gather_until_us:  # it was in vain
+        elif now_us >= self._gather_until_us:  # most clients did not return in time
             self._skipped = self._to_skip = min(2 * self._skipped + 1, MOST_SKIPPED)
         else:
-            return  # they may still come
+            return  # the clients may still return
         self._expected = self._due_back = 0
 
     def due_us(
         self, now_us: int, *, queued: int, on_their_way: int, under_way: int, decoding: int = 0
     ) -> int:
-        """When a block that is not full is to be sealed, unless something happens before.
+        """Return the time at which to seal a partial block, if nothing changes before then.
 
-        `queued` transactions are not sealed; `on_their_way` are, and not applied. `under_way` tells
-        how many blocks are to be committed, or to be applied at once. `decoding` transactions
-        were received, and are about to be queued.
+        `queued` counts unsealed transactions, `on_their_way` sealed but unapplied transactions, and
+        `decoding` received transactions that are about to be queued. `under_way` counts the blocks
+        that are uncommitted or about to be applied.
         """
         if queued > LARGE_BATCH and decoding > LARGE_BATCH:
             return max(now_us, self._sealed_us + FILL_US)

@@ -17,39 +17,39 @@ if TYPE_CHECKING:
 
 
 class SubmitQueue:
-    """The submissions that the replica has not been given yet, oldest first."""
+    """The submissions that have not been passed to the replica yet, oldest first."""
 
     def __init__(self, replica: Replica, admission: Admission) -> None:
         self._replica = replica
         self._admission = admission
         self._waiting: list[Submission] = []
         self._count = self._size_bytes = 0
-        """How many transactions the waiting submissions have, and how large they are together."""
+        """The number and total size of the queued transactions."""
         self._held = Load(0, 0, 0)
-        """What the replica held at the last measurement."""
+        """The replica's load at the last measurement."""
         self._answered = 0
-        """How many transactions it had answered by then."""
+        """The replica's `transactions_answered` at the last measurement."""
         self._is_under_load = False
-        """Whether any transaction waited then, or was handed over since."""
+        """True if transactions were waiting at the last measurement or have arrived since."""
 
     @property
     def is_overloaded(self) -> bool:
-        """Whether a transaction submitted now would wait too long."""
+        """True if a transaction submitted now would wait too long."""
         return self._admission.refuses(self._load)
 
     @property
     def wait_us(self) -> int:
-        """How long a transaction submitted now would wait, where more wait than fit a block."""
+        """The estimated delay of a new transaction, or 0 if less than a block is waiting."""
         return self._admission.wait_us(self._load)
 
     def add(self, submission: Submission) -> None:
-        """Queues a submission behind all others."""
+        """Append a submission to the queue."""
         self._waiting.append(submission)
         self._count += len(submission.ids)
         self._size_bytes += _size_of(submission)
 
     def hand_over(self, transactions: int) -> bool:
-        """Gives the replica submissions until it has so many transactions; True if some stay."""
+        """Pass about `transactions` transactions to the replica. Return True if more remain."""
         if not self._waiting:
             return False
         taken = self._take(transactions)
@@ -58,7 +58,7 @@ class SubmitQueue:
         return bool(self._waiting)
 
     def measure(self, now_us: int) -> None:
-        """After a pump: how many were answered since the last one tells how fast this node is."""
+        """Report the responses since the last pump to admission control."""
         if not self._is_under_load:
             return
         before, self._answered = self._answered, self._replica.transactions_answered
@@ -68,7 +68,7 @@ class SubmitQueue:
         self._admission.observe(now_us, load, self._answered - before)
 
     def _take(self, transactions: int) -> list[Submission]:
-        """Takes the oldest submissions out, up to the one that makes so many transactions."""
+        """Remove and return the oldest submissions until they total at least `transactions`."""
         calls = 0
         while transactions > 0 and calls < len(self._waiting):
             submission = self._waiting[calls]
@@ -81,7 +81,7 @@ class SubmitQueue:
 
     @property
     def _load(self) -> Load:
-        """What the replica holds, and what it is still to be given."""
+        """The replica's load plus the transactions that have not reached it yet."""
         held = self._held
         waiting = held.waiting + self._count + self._admission.arriving()
         return Load(held.queued, waiting, held.waiting_bytes + self._size_bytes)

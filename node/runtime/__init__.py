@@ -1,1 +1,1 @@
-"""A running node: its loop, its threads, its status, and the calls that others make of it."""
+"""The runtime of a node: its event loop, threads, monitors, status and public methods."""

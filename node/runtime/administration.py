@@ -1,8 +1,7 @@
-"""Calls that change the cluster itself: its members, and which of them leads.
+"""Performs membership changes and leadership transfers, and logs each with its client and result.
 
-Only the leader accepts them; other nodes refuse them as `not-leader`, and the client goes to the
-leader. Each call is logged here, with the client that made it and its result. Relies on the loop,
-which takes them to the replica and waits for their results.
+Only the leader accepts these requests. Other nodes reject them with `not-leader`, and the client
+retries at the leader.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.loop import MemberLoop
 
 _IN_PROCESS: Final = "(this process)"
-"""Who asked where no client did: no client can be called so."""
+"""The client name in the log for in-process calls. It is not a valid name for a real client."""
 
 _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
 class CommittedChange:
-    """A change of the membership that is committed: the block that records it, and its members."""
+    """A committed membership change: its block and the resulting membership."""
 
     index: int
     block_hash: bytes
@@ -44,28 +43,26 @@ class CommittedChange:
 
 
 class Administration:
-    """The administrative calls of one running node. Every one may raise ChangeError.
+    """The administrative operations of a running node.
 
-    `client` is the name of who asked, for the log.
-
-    Raises of all changes besides: UnknownChangeError, where no answer came within `timeout_s`, or
-    the leadership was lost meanwhile; the change may be made all the same.
+    Every method may raise ChangeError. A membership change raises UnknownChangeError if it times
+    out or the node loses leadership; the change may still take effect. `client` names the caller in
+    the log.
     """
 
     def __init__(self, loop: MemberLoop, replica: Replica) -> None:
-        """Calls go through `loop` alone."""
         self._loop = loop
         self._replica = replica
 
     @property
     def membership(self) -> Membership:
-        """The membership that is in force here."""
+        """The latest membership in this node's log."""
         return self._replica.raft.log.roster.latest
 
     async def add(
         self, member: Member, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> CommittedChange:
-        """Adds a learner. It becomes a voter by itself once it has caught up."""
+        """Add a learner. It is promoted to voter automatically when it has caught up."""
         self._refuse_follower()
         key = member.public_key.hex()
         asked = {"member": member.name, "public_key": key, "peer": member.peer, "http": member.http}
@@ -76,13 +73,13 @@ class Administration:
     async def promote(
         self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> CommittedChange:
-        """Makes a learner that has caught up a voter now."""
+        """Promote a learner that has caught up to voter."""
         return await self._change(ChangeKind.PROMOTE, name, timeout_s, client)
 
     async def remove(
         self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> CommittedChange:
-        """Removes a member. If that is this one, it transfers its leadership once it is removed."""
+        """Remove a member. A leader that removes itself then transfers leadership."""
         return await self._change(ChangeKind.REMOVE, name, timeout_s, client)
 
     async def move(
@@ -94,7 +91,7 @@ class Administration:
         timeout_s: float,
         client: str = _IN_PROCESS,
     ) -> CommittedChange:
-        """Gives a member other addresses; None keeps the one it has."""
+        """Change a member's addresses. None keeps the current address."""
         self._refuse_follower()
         with _logged(ChangeKind.MOVE, client, member=name, peer=peer, http=http) as result:
             before = self.membership.named(name)
@@ -105,10 +102,10 @@ class Administration:
     async def transfer_leadership(
         self, to: str | None = None, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> str:
-        """Transfers the leadership to the voter `to`, or to the closest; returns the new leader.
+        """Transfer leadership to `to` or to the most up-to-date voter, and return its name.
 
         Raises:
-            NoLeaderError: nobody else took over within `timeout_s`.
+            NoLeaderError: no other member became leader within `timeout_s`.
         """
         self._refuse_follower()
         with _logged("transfer-leadership", client, to=to) as result:
@@ -125,14 +122,14 @@ class Administration:
                 while (leader := raft.leader) in {None, raft.member}:
                     await self._loop.wait_leader_news()
         except TimeoutError as error:
-            raise NoLeaderError(f"nobody took over within {timeout_s:g} s") from error
-        # Its own removal may be the latest change here: then only the one before knows it.
+            raise NoLeaderError(f"no other member became leader within {timeout_s:g} s") from error
+        # The new leader may be missing from this node's latest membership.
         roster = raft.log.roster
         former = [member for member, _ in roster.former(roster.latest_index).values()]
         return next(m.name for m in (*roster.latest.members, *former) if m.public_key == leader)
 
     async def transfer_leadership_before_stop(self, *, timeout_s: float) -> None:
-        """Transfers the leadership of a node that is to stop, if it leads other voters."""
+        """Transfer leadership before shutdown, if this node leads and other voters exist."""
         raft = self._replica.raft
         if raft.leadership is None or {raft.member} == set(raft.log.roster.latest.voters):
             return
@@ -146,18 +143,17 @@ class Administration:
     async def _change(
         self, kind: ChangeKind, name: str, timeout_s: float, client: str
     ) -> CommittedChange:
-        """Make a change that is told by a member's name alone."""
         self._refuse_follower()
         with _logged(kind, client, member=name) as result:
             return await self._make(Change(kind, self.membership.named(name)), timeout_s, result)
 
     def _refuse_follower(self) -> None:
-        """A follower's chain may be behind: what it does not know is for the leader to say."""
+        """Reject the request on a follower, whose membership may be out of date."""
         if self._replica.raft.leadership is None:
-            raise ChangeError(ChangeRefusal.NOT_LEADER, "this node does not lead")
+            raise ChangeError(ChangeRefusal.NOT_LEADER, "this node is not the leader")
 
     def _refuse_taken(self, member: Member, *, but: str | None = None) -> None:
-        """The core refuses it as well, but for `http`, and cannot say whose it is."""
+        """Reject a name, key or address that another member uses, and name that member."""
         for one in self.membership.members:
             if one.name == but:
                 continue
@@ -183,26 +179,26 @@ class Administration:
             is_committed = await asyncio.wait_for(settled, timeout_s)
         except TimeoutError as error:
             raise UnknownChangeError(
-                f"block {block.index} with the change is not committed within {timeout_s:g} s; "
-                "it may be later"
+                f"the membership change in block {block.index} was not committed within "
+                f"{timeout_s:g} s. It may still be committed later"
             ) from error
         if not is_committed:
-            raise UnknownChangeError("another leader took over, and the change is not made")
+            raise UnknownChangeError("the leader changed and the membership change was discarded")
         return CommittedChange(block.index, block.hash, membership)
 
 
 def _taken(what: str, one: Member) -> ChangeError:
-    return ChangeError(ChangeRefusal.INVALID, f"{what}: is that of the member {one.name}")
+    return ChangeError(ChangeRefusal.INVALID, f"{what}: already used by member {one.name}")
 
 
 @contextmanager
 def _logged(change: str, client: str, **asked: str | None) -> Iterator[dict[str, object]]:
-    """Log who asked for a change before it is made, and what became of it.
+    """Log a change request and then its result. Yield a dict for the result's log fields.
 
-    Yields what to tell of the result. What was asked may hold any text, and stays on its line.
+    The client's values are escaped, so they cannot forge a log line.
     """
-    told = {name: printable(text) for name, text in asked.items() if text is not None}
-    log = _log.bind(client=client, change=str(change), **told)
+    fields = {name: printable(text) for name, text in asked.items() if text is not None}
+    log = _log.bind(client=client, change=str(change), **fields)
     log.info("change_asked")
     result: dict[str, object] = {}
     try:
@@ -214,6 +210,8 @@ def _logged(change: str, client: str, **asked: str | None) -> Iterator[dict[str,
         log.warning("change_unknown", **result, detail=printable(str(error)))
         raise
     except asyncio.CancelledError:
-        log.warning("change_unknown", **result, detail="this node stops, or nobody waits any more")
+        log.warning(
+            "change_unknown", **result, detail="the node stopped or the request was cancelled"
+        )
         raise
     log.info("change_made", **result)

@@ -1,8 +1,7 @@
-"""Checks every five seconds what goes wrong slowly, so that an operator is warned in time.
+"""Raises early warnings for slowly developing problems, checked every five seconds.
 
-It raises alarms for certificates that expire, a chain that is ahead of the clock, a copy that lags
-and a disk that fills. Each alarm names its remedy, and has a metric. Relies on the single checks,
-which are given the time.
+It covers an expiring certificate, a chain that is ahead of the clock, a lagging PostgreSQL copy and
+a disk that is filling up. Each alarm states a remedy and has a metric.
 """
 
 from __future__ import annotations
@@ -12,12 +11,11 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.aio.futures import cancelled
 from bitnexus.node.runtime.certificate_alarm import CertificateMonitor
 from bitnexus.node.runtime.clock_alarm import chain_ahead_s, chain_alarm
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable
     from pathlib import Path
 
     from bitnexus.consensus.raft import Raft
@@ -25,11 +23,11 @@ if TYPE_CHECKING:
 
 PAUSE_S: Final = 5.0
 OUTAGE_ALARM_S: Final = 10
-"""A restart of PostgreSQL takes less."""
+"""Longer than a normal restart of PostgreSQL."""
 LAG_S: Final = 600
 _MINUTE_S: Final = 60
-_REMEMBERED: Final = 400
-"""Looks: a lag beyond them, half an hour or so, counts as that long."""
+_LAG_SAMPLES: Final = 400
+"""The number of lag samples kept. It caps the reported lag at about half an hour."""
 HOUR_S: Final = 3_600
 SAMPLE_S: Final = 600
 SAMPLES: Final = 24 * HOUR_S // SAMPLE_S + 1
@@ -38,7 +36,7 @@ NEVER: Final = -1
 
 
 class AlarmMonitor:
-    """What will need a person soon, of one node."""
+    """Runs the periodic early-warning checks of one node."""
 
     def __init__(
         self,
@@ -48,7 +46,6 @@ class AlarmMonitor:
         checkpointer: Checkpointer | None,
         free_bytes: Callable[[], int],
     ) -> None:
-        """Nothing is looked at before `run`."""
         self._raft = raft
         self._certificate = None if certificate is None else CertificateMonitor(certificate)
         self._copy = None if checkpointer is None else CheckpointLagMonitor(checkpointer)
@@ -57,7 +54,7 @@ class AlarmMonitor:
 
     @property
     def alarms(self) -> tuple[str, ...]:
-        """What a person should do something about, each with what that is."""
+        """The active alarms, each with its remedy."""
         found = (
             None if self._certificate is None else self._certificate.alarm(time.time()),
             chain_alarm(self._raft, time.time()),
@@ -68,7 +65,7 @@ class AlarmMonitor:
 
     @property
     def metrics(self) -> dict[str, int]:
-        """Gauges, by name."""
+        """The monitor's gauges by metric name."""
         numbers = {
             "certificate_ends_s": 0 if self._certificate is None else self._certificate.ends_s,
             "chain_ahead_s": chain_ahead_s(self._raft, time.time()),
@@ -77,41 +74,32 @@ class AlarmMonitor:
         return numbers if self._copy is None else numbers | {"checkpoint_lag_s": self._copy.lag_s}
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Run the checks periodically until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             if self._certificate is not None:
                 await asyncio.to_thread(self._certificate.look, time.time())
             if self._copy is not None:
                 self._copy.look(loop.time())
-            if free_bytes := self._free_bytes():  # 0 before somebody has looked
+            if free_bytes := self._free_bytes():  # 0 before the first disk check
                 self._pace.look(loop.time(), free_bytes)
             await asyncio.sleep(PAUSE_S)
 
-    def start(
-        self, *, on_end: Callable[[asyncio.Task[None]], None]
-    ) -> Callable[[], Coroutine[None, None, None]]:
-        """Look from now on; returns what ends that. `on_end` hears of an error."""
-        task = asyncio.get_running_loop().create_task(self.run())
-        task.add_done_callback(on_end)
-        return lambda: cancelled(task)
-
 
 class CheckpointLagMonitor:
-    """By how much time the copy is behind, and for how long it has failed."""
+    """Measures how long the PostgreSQL copy has been lagging or failing."""
 
     def __init__(self, checkpointer: Checkpointer) -> None:
-        """Nothing is known before `look`."""
         self._checkpointer = checkpointer
-        self._uncopied: deque[tuple[float, int]] = deque(maxlen=_REMEMBERED)
-        """When which block was the last one, of those that are not copied."""
+        self._uncopied: deque[tuple[float, int]] = deque(maxlen=_LAG_SAMPLES)
+        """Samples of (time, commit index) that PostgreSQL has not reached yet."""
         self._failing_since_s: float | None = None
         self.lag_s = 0
-        """How long ago a block was there that PostgreSQL lacks still."""
+        """The age of the oldest committed block that is missing from PostgreSQL."""
         self.failing_s = 0
 
     def look(self, now_s: float) -> None:
-        """Compare how far the copy is with how far the chain was."""
+        """Update `lag_s` and `failing_s` from the checkpointer's state."""
         copied = self._checkpointer.checkpointed_index
         self._uncopied.append((now_s, copied + self._checkpointer.lag))
         while self._uncopied and self._uncopied[0][1] <= copied:
@@ -126,33 +114,33 @@ class CheckpointLagMonitor:
 
     @property
     def alarm(self) -> str | None:
-        """What to do about it, once it has lasted."""
+        """The COPY alarm for a long outage or lag, unless the checkpointer has its own alarm."""
         if self._checkpointer.alarm is not None:
             return None
         if self.failing_s >= OUTAGE_ALARM_S:
             return (
-                f"COPY: PostgreSQL has failed for {self.failing_s} s "
-                f"({self._checkpointer.last_error}): start or repair it, the copy then goes on"
+                f"COPY: PostgreSQL has been failing for {self.failing_s} s "
+                f"({self._checkpointer.last_error}). Start or repair the database, and copying "
+                "resumes automatically"
             )
         if self.lag_s >= LAG_S:
             return (
-                f"COPY: PostgreSQL is {self.lag_s // _MINUTE_S} min behind the chain: look at its "
-                "disk and at what else it does"
+                f"COPY: PostgreSQL is {self.lag_s // _MINUTE_S} min behind the chain. Check the "
+                "database server's disk and load"
             )
         return None
 
 
 class DiskFillForecast:
-    """What was free on a disk in the last day."""
+    """Predicts when the disk will be full from the last 24 hours of free-space samples."""
 
     def __init__(self) -> None:
-        """Nothing is known."""
         self._free: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
         self.hours_left = NEVER
-        """Until it is full; -1 where it does not fill, or nobody has watched for an hour."""
+        """Hours until the disk is full; -1 if it is not filling or was sampled for under 1 h."""
 
     def look(self, now_s: float, free_bytes: int) -> None:
-        """Remember what is free now, each ten minutes."""
+        """Record the free space, at most once every ten minutes, and update `hours_left`."""
         if self._free and now_s - self._free[-1][0] < SAMPLE_S:
             return
         self._free.append((now_s, free_bytes))
@@ -164,10 +152,10 @@ class DiskFillForecast:
 
     @property
     def alarm(self) -> str | None:
-        """What to do about it, three days before."""
+        """The DISKFILLS alarm if the disk will be full within three days."""
         if not 0 <= self.hours_left < ALARM_HOURS:
             return None
         return (
-            f"DISKFILLS: at the pace of the last day the disk is full in {self.hours_left} h, and "
-            "then nothing is recorded: free or add space"
+            f"DISKFILLS: at the rate of the last day, the disk will be full in {self.hours_left} h "
+            "and the node will reject transactions. Free or add disk space"
         )

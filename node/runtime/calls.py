@@ -1,8 +1,8 @@
-"""The submits of this node's own clients that are under way, each with its deadline.
+"""Tracks the in-flight submissions of this node's clients and enforces their deadlines.
 
-A call ends by its outcomes, by its deadline, or when its caller gives it up; a call that does not
-wait for the commit is held beyond its answer, until its transactions are settled or its time is up.
-Relies on `node.member.pending_submissions` for outcomes and `node.aio.deadlines` for the time.
+A submission ends when all its transactions have an outcome, its deadline passes or the caller
+abandons it. A submission that does not wait for the commit is tracked after its response, until its
+transactions are settled or its deadline passes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 def new_transaction(
     transaction_id: UUID | None, *, user_id: str, kind: str, payload: object
 ) -> bytes:
-    """The canonical bytes of a user's transaction; raises InvalidTransactionError."""
+    """Encode a user's transaction canonically. Raises InvalidTransactionError."""
     if kind in RESERVED_KINDS:
         raise InvalidTransactionError("kind", f"{kind!r} is reserved for the cluster")
     return encode_transaction(
@@ -39,7 +39,7 @@ def new_transaction(
 
 
 class SubmissionTracker:
-    """Submits under way. Lives on one asyncio loop."""
+    """Tracks in-flight submissions. Use it from one asyncio loop only."""
 
     def __init__(
         self,
@@ -47,16 +47,13 @@ class SubmissionTracker:
         offer: Callable[[Submission], None],
         expire: Callable[[Submission, int | None], None],
     ) -> None:
-        """`offer` takes a new submission; `expire` settles what is open of one as unknown.
-
-        Or of one slot alone, where it is told of one.
-        """
+        """`offer` receives each new submission; `expire` settles it, or one slot, as unknown."""
         self._offer = offer
         self._expire = expire
         self._open = Deadlines[Submission](self._end)
         self._started_s: dict[Submission, float] = {}
         self.durations = Histogram()
-        """The duration of each call, counted once for each of its transactions."""
+        """The duration of each submission, counted once per transaction."""
 
     def begin(
         self,
@@ -67,10 +64,7 @@ class SubmissionTracker:
         on_done: Callable[[list[Outcome]], None] | None = None,
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
     ) -> Submission:
-        """Offers canonical transactions; who is told of what, and when, see `Submission`.
-
-        It may be at once.
-        """
+        """Submit encoded transactions. The `Submission` callbacks may run before this returns."""
         submission = Submission(
             transactions,
             wait=wait,
@@ -84,12 +78,12 @@ class SubmissionTracker:
         return submission
 
     def abandon(self, submission: Submission, slot: int | None = None) -> None:
-        """The caller has gone, or that of one slot: what waits for a commit is offered no more."""
+        """Stop retrying a submission, or one slot, whose caller no longer waits for the commit."""
         if submission.wait is Wait.COMMITTED:
             self._expire(submission, slot)
 
     def end_all(self) -> None:
-        """Whoever waits hears "unknown"."""
+        """Settle all in-flight submissions with an unknown outcome."""
         for submission in list(self._open):
             self._end(submission)
 

@@ -1,7 +1,6 @@
-"""Reads blocks of a member's own chain in threads: ranges for its peers, and old receipts.
+"""Reads old blocks on worker threads, for peers that catch up and for clients' retries.
 
-A damaged block is left unanswered, and must not end the node. Relies on the loop on which it is
-called.
+A damaged block is reported and skipped. It does not stop the node.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ChainReads:
-    """One thread for what peers fetch, one for what this node's clients wait for."""
+    """Runs disk reads on two threads: one for peers and one for this node's clients."""
 
     def __init__(
         self,
@@ -35,7 +34,7 @@ class ChainReads:
         on_damage: Callable[[DamagedBlockError], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
-        """Both callbacks come on the loop."""
+        """Both callbacks run on the event loop."""
         self._chain = chain
         self._on_damage = on_damage
         self._on_failure = on_failure
@@ -44,7 +43,7 @@ class ChainReads:
         self._server = ThreadPoolExecutor(max_workers=1, thread_name_prefix="server")
 
     def serve(self, serving: Serving, on_served: Callable[[bytes | None], None]) -> None:
-        """Reads, verifies and encodes what a peer fetches; None where nothing came of it."""
+        """Read, verify and encode the blocks for a peer. `on_served` receives None on failure."""
         loop = asyncio.get_running_loop()
         on_damage = partial(self._damaged_in_thread, loop)
         work = loop.run_in_executor(
@@ -53,7 +52,7 @@ class ChainReads:
         work.add_done_callback(partial(self._on_served, on_served))
 
     def answer(self, recorded: Sequence[Recorded]) -> None:
-        """Reads and verifies the blocks of old retries, each block once, and settles them."""
+        """Settle retries of old transactions, reading and verifying each block once."""
         loop = asyncio.get_running_loop()
         by_index: defaultdict[int, list[Recorded]] = defaultdict(list)
         for one in recorded:
@@ -64,12 +63,12 @@ class ChainReads:
             work.add_done_callback(partial(self._on_read_block, asked))
 
     def look_again(self, index: int, on_sound: Callable[[Block], None]) -> None:
-        """Reads a damaged block once more; `on_sound` has it where the disk reads it well now."""
+        """Read a damaged block again, and pass it to `on_sound` if it now verifies."""
         work = asyncio.get_running_loop().run_in_executor(self._reader, self._read_again, index)
         work.add_done_callback(partial(self._on_read_again, on_sound))
 
     def close(self) -> None:
-        """Waits for what is being read; what has not begun is given up."""
+        """Wait for the running reads and cancel the queued reads."""
         self._reader.shutdown(cancel_futures=True)
         self._server.shutdown(cancel_futures=True)
 
@@ -87,7 +86,7 @@ class ChainReads:
     def _read_block(
         self, loop: asyncio.AbstractEventLoop, index: int, asked: Sequence[Recorded]
     ) -> Block | None:
-        """None is read for callers who have all given up: their queue would never end."""
+        """Read a block, unless all its callers have given up. Otherwise a backlog never clears."""
         if all(one.submission.is_done for one in asked):
             return None
         try:

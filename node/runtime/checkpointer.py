@@ -1,11 +1,9 @@
-"""Copies a node's committed blocks to PostgreSQL, however often the database goes away.
+"""Copies a node's committed blocks to PostgreSQL, and resumes after database outages.
 
-Every node of a cluster may run a checkpointer for the same database. One that has committed blocks
-which PostgreSQL lacks copies them, under the writers' lock for each SQL transaction; the others
-stand by for as long as the copy grows. A member that is cut off from the rest has nothing new to
-copy, so it cannot keep the others from copying. Nothing here is on the commit path: it reads
-committed blocks and waits for more. Relies on `storage.postgres.checkpoint`; the node lends it its
-blocks as a `CheckpointSource`.
+Every node may run a checkpointer for the same database. A node that has committed blocks missing
+from PostgreSQL copies them, holding the writer lock during each SQL transaction. The other nodes
+stand by while the copy advances. A partitioned member has nothing new to copy, so it cannot block
+the others. The checkpointer is not on the commit path.
 """
 
 from __future__ import annotations
@@ -35,21 +33,22 @@ if TYPE_CHECKING:
 
 BATCH_BYTES = 16 << 20
 BATCH_ROWS = 50_000
-"""One SQL transaction copies no more than either, but always a whole block.
+"""The limits of one SQL transaction, which always copies at least one whole block.
 
-Half a second of work: with a quarter of it, a fifth of the time went into waiting between them.
+A full batch takes about 0.5 s. With a quarter of the size, 20 % of the time was spent waiting
+between batches.
 """
 GATHER_S = 0.1
-"""How long blocks may gather for the next SQL transaction, each of which costs an fsync."""
+"""The delay that batches blocks into one SQL transaction, because each costs an fsync."""
 STAND_BY_S = 1.0
-"""How often to look whether the node that copies still does."""
+"""How often a standby checks that another node is still copying."""
 FIRST_RETRY_S = 0.1
 LAST_RETRY_S = 2.0
-"""The longest wait before the next try to reach a database that is away."""
+"""The maximum backoff between attempts to reconnect."""
 ALARM_RETRY_S = 30.0
-"""How often to look whether somebody has repaired what the alarm tells of."""
+"""The retry interval while an alarm is active."""
 RATE_S = 10.0
-"""The rate of rows is a mean over so long."""
+"""The averaging window of `rows_per_second`."""
 
 
 _log = structlog.get_logger("checkpointer")
@@ -64,15 +63,15 @@ class CheckpointSource(BlockReader, Protocol):
         ...
 
     async def wait_committed(self, beyond: int) -> int:
-        """Wait until a block with an index above `beyond` is committed; return the commit index."""
+        """Wait until the commit index exceeds `beyond`, and return it."""
         ...
 
 
 class Checkpointer:
-    """Copies the blocks of `source` to the database `dsn` while `run` runs.
+    """Copies the blocks of `source` to the database at `dsn`.
 
-    `sleep` and `random` set the pace of its retries. What it has done and what keeps it from doing
-    more stands in the attributes.
+    `sleep` and `random` control the retry backoff. The public attributes report progress and
+    errors.
     """
 
     def __init__(
@@ -86,17 +85,16 @@ class Checkpointer:
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self.checkpointed_index = -1
-        """The last block known to be in the database, whoever copied it; -1 for none."""
+        """The last block known to be in the database, copied by any node; -1 if there is none."""
         self.rows = 0
         """How many transactions this checkpointer has copied."""
         self.is_writer = False
-        """Whether it is copying, and does not stand by."""
+        """True while this checkpointer is copying instead of standing by."""
         self.errors = 0
-        """How often something went wrong."""
         self.last_error: str | None = None
-        """What went wrong last, until something goes well again."""
+        """The last error, cleared by the next success."""
         self.alarm: str | None = None
-        """What needs a person: the database is not what it should be, and is left as it is."""
+        """An error that needs an operator, such as unexpected database contents."""
         self._dsn = dsn
         self._source = source
         self._cluster_id = cluster_id
@@ -113,12 +111,12 @@ class Checkpointer:
 
     @property
     def rows_per_second(self) -> int:
-        """How many transactions it copies a second, as a mean over the last RATE_S."""
+        """The number of transactions copied per second, averaged over `RATE_S`."""
         self._forget_copied()
         return round(sum(rows for _, rows in self._copied) / RATE_S)
 
     async def run(self) -> NoReturn:
-        """Copy until cancelled. A database that is away is waited for; nothing is raised."""
+        """Copy blocks until cancelled, retrying after database and storage errors."""
         while True:
             try:
                 store = await CheckpointStore.connect(self._dsn, cluster_id=self._cluster_id)
@@ -126,13 +124,13 @@ class Checkpointer:
                     await self._follow(store)
             except (psycopg.OperationalError, psycopg.InterfaceError) as error:
                 await self._wait_to_pass("postgres_unavailable", error)
-            except DamagedBlockError as error:  # the node repairs it, and raises its own alarm
+            except DamagedBlockError as error:  # the node repairs it and raises its own alarm
                 await self._wait_to_pass("checkpoint_waits_for_repair", error)
             except (StorageError, psycopg.Error) as error:
                 await self._wait_for_repair(error)
 
     async def _follow(self, store: CheckpointStore) -> NoReturn:
-        """Copy over one connection until it breaks."""
+        """Copy blocks over one connection until it breaks."""
         await self._look(store)
         while True:
             if self.lag == 0:
@@ -140,7 +138,7 @@ class Checkpointer:
                 await self._compare(store, last_index)
                 self._note_success()
                 await self._source.wait_committed(last_index)
-                if self.lag == 0:  # the database is ahead: others copy
+                if self.lag == 0:  # another node has copied further
                     await self._sleep(STAND_BY_S)
                 await self._look(store)
             else:
@@ -150,7 +148,7 @@ class Checkpointer:
                     await self._stand_by(store)
 
     async def _stand_by(self, store: CheckpointStore) -> None:
-        """Wait while another node copies: until nothing is left, or the copy has stopped."""
+        """Wait while another node copies, until the copy is complete or stops advancing."""
         before = None
         while self.lag > 0 and self.checkpointed_index != before:
             before = self.checkpointed_index
@@ -158,9 +156,9 @@ class Checkpointer:
             await self._look(store)
 
     async def _copy_all(self, store: CheckpointStore) -> None:
-        """Copy until nothing is left.
+        """Copy blocks until the database has caught up.
 
-        Raises CheckpointLockedError and CheckpointMovedError where another writer turns up.
+        Raises CheckpointLockedError or CheckpointMovedError if another node is writing.
         """
         try:
             await store.ensure_schema()
@@ -178,22 +176,22 @@ class Checkpointer:
             self.is_writer = False
 
     async def _look(self, store: CheckpointStore) -> None:
-        """Read how far the database is."""
+        """Read the index of the last block in the database."""
         progress = await store.progress()
         self.checkpointed_index = -1 if progress is None else progress.index
 
     async def _compare(self, store: CheckpointStore, last_index: int) -> None:
-        """Raise CheckpointMismatchError where the database has another block than our last one.
+        """Raise CheckpointMismatchError if the database has a different block at `last_index`.
 
-        If it is ahead, others may have copied what we have yet to commit, or a recovery gave up
-        what it holds. If it is behind, the next append compares.
+        The database can be ahead because other nodes copied blocks that this node has not committed
+        yet, or because a forced recovery discarded them. If it is behind, the next append compares
+        the hashes.
         """
         blocks = await self._source.committed_blocks(last_index, 1)
         if await store.block_hash(last_index) != blocks[0].hash:
-            raise CheckpointMismatchError(self.checkpointed_index, "it is on another branch")
+            raise CheckpointMismatchError(self.checkpointed_index, "the chains have diverged")
 
     def _note_copied(self, blocks: Sequence[Block]) -> None:
-        """Count what has just become durable."""
         self.checkpointed_index = blocks[-1].index
         rows = sum(len(block.transactions) for block in blocks)
         self.rows += rows
@@ -202,25 +200,23 @@ class Checkpointer:
         self._note_success()
 
     def _forget_copied(self) -> None:
-        """Keep of what was copied no more than the rate is a mean of."""
+        """Drop the samples that are older than `RATE_S`."""
         oldest = self._now() - RATE_S
         while self._copied and self._copied[0][0] < oldest:
             self._copied.popleft()
 
     def _note_success(self) -> None:
-        """Forget the errors before."""
         if self.last_error is not None:
             _log.info("checkpoints_resumed", index=self.checkpointed_index)
         self.last_error = self.alarm = None
         self._failures = 0
 
     def _note_error(self, text: str) -> None:
-        """Remember what went wrong."""
         self.errors += 1
         self.last_error = text
 
     async def _wait_to_pass(self, event: str, error: Exception) -> None:
-        """Wait before the next try: longer each time, and never in step with other nodes."""
+        """Record a transient error and sleep with exponential backoff and jitter."""
         if self.last_error is None:
             _log.warning(event, error=_one_line(error))
         self._note_error(_one_line(error))
@@ -229,7 +225,7 @@ class Checkpointer:
         await self._sleep(longest_s * self._random.uniform(0.5, 1.0))
 
     async def _wait_for_repair(self, error: Exception) -> None:
-        """Raise the alarm, once, and look again after a while."""
+        """Raise an alarm for an error that needs an operator, and sleep before the retry."""
         text = _one_line(error)
         if self.alarm != text:
             _log.error("checkpoint_alarm", error=text)
@@ -239,7 +235,7 @@ class Checkpointer:
 
 
 def _first_rows(blocks: Sequence[Block]) -> Sequence[Block]:
-    """Return as many of the blocks as one SQL transaction may copy: at least one."""
+    """Return the leading blocks that fit into one SQL transaction, at least one."""
     rows = 0
     for count, block in enumerate(blocks):
         rows += len(block.transactions)
@@ -249,5 +245,5 @@ def _first_rows(blocks: Sequence[Block]) -> Sequence[Block]:
 
 
 def _one_line(error: Exception) -> str:
-    """Return an error's first line; psycopg's have several."""
+    """Return the first line of an error message. psycopg's messages have several lines."""
     return str(error).partition("\n")[0] or type(error).__name__

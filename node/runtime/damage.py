@@ -1,10 +1,10 @@
-"""DamageHandler damage that a read, the index process or the scrubber reports while a node runs.
+"""Handles disk corruption that a read, the index process or the scrubber finds at run time.
 
-A damaged block goes to the loop, which quarantines it and asks the members for a copy
-(`node.member.block_repair`). If none of them has one, this module looks in PostgreSQL, if the node
-has a database. Every copy is verified by its hash. Derived rows are written again. A wrong index
-ends the node, which is then started without it. A chain that breaks a rule raises the alarm
-CORRUPT: no member has a better one. Relies on the loop's one writing thread for all writes.
+A damaged block is quarantined and fetched from other members (`node.member.block_repair`), or from
+PostgreSQL if no member has it. Every copy is verified by its hash. Damaged derived rows are
+rewritten. A damaged index stops the node, which then restarts and rebuilds it. A chain that
+violates a consensus rule raises the CORRUPT alarm, because no member has a better copy. All writes
+go through the loop's writer thread.
 """
 
 from __future__ import annotations
@@ -27,22 +27,21 @@ if TYPE_CHECKING:
     from bitnexus.storage.errors import DamagedBlockError
 
 ARCHIVE_PAUSE_S: Final = 1.0
-"""How often it is looked whether PostgreSQL must help."""
+"""How often to check for damaged blocks that must be fetched from PostgreSQL."""
 ARCHIVE_RETRY_S: Final = 15.0
-"""How long a block that PostgreSQL does not have either is not asked for again."""
+"""The delay before PostgreSQL is asked for the same block again."""
 
 _log = structlog.get_logger("repairs")
 
 
 class DamageHandler:
-    """The damage of one node's files."""
+    """Routes each report of damage in the node's files to the matching repair."""
 
     def __init__(
         self, chain: ChainStore, *, dsn: str | None, on_index: Callable[[BaseException], None]
     ) -> None:
-        """`dsn` is where an archive is, if there is one; `on_index` hears that the index is bad."""
+        """`dsn` is the optional PostgreSQL copy. `on_index` is called if the index is damaged."""
         self.rows_repaired = 0
-        """Derived rows that were put right."""
         self._chain = chain
         self._dsn = dsn
         self._on_index = on_index
@@ -52,20 +51,20 @@ class DamageHandler:
         self._fetching: Fetching | None = None
 
     def attach(self, loop: MemberLoop, fetching: Fetching) -> None:
-        """From here on the loop repairs."""
+        """Start repairing through `loop`, beginning with the damage found during startup."""
         self._loop, self._fetching = loop, fetching
         for index in self.take_early():
-            fetching.block_repair.note(index, "found before the start")
+            fetching.block_repair.note(index, "found during startup")
         if self._mistaken is not None:
             loop.distrust(self._mistaken)
 
     def take_early(self) -> set[int]:
-        """The blocks that were found to be damaged before there was a loop."""
+        """Return and clear the indexes of the damaged blocks found before `attach`."""
         early, self._early = self._early, set()
         return early
 
     def fault(self, error: DamagedBlockError | IndexMistakenError | ChainMistakenError) -> None:
-        """Something on the disk is not what was written there, or should never have been."""
+        """Handle a damaged block, a damaged index or a chain that violates a consensus rule."""
         if isinstance(error, IndexMistakenError):
             self._on_index(error)
         elif isinstance(error, ChainMistakenError):
@@ -78,7 +77,7 @@ class DamageHandler:
             self._early.add(error.index)
 
     def rows(self, rows: Sequence[Row]) -> None:
-        """Rows that are derived from blocks should be as given."""
+        """Overwrite damaged derived rows with the given correct rows."""
         if self._loop is None:
             return
         named = [f"{row.database} {row.key.hex()}" for row in rows]
@@ -87,7 +86,7 @@ class DamageHandler:
         self._loop.write(partial(self._chain.derived.repair, rows))
 
     def _note(self, loop: MemberLoop, error: DamagedBlockError) -> None:
-        """Have a block repaired; which one belongs there is found out in a thread if that takes."""
+        """Start a block's repair. If its expected hash is slow to find, find it on a thread."""
         if self._chain.is_hash_near(error.index):
             loop.damaged(error)
             return
@@ -97,7 +96,7 @@ class DamageHandler:
 
     @property
     def alarm(self) -> str | None:
-        """What a person must know of damaged blocks, None where all is well."""
+        """The alarm for damaged blocks, or None."""
         if self._fetching is None:
             return None
         archive = () if self._dsn is None else ("PostgreSQL",)
@@ -105,8 +104,8 @@ class DamageHandler:
         return self._fetching.block_repair.alarm((*names, *archive))
 
     async def ask_archive(self) -> NoReturn:
-        """Get from PostgreSQL what no member has; runs until it is cancelled."""
-        assert self._dsn is not None, "without an archive nobody asks it"
+        """Fetch damaged blocks that no member could supply from PostgreSQL, until cancelled."""
+        assert self._dsn is not None, "PostgreSQL is configured"
         assert self._fetching is not None, "the loop is attached first"
         from bitnexus.node.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
 

@@ -1,7 +1,6 @@
-"""Tests whether a disk still writes: it writes a small unnamed file there, and syncs it.
+"""Tests that a disk still accepts writes by writing and syncing a small temporary file.
 
-An earlier successful write does not prove that the disk works now. The system deletes the file when
-its descriptor is closed, so nothing is left behind.
+The file has no name, so the operating system deletes it when it is closed.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ if TYPE_CHECKING:
 _PAGE: Final = bytes(4096)
 
 
-def sync_time_us(folder: Path) -> int:
-    """How long the disk of that folder takes to make a page durable; raises OSError."""
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+def sync_time_us(directory: Path) -> int:
+    """Return the time to fsync one page in `directory`. Raises OSError."""
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         file.write(_PAGE)
         start_ns = time.monotonic_ns()
         fsync(file.fileno())

@@ -1,11 +1,10 @@
-"""Checks, in a thread of its own, that the disk has free space and still accepts writes.
+"""Checks on a dedicated thread that the disk has free space and still accepts writes.
 
-It checks once a second, since other programs use the disk too, and after each MiB that this node
-saved. The result decides whether the node accepts clients' transactions: `node.member.replica`
-refuses them. If the disk fills up between two checks, the next save raises NoSpaceError. While the
-disk is full, each check also reads `node.toml` again, which may have a larger limit now. A failed
-test write raises an alarm, also on an idle node. A check blocks if the disk hangs, which
-`node.runtime.stall_monitor` detects.
+A check runs every second, because other programs use the disk too, and after each MiB saved. The
+replica rejects clients' transactions while the disk is full. If the disk fills up between two
+checks, the next save raises NoSpaceError. While the disk is full, each check rereads `node.toml` in
+case the size limit was raised. A failed test write raises an alarm, even on an idle node. If the
+disk hangs, the check blocks, and `node.runtime.stall_monitor` detects that.
 """
 
 from __future__ import annotations
@@ -33,34 +32,31 @@ _log = structlog.get_logger("room")
 
 LOOK_S: Final = 1.0
 LOOK_BYTES: Final = 1 << 20
-"""A check also follows each MiB saved: within a second a node can write more than the margin."""
+"""Bytes saved that trigger an early check. One second of writes can exceed the margin."""
 AHEAD_BYTES: Final = 24 << 20
-"""Free space needed, beside the reserve, while the node accepts users' transactions. It is as much
-as the blocks that may be sealed and not saved yet, so that accepted transactions find room."""
+"""Free space needed above the reserve: enough for all blocks that can be sealed but unsaved."""
 RESUME_BYTES: Final = 32 << 20
-"""Free space needed before transactions are accepted again. It is more than `AHEAD_BYTES`, so that
-the state does not flip with each block."""
+"""Free space needed to accept transactions again. The gap to `AHEAD_BYTES` avoids flapping."""
 PROBE_S: Final = 5.0
-"""How often the node has the disk write a page."""
+"""The interval between test writes."""
 _FULL: Final = {errno.ENOSPC, errno.EDQUOT}
-"""Errors of a full disk: `Room` reports those, and in better words."""
+"""The error numbers of a full disk. The free-space check reports that condition instead."""
 
 
 class ChainDiskSpace:
-    """Whether a chain has room for users' transactions, on its disk and below its limit."""
+    """Checks that the chain has space for transactions, on its disk and under its size limit."""
 
     def __init__(self, chain: ChainStore, config: NodeConfig) -> None:
-        """`config` is what the chain was opened with."""
         self._chain = chain
         self._file = config.data_dir / NODE_FILE
-        self._folder = config.chain_dir
+        self._directory = config.chain_dir
         self._max_map_bytes = config.max_map_bytes
         self._fault = ""
         self._is_edited = False
         self.total_bytes = 0
-        """The size of the disk at the last check, or the chain's limit if that is less."""
+        """The size of the disk at the last check, or the chain's size limit if that is smaller."""
         self.sync_us = 0
-        """How long the disk took to sync a page at the last try."""
+        """The fsync time of the last test write."""
         self._sync_fault: str | None = None
         self._probe_due_s = 0.0
         self.check_started_s: float | None = None
@@ -72,15 +68,15 @@ class ChainDiskSpace:
         if self._sync_fault is None:
             return None
         return (
-            f"DISKFAULT: the disk of {self._folder} does not write: {self._sync_fault}. "
+            f"DISKFAULT: a test write to {self._directory} failed: {self._sync_fault}. "
             "Check the system log, and repair or replace the disk"
         )
 
     def look(self, was_full: bool) -> Room:  # noqa: FBT001 - a callback
-        """Check the free space; if the disk `was_full`, by the limit that `node.toml` has now.
+        """Check the free space. If the disk `was_full`, first reload the limit from `node.toml`.
 
-        The file may be read in the middle of an edit. So once the limit has changed, every later
-        check reads it again, even if there is room now. Raises StorageFailedError.
+        The file may be read in the middle of an edit, so once the limit has changed, every later
+        check reloads it. Raises StorageFailedError.
         """
         self.check_started_s = time.monotonic()
         try:
@@ -94,14 +90,14 @@ class ChainDiskSpace:
         if time.monotonic() >= self._probe_due_s:
             self._probe()
         room = self._chain.look_for_room(RESUME_BYTES if was_full else AHEAD_BYTES)
-        total_bytes = shutil.disk_usage(self._folder).total
+        total_bytes = shutil.disk_usage(self._directory).total
         self.total_bytes = min(total_bytes, self._max_map_bytes or total_bytes)
         return room
 
     def _probe(self) -> None:
-        """Have the disk write a page. A failure is an alarm: only a failed save ends the node."""
+        """Make a test write. A failure raises an alarm; only a failed save stops the node."""
         try:
-            self.sync_us, fault = sync_time_us(self._folder), None
+            self.sync_us, fault = sync_time_us(self._directory), None
         except OSError as error:
             fault = None if error.errno in _FULL else error.strerror
         if fault != self._sync_fault:
@@ -110,9 +106,9 @@ class ChainDiskSpace:
         self._probe_due_s = time.monotonic() + PROBE_S
 
     def _read_limit(self) -> None:
-        """Apply a changed `max_map_bytes`; a file with mistakes, or half written, changes nothing.
+        """Apply a changed `max_map_bytes`, ignoring an invalid or partly written file.
 
-        Nor does a missing file: programs that embed a node need none.
+        A missing file is ignored too, because an embedded node does not need it.
         """
         try:
             max_map_bytes = load_config(self._file).max_map_bytes
@@ -131,7 +127,7 @@ class ChainDiskSpace:
 
 
 class DiskSpaceMonitor:
-    """Runs the checks and reports their results, on the asyncio loop on which it is started."""
+    """Schedules the disk checks and reports their results on the asyncio loop."""
 
     def __init__(
         self,
@@ -157,13 +153,13 @@ class DiskSpaceMonitor:
         self._ask()
 
     def note_saved(self, size_bytes: int) -> None:
-        """Count what was saved, and check again if it is much; never waits."""
+        """Count saved bytes, and start an early check after `LOOK_BYTES`. Does not block."""
         self._saved_bytes += size_bytes
         if self._saved_bytes >= LOOK_BYTES and self._timer is not None:
             self._ask()
 
     async def close(self) -> None:
-        """Stop checking; return once the last check has ended. Its result is dropped."""
+        """Stop checking. Wait for a running check and discard its result."""
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -171,7 +167,7 @@ class DiskSpaceMonitor:
         await asyncio.to_thread(self._thread.shutdown, cancel_futures=True)
 
     def _ask(self) -> None:
-        """Start a check. Only one runs at a time: there is a timer exactly while none does."""
+        """Start a check. The timer is None while a check runs, so checks never overlap."""
         self._saved_bytes = 0
         if self._timer is not None:
             self._timer.cancel()

@@ -1,9 +1,9 @@
-"""Watches all members from each of them: which are silent, how far each is behind, and a verdict.
+"""Monitors the health and lag of all members, and summarizes them as the cluster's verdict.
 
-Once a second a member sends every other a `Report`, and counts for how long each has sent none. So
-a follower knows as much as the leader, and a silent member shows even while no transactions come.
-Time in which this process itself stood still does not count as silence of the others. Relies on the
-core's public state; nothing in the core relies on this.
+Every second, each member sends a `Report` to all other members and tracks the time since their last
+reports. Followers therefore have the same view as the leader, and a silent member is detected on an
+idle cluster too. A pause of this process does not count as silence of the other members. Consensus
+does not depend on this module.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ _log = structlog.get_logger("members")
 
 LOOK_S: Final = 1.0
 SILENT_S: Final = 3.0
-"""A member that is connected and sends no report for so long is silent."""
+"""The time without a report after which a connected member counts as silent."""
 GONE_S: Final = 1.5
-"""The same where its connection is broken as well."""
+"""The time without a report after which a disconnected member counts as silent."""
 ALARM_S: Final = 10.0
-"""A silence, or a time without a leader, is an alarm from here on: not each restart is one."""
+"""How long a problem must last to raise an alarm, so that a normal restart raises none."""
 RATE_S: Final = 10.0
 RATES: Final = 60
 STALL_MEMORY_S: Final = 30.0
@@ -50,12 +50,12 @@ _CONDITIONS: Final = {
     "DISKFAULT": "has a disk fault",
     "STALLED": "has a stalled index or log",
 }
-"""Alarms that the verdict names, because they explain why a member is behind or does not serve."""
+"""Alarms that the verdict mentions, because they explain why a member lags or is unavailable."""
 
 
 @dataclass(slots=True)
 class _PeerState:
-    """What is known of another member."""
+    """The monitor's state for one other member."""
 
     silent_s: float = 0.0
     report: Report | None = None
@@ -64,13 +64,13 @@ class _PeerState:
     stalled_s: dict[str, float] = field(default_factory=dict)
     """When the member last reported each stall."""
     clock_offset_us: int | None = None
-    """Its `sent_us` minus the local time of arrival. None once the report has been echoed."""
+    """The member's `sent_us` minus the local arrival time. None after the report is echoed."""
     access_differs_s: float = 0.0
-    """For how long its access file has differed from the local access file."""
+    """How long the member's access file has differed from the local file."""
 
 
 class MemberMonitor:
-    """What one member knows of all. Lives on one asyncio loop."""
+    """Tracks the health of all members from one node. Use it from one asyncio loop only."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class MemberMonitor:
         send: Callable[[MemberId, Channel, bytes], bool],
         clock_us: Callable[[], int] = lambda: time.monotonic_ns() // 1_000,
     ) -> None:
-        """Nothing is sent before `start`; `connected` tells whom this member has connections to."""
+        """`connected` returns the members to which this node is connected."""
         self._replica = replica
         self._raft = replica.raft
         self._own_report = own_report
@@ -90,9 +90,9 @@ class MemberMonitor:
         self._clock_us = clock_us
         self._round_trips: dict[MemberId, Histogram] = {}
         self._has_quorum = True
-        self._heard: dict[MemberId, _PeerState] = {}
+        self._peers: dict[MemberId, _PeerState] = {}
         self._committed = self._committed_before = 0
-        """The last block that anybody has told to be committed: by now, and one look ago."""
+        """The highest commit index reported by any member: now, and at the previous check."""
         self._looked_s: float | None = None
         self._leaderless_s = 0.0
         self._rates: deque[float] = deque(maxlen=RATES)
@@ -101,23 +101,23 @@ class MemberMonitor:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Look and send now, and again each second."""
+        """Check the members and send a report, now and then every second."""
         loop = asyncio.get_running_loop()
         self.look(loop.time())
         self._timer = loop.call_later(LOOK_S, self.start)
 
     def stop(self) -> None:
-        """Fall silent; harmless when repeated."""
+        """Stop checking and reporting. Safe to call more than once."""
         if self._timer is not None:
             self._timer.cancel()
 
     def look(self, now_s: float) -> None:
-        """Let time pass, and tell the others how this member is."""
+        """Advance the silence timers and send this member's report to the other members."""
         passed_s = 0.0 if self._looked_s is None else min(now_s - self._looked_s, 2 * LOOK_S)
         self._looked_s = now_s
         others = [one for one in self._members if one.public_key != self._raft.member]
-        self._heard = {
-            one.public_key: self._heard.get(one.public_key) or _PeerState() for one in others
+        self._peers = {
+            one.public_key: self._peers.get(one.public_key) or _PeerState() for one in others
         }
         self._leaderless_s = 0.0 if self._raft.leader is not None else self._leaderless_s + passed_s
         for member in others:
@@ -128,27 +128,27 @@ class MemberMonitor:
         self._count(now_s)
         report = self._own_report()
         self._compare_access(report.access_digest, passed_s)
-        for key, heard in self._heard.items():
+        for key, peer in self._peers.items():
             now_us = self._clock_us()
-            echo_us = 0 if heard.clock_offset_us is None else now_us + heard.clock_offset_us
-            heard.clock_offset_us = None
+            echo_us = 0 if peer.clock_offset_us is None else now_us + peer.clock_offset_us
+            peer.clock_offset_us = None
             timed = msgspec.structs.replace(report, sent_us=now_us, echo_us=echo_us)
             self._send(key, Channel.CONTROL, encode_report(timed))
 
     def receive(self, source: MemberId, raw: bytes) -> bool:
-        """Take a peer's message if it is a report; False where it is none."""
+        """Process a peer's message if it is a report. Return False for any other message."""
         report = decode_report(raw)
         if report is None:
             return False
-        heard = self._heard.get(source)
-        if heard is not None:
-            heard.report, heard.silent_s = report, 0.0
-            # What was committed a second before it told this it should have applied by then.
-            heard.behind_blocks = max(0, self._committed_before - report.applied_index)
+        peer = self._peers.get(source)
+        if peer is not None:
+            peer.report, peer.silent_s = report, 0.0
+            # Count only blocks that were committed at least a second ago as lag.
+            peer.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
-            heard.stalled_s |= dict.fromkeys(report.stalls, self._looked_s or 0.0)
+            peer.stalled_s |= dict.fromkeys(report.stalls, self._looked_s or 0.0)
             now_us = self._clock_us()
-            heard.clock_offset_us = report.sent_us - now_us if report.sent_us else None
+            peer.clock_offset_us = report.sent_us - now_us if report.sent_us else None
             if 0 < report.echo_us <= now_us:
                 round_trips = self._round_trips.setdefault(source, Histogram())
                 round_trips.observe((now_us - report.echo_us) / 1_000_000)
@@ -165,9 +165,9 @@ class MemberMonitor:
         return [
             member
             for member in self._members
-            if (heard := self._heard.get(member.public_key)) is not None
-            and not (heard.report is not None and heard.report.shortage)
-            and {name for name, at_s in heard.stalled_s.items() if at_s >= since_s} < set(stalls)
+            if (peer := self._peers.get(member.public_key)) is not None
+            and not (peer.report is not None and peer.report.shortage)
+            and {name for name, at_s in peer.stalled_s.items() if at_s >= since_s} < set(stalls)
         ]
 
     @property
@@ -181,43 +181,43 @@ class MemberMonitor:
 
     @property
     def leaderless_reason(self) -> str:
-        """Why this member has no leader, or an empty string if it has a leader."""
+        """The reason why this member has no leader, or an empty string if it has a leader."""
         if self._raft.leader is not None:
             return ""
         return self._no_majority() or "no leader is known"
 
     def connected_again(self, member: MemberId) -> None:
-        """It may be another process now, even of an older version, which sends no reports."""
-        if member in self._heard:
-            self._heard[member] = _PeerState(is_lost=self._heard[member].is_lost)
+        """Reset a reconnected member's state. It may now run a version that sends no reports."""
+        if member in self._peers:
+            self._peers[member] = _PeerState(is_lost=self._peers[member].is_lost)
 
     @property
     def transactions_per_second(self) -> tuple[float, ...]:
-        """What was applied here, a mean for each ten seconds of the last ten minutes."""
+        """The rate of applied transactions in each 10 s interval of the last ten minutes."""
         return tuple(self._rates)
 
     @property
     def leaderless_s(self) -> int:
-        """For how long there has been no leader, in whole seconds."""
+        """The number of whole seconds without a leader."""
         return 0 if self._raft.leader is not None else max(1, int(self._leaderless_s))
 
     @property
     def alarms(self) -> tuple[str, ...]:
-        """What a person must look at beyond this member."""
+        """The cluster-wide alarms: silent members and a missing leader."""
         if self._replica.halt_reason is not None:
-            return ()  # it has left the cluster, so the lack of a leader is no separate fault
+            return ()  # this node has left the cluster, so a missing leader is expected
         found = [
-            f"SILENT: {member.name} has not been heard for {int(heard.silent_s)} s: "
-            "start it, or repair the network to it"
+            f"SILENT: no message from {member.name} for {int(peer.silent_s)} s. "
+            "Start that node or check the network connection to it"
             for member in self._members
-            if (heard := self._heard.get(member.public_key)) is not None
-            and heard.silent_s >= ALARM_S
-            and self._is_silent(member.public_key, heard)
+            if (peer := self._peers.get(member.public_key)) is not None
+            and peer.silent_s >= ALARM_S
+            and self._is_silent(member.public_key, peer)
         ]
         if self._raft.leader is None and self._leaderless_s >= ALARM_S:
             found.append(
-                f"LEADERLESS: there has been no leader for {self.leaderless_s} s: start members "
-                "until a majority runs, and check the network between them"
+                f"LEADERLESS: there has been no leader for {self.leaderless_s} s. Start a majority "
+                "of the members, and check the network between them"
             )
         return tuple(found)
 
@@ -227,7 +227,7 @@ class MemberMonitor:
         names = [
             member.name
             for member in self._members
-            if (heard := self._heard.get(member.public_key)) and heard.access_differs_s >= ALARM_S
+            if (peer := self._peers.get(member.public_key)) and peer.access_differs_s >= ALARM_S
         ]
         if not names:
             return None
@@ -237,7 +237,7 @@ class MemberMonitor:
         )
 
     def health(self) -> dict[MemberId, MemberHealth]:
-        """How each member is, this one included."""
+        """Return the health of every member, including this member."""
         return {
             member.public_key: self._own_health()
             if member.public_key == self._raft.member
@@ -247,33 +247,33 @@ class MemberMonitor:
 
     @property
     def is_behind(self) -> bool:
-        """Whether this member has not applied blocks that were committed over a second ago."""
+        """True if this member has not applied blocks that were committed over a second ago."""
         return self._replica.applied_index < self._committed_before
 
     def count(self, state: MemberState) -> int:
-        """How many members are in that state."""
+        """Return the number of members in `state`."""
         return sum(one.state is state for one in self.health().values())
 
     def verdict(self) -> Verdict:
-        """The cluster in a few words, the worst first."""
+        """Summarize the cluster's health in one line, reporting the most severe problem."""
         health = self.health()
         named = [(member.name, health[member.public_key]) for member in self._members]
         if self._replica.halt_reason is not None:
             return Verdict(
-                VerdictState.DOWN, f"This node does not serve. {self._replica.halt_reason}"
+                VerdictState.DOWN, f"This node is out of service. {self._replica.halt_reason}"
             )
         if self._raft.leader is None:
             if self._no_majority():
                 return Verdict(VerdictState.DOWN, "No majority: nothing can be recorded")
             return Verdict(VerdictState.DOWN, f"No leader for {self.leaderless_s} s")
-        if self._leader_shortage():
+        if self._leader_no_space_reason():
             return Verdict(VerdictState.DOWN, "Disks are full: nothing can be recorded")
         fault = _worst(named)
         if fault is not None:
             return Verdict(VerdictState.DEGRADED, fault)
         if len(named) == 1:
-            return Verdict(VerdictState.HEALTHY, "The only node is well")
-        return Verdict(VerdictState.HEALTHY, f"All {len(named)} nodes in step")
+            return Verdict(VerdictState.HEALTHY, "Healthy (single node)")
+        return Verdict(VerdictState.HEALTHY, f"All {len(named)} nodes in sync")
 
     @property
     def _members(self) -> tuple[Member, ...]:
@@ -294,16 +294,16 @@ class MemberMonitor:
 
     def _absence(self, member: MemberId) -> str:
         """Return why another member cannot vote, or an empty string."""
-        heard = self._heard.get(member)
-        if heard is None:
+        peer = self._peers.get(member)
+        if peer is None:
             return ""
-        if self._is_silent(member, heard):
+        if self._is_silent(member, peer):
             return "unreachable"
-        alarms = () if heard.report is None else heard.report.alarms
+        alarms = () if peer.report is None else peer.report.alarms
         return "CORRUPT" if any(alarm.startswith("CORRUPT") for alarm in alarms) else ""
 
     def _note_quorum(self) -> None:
-        """Log the loss of the quorum and its return, once each."""
+        """Log the loss and the recovery of the quorum, once each."""
         if self._raft.leader is not None:
             if not self._has_quorum:
                 _log.info("quorum_restored")
@@ -315,30 +315,30 @@ class MemberMonitor:
             _log.error("quorum_lost", reason=why)
 
     def _compare_access(self, own_digest: bytes, passed_s: float) -> None:
-        """Count for how long each member has reported a different access file."""
+        """Track how long each member has reported a different access file."""
         before = self.access_alarm
-        for key, heard in self._heard.items():
-            digest = b"" if heard.report is None else heard.report.access_digest
-            is_known = own_digest and digest and not self._is_silent(key, heard)
+        for key, peer in self._peers.items():
+            digest = b"" if peer.report is None else peer.report.access_digest
+            is_known = own_digest and digest and not self._is_silent(key, peer)
             differs = is_known and digest != own_digest
-            heard.access_differs_s = heard.access_differs_s + passed_s if differs else 0.0
+            peer.access_differs_s = peer.access_differs_s + passed_s if differs else 0.0
         if (alarm := self.access_alarm) not in {None, before}:
             _log.warning("access_files_differ", detail=alarm)
 
     def _note_silence(self, member: Member, passed_s: float) -> None:
-        """Log once that a member is lost, and that it is back."""
-        heard = self._heard[member.public_key]
-        heard.silent_s += passed_s
-        is_silent = self._is_silent(member.public_key, heard)
-        if heard.is_lost and not is_silent:
-            heard.is_lost = False
+        """Advance a member's silence timer, and log when it becomes silent or recovers."""
+        peer = self._peers[member.public_key]
+        peer.silent_s += passed_s
+        is_silent = self._is_silent(member.public_key, peer)
+        if peer.is_lost and not is_silent:
+            peer.is_lost = False
             _log.info("member_heard_again", member=member.name)
-        elif not heard.is_lost and is_silent and heard.silent_s >= ALARM_S:
-            heard.is_lost = True
-            _log.error("member_silent", member=member.name, seconds=int(heard.silent_s))
+        elif not peer.is_lost and is_silent and peer.silent_s >= ALARM_S:
+            peer.is_lost = True
+            _log.error("member_silent", member=member.name, seconds=int(peer.silent_s))
 
     def _count(self, now_s: float) -> None:
-        """Add to the rates what was applied in the last ten seconds."""
+        """Record the rate of applied transactions every `RATE_S`."""
         applied = self._replica.transactions_applied
         if self._counted_s is None:
             self._counted, self._counted_s = applied, now_s
@@ -346,11 +346,11 @@ class MemberMonitor:
             self._rates.append(round((applied - self._counted) / passed_s, 1))
             self._counted, self._counted_s = applied, now_s
 
-    def _is_silent(self, member: MemberId, heard: _PeerState) -> bool:
-        """An older version that is connected sends nothing, and is not silent for that."""
+    def _is_silent(self, member: MemberId, peer: _PeerState) -> bool:
+        """Return True if the member is silent. A connected old version sends no reports."""
         if member not in self._connected():
-            return heard.silent_s >= GONE_S
-        return heard.report is not None and heard.silent_s >= SILENT_S
+            return peer.silent_s >= GONE_S
+        return peer.report is not None and peer.silent_s >= SILENT_S
 
     def _own_health(self) -> MemberHealth:
         report = self._own_report()
@@ -359,23 +359,23 @@ class MemberMonitor:
         return _health(state, 0, report, behind)
 
     def _health_of(self, member: MemberId) -> MemberHealth:
-        heard = self._heard.get(member) or _PeerState()
-        report, silent_s = heard.report, int(heard.silent_s)
-        if self._is_silent(member, heard):
+        peer = self._peers.get(member) or _PeerState()
+        report, silent_s = peer.report, int(peer.silent_s)
+        if self._is_silent(member, peer):
             behind = 0 if report is None else max(0, self._committed - report.applied_index)
             return _health(MemberState.SILENT, silent_s, report, behind)
         if report is None:
             return MemberHealth(MemberState.UNKNOWN)
-        state = MemberState.BEHIND if heard.behind_blocks else MemberState.IN_STEP
-        return _health(state, silent_s, report, heard.behind_blocks)
+        state = MemberState.BEHIND if peer.behind_blocks else MemberState.IN_STEP
+        return _health(state, silent_s, report, peer.behind_blocks)
 
-    def _leader_shortage(self) -> str:
-        """Why the leader takes no transactions, as far as it has told."""
+    def _leader_no_space_reason(self) -> str:
+        """Return the leader's last reported NOSPACE reason, or an empty string."""
         leader = self._raft.leader
         if leader is None or leader == self._raft.member:
             return self._replica.no_space_reason
-        heard = self._heard.get(leader)
-        return "" if heard is None or heard.report is None else heard.report.shortage
+        peer = self._peers.get(leader)
+        return "" if peer is None or peer.report is None else peer.report.shortage
 
 
 def _health(
@@ -396,7 +396,7 @@ def _health(
 
 
 def _worst(members: Iterable[tuple[str, MemberHealth]]) -> str | None:
-    """What is wrong with members while there is a leader; None where nothing is."""
+    """Describe the members' most severe kind of problem, or return None if all are healthy."""
     failing, behind, alarms, unknown = [], [], [], []
     for name, health in members:
         if health.state is MemberState.SILENT:
@@ -406,7 +406,7 @@ def _worst(members: Iterable[tuple[str, MemberHealth]]) -> str | None:
         elif health.state is MemberState.BEHIND:
             behind.append(f"{name} is {_counted(health.behind_blocks, 'block')} behind")
         elif health.state is MemberState.UNKNOWN:
-            unknown.append(f"{name} tells no state: it starts, or runs an older version")
+            unknown.append(f"{name} has not reported its state (starting, or an older version)")
         elif health.alarms:
             alarms.append(f"{name} has {_counted(len(health.alarms), 'alarm')}")
     return ", ".join(failing or behind or alarms or unknown) or None

@@ -1,8 +1,8 @@
-"""One node: opens its data folder, joins the cluster, and answers calls of servers and programs.
+"""The `Node` class: opens the data directory, joins the cluster and serves requests.
 
-`node.runtime.loop` carries everything between sockets, disk and the replica. Old blocks are read in
-a thread, so that the loop never waits for a disk. A client's fault is answered with an error; a
-fault of our own stops the node (`failed`, `wait_ended`).
+`node.runtime.loop` connects the sockets and the disk to the replica. Old blocks are read on a
+thread, so the event loop never waits for the disk. An invalid request raises an error to its
+caller. An internal error stops the node (see `failed` and `wait_ended`).
 """
 
 from __future__ import annotations
@@ -97,34 +97,34 @@ class Node:
     """A member of a cluster, embedded in this process: `async with Node(config) as node`."""
 
     def __init__(self, config: NodeConfig, *, beside: Callable[[], None] = lambda: None) -> None:
-        """Nothing is opened before `start`; `beside` is called while the index process starts."""
+        """Create a stopped node. `start` calls `beside` while the index process is starting."""
         self.config = config
         self.failed: BaseException | None = None
-        self.arriving = 0  # transactions whose bodies wait to be decoded; the HTTP server counts
-        self.decoding = 0  # those, and the ones that are being decoded
-        self.credentials_alarm: str | None = None  # the HTTP server keeps it up
+        self.arriving = 0  # transactions waiting to be decoded, set by the HTTP server
+        self.decoding = 0  # `arriving` plus the transactions being decoded
+        self.credentials_alarm: str | None = None  # set by the HTTP server
         self.access_digest = b""  # set by the HTTP server, reported to the other members
         self._log_queue = current_queue()
         self._read_durations = Histogram()
         self._ended = asyncio.Event()
-        self._beside = beside
+        self._on_starting = beside
         self._running = False
         self._stop_asked = asyncio.Event()
         self._life = asyncio.Lock()
         self._opened = AsyncExitStack()
 
-    # Life
+    # Lifecycle
 
     async def start(self) -> None:
-        """Opens the data folder, catches the index up, and joins the cluster.
+        """Open the data directory, bring the index up to date and join the cluster.
 
         Raises:
-            ConfigError, GenesisError, IdentityError: the node is not set up right.
-            DataFolderInUseError: another process runs on the folder.
-            LostChainError: the node's key has run with data that this directory lacks.
+            ConfigError, GenesisError, IdentityError: the node is misconfigured.
+            DataFolderInUseError: another process is using the data directory.
+            LostChainError: the node's key was used before with data that this directory lacks.
             StorageError: the chain cannot be opened.
             TransportError: the peer address cannot be bound.
-            NodeFailedError: it was stopped, or failed, while it started.
+            NodeFailedError: the node was stopped or failed during startup.
         """
         async with self._life, AsyncExitStack() as opened:
             opened.enter_context(FolderLock(self.config.data_dir / LOCK_FILE))
@@ -134,11 +134,11 @@ class Node:
             self._opened = opened.pop_all()
 
     async def stop(self) -> None:
-        """Leaves the cluster and closes everything; calls under way are answered "unknown".
+        """Shut the node down. In-flight submissions end with an unknown outcome.
 
-        A leader transfers its leadership first, if another voter is in contact, so that nobody has
-        to wait for an election timeout. A start that is under way ends with an error first. A
-        stopped node cannot start again.
+        A leader first transfers leadership to a reachable voter, so that clients do not wait for an
+        election timeout. A concurrent `start` fails with an error. A stopped node cannot be
+        restarted.
         """
         self._stop_asked.set()
         try:
@@ -152,25 +152,25 @@ class Node:
             self._ended.set()
 
     async def wait_ended(self) -> None:
-        """Returns once the node is stopped and everything closed.
+        """Wait until the node has stopped and released its resources.
 
         Raises:
-            NodeFailedError: it failed, and takes no further part; `stop` closes what is open.
+            NodeFailedError: the node failed. Call `stop` to release its resources.
         """
         await self._ended.wait()
         if self.failed is not None:
             raise NodeFailedError(str(self.failed)) from self.failed
 
     async def __aenter__(self) -> Self:
-        """Starts."""
+        """Start the node."""
         await self.start()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Stops."""
+        """Stop the node."""
         await self.stop()
 
-    # SubmissionTracker
+    # Requests
 
     async def record_transaction(
         self,
@@ -182,13 +182,13 @@ class Node:
         key: str | None = None,
         timeout_s: float = 10.0,
     ) -> Receipt:
-        """Records one transaction and returns its receipt once it is committed.
+        """Record one transaction and return its receipt when it is committed.
 
         `key` is an idempotency key. The id is derived from `user_id` and `key`, as it is over HTTP.
 
         Raises:
-            InvalidTransactionError: it breaks a rule; nothing is recorded.
-            RefusedError: no receipt; its `refusal` says whether to retry with the same id.
+            InvalidTransactionError: the transaction is invalid and was not recorded.
+            RefusedError: there is no receipt. `refusal` shows whether to retry with the same id.
         """
         if transaction_id is not None or key is not None:
             transaction_id = choose_id(transaction_id, user_id=user_id, key=key)
@@ -208,18 +208,19 @@ class Node:
     async def submit(
         self, transactions: Sequence[bytes], *, wait: Wait = Wait.COMMITTED, timeout_s: float
     ) -> list[Outcome]:
-        """Records canonical transactions, none of a reserved kind; an outcome each, in order.
+        """Record encoded transactions and return one outcome for each, in order.
 
-        Never raises for one transaction's fate. What is open after `timeout_s` is unknown; what was
-        accepted without waiting is offered to leaders no longer than that.
+        The transactions must be canonical and must not use a reserved kind. A rejected transaction
+        yields a `Refusal`, not an exception. After `timeout_s`, unsettled transactions have an
+        unknown outcome and are no longer resent, even if `wait` did not ask for the commit.
 
         Raises:
-            NodeFailedError: this node does not run.
+            NodeFailedError: the node is not running.
         """
         if not transactions:
             return []
         done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
-        own = tuple(transactions)  # the caller may use its list again before all is settled
+        own = tuple(transactions)  # the caller may reuse its list before all are settled
         call = self.begin_submit(own, wait=wait, timeout_s=timeout_s, on_done=resolver(done))
         try:
             return await done
@@ -236,9 +237,10 @@ class Node:
         on_done: Callable[[list[Outcome]], None] | None = None,
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
     ) -> Submission:
-        """As `submit`, for callers that are no coroutine; `Submission` says who is told of what.
+        """Submit transactions like `submit`, but report the outcomes through callbacks.
 
-        It may be before this returns. Raises NodeFailedError as `submit` does.
+        The callbacks (see `Submission`) may run before this returns. Raises NodeFailedError if the
+        node is not running.
         """
         self._check_running()
         return self._calls.begin(
@@ -246,16 +248,18 @@ class Node:
         )
 
     def abandon(self, call: Submission, slot: int | None = None) -> None:
-        """The caller has gone, or that of one slot: what is open is unknown, offered no longer."""
+        """Stop resending a submission, or one slot, and settle it with an unknown outcome."""
         self._calls.abandon(call, slot)
 
     async def read_barrier(self, *, timeout_s: float) -> int:
-        """An index that covers all that was committed before this call, once it is applied here.
+        """Wait until this node has applied every block committed before this call.
+
+        Returns the read index that the leader confirmed.
 
         Raises:
-            NoLeaderError: no leader confirmed it within `timeout_s`.
-            BehindError: a leader confirmed it, but this node did not apply it in time.
-            NodeFailedError: this node does not run.
+            NoLeaderError: no leader confirmed a read index within `timeout_s`.
+            BehindError: this node did not apply the confirmed index in time.
+            NodeFailedError: the node is not running.
         """
         self._check_running()
         started_s = time.monotonic()
@@ -281,48 +285,53 @@ class Node:
             self._read_durations.observe(time.monotonic() - started_s)
 
     async def wait_applied(self, index: int, *, timeout_s: float) -> int:
-        """How far is applied here, once that is `index`; raises BehindError, NodeFailedError."""
+        """Wait until block `index` is applied, and return the applied index.
+
+        Raises BehindError after `timeout_s`, and NodeFailedError if the node is not running.
+        """
         self._check_running()
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._loop.wait_applied(index - 1)
         except TimeoutError as error:
-            here = f"block {index} is not applied here within {timeout_s:g} s"
-            raise BehindError(f"{here}, but {self.applied_index}") from error
+            raise BehindError(
+                f"this node did not apply block {index} within {timeout_s:g} s. "
+                f"Its last applied block is {self.applied_index}"
+            ) from error
 
     async def history(
         self, user_id: str, *, after: Place | None, limit: int, newest_first: bool
     ) -> list[HistoryRow]:
-        """A user's applied transactions strictly beyond `after`, at most `limit`."""
+        """Return up to `limit` of a user's applied transactions, starting after `after`."""
         self._check_running()
         return await self._queries.history(
             user_id, after=after, limit=limit, newest_first=newest_first
         )
 
     async def select(self, wanted: Selection, *, limit: int) -> HistoryPart:
-        """The next applied transactions of a selection, at most `limit`; see `HistoryPart`."""
+        """Return the next page of up to `limit` applied transactions that match `wanted`."""
         self._check_running()
         return await self._queries.select(wanted, limit=limit)
 
     def users(self, prefix: str, *, after: str = "", limit: int) -> list[str]:
-        """Users of applied transactions whose names begin so and come after a name, in order.
+        """Return up to `limit` sorted user names that start with `prefix` and follow `after`.
 
         Raises:
-            UsersNotReadyError: this node is still making the list.
+            UsersNotReadyError: this node is still building its list of users.
         """
         self._check_running()
         return self._queries.users(prefix, after=after, limit=limit)
 
     async def first_block_at(self, timestamp_us: int) -> int:
-        """The first applied block that is not older than a time; the next index where all are."""
+        """Return the index of the first block at or after a time, or the next index if none is."""
         self._check_running()
         return await self._queries.first_block_at(timestamp_us, self.applied_index)
 
     async def receipt_status(self, transaction_id: IdLike) -> ReceiptStatus:
-        """What this node knows of a transaction.
+        """Return whether a transaction is committed, pending or unknown on this node.
 
         Raises:
-            DamagedBlockError: it is recorded in a block that is damaged on this disk.
+            DamagedBlockError: the transaction's block is damaged on this disk.
         """
         self._check_running()
         if not isinstance(transaction_id, bytes):
@@ -334,16 +343,16 @@ class Node:
         return ReceiptStatus(TransactionState.PENDING if is_pending else TransactionState.UNKNOWN)
 
     def receipts_at_hand(self, transaction_ids: Sequence[bytes]) -> list[ReceiptStatus | None]:
-        """Those that are recorded in blocks in memory; None where `receipt_status` must tell."""
+        """Return the receipts that are in memory. For each None, call `receipt_status`."""
         self._check_running()
         return self._queries.receipts_at_hand(transaction_ids)
 
     async def block(self, index: int) -> Block:
-        """The committed block at `index`.
+        """Return the committed block at `index`.
 
         Raises:
-            BlockNotFoundError: nothing is committed there, as far as this node knows.
-            DamagedBlockError: its bytes on disk are not what was sealed.
+            BlockNotFoundError: this node has not applied a block at that index.
+            DamagedBlockError: the block is damaged on this disk.
         """
         self._check_running()
         if not 0 <= index <= self.applied_index:
@@ -351,22 +360,24 @@ class Node:
         return await self._queries.block(index)
 
     async def find_block(self, block_hash: HashLike) -> Block | None:
-        """The applied block with that hash; a second or more for each million blocks after it.
+        """Return the applied block with this hash, or None.
+
+        The search runs backwards and takes at least a second per million blocks.
 
         Raises:
-            DamagedBlockError: it is damaged on this disk.
+            DamagedBlockError: the block is damaged on this disk.
         """
         self._check_running()
         return await self._queries.find_block(to_hash(block_hash), self.applied_index)
 
     @property
     def administration(self) -> Administration:
-        """The calls that change the cluster; raises NodeFailedError where it does not run."""
+        """The membership and leadership operations. Raises NodeFailedError if not running."""
         self._check_running()
         return self._administration
 
     def status(self) -> ClusterStatus:
-        """The cluster as this node sees it."""
+        """Return the cluster's status from this node's viewpoint."""
         return cluster_status(
             self._bootstrap.genesis.name,
             self.config.name,
@@ -378,26 +389,26 @@ class Node:
             watch=self._watch,
         )
 
-    # What the APIs and the checkpointer look at
+    # State for the APIs
 
     @property
     def commit_index(self) -> int:
-        """The last index known here to be committed."""
+        """The highest block index that this node knows to be committed."""
         return self._raft.log.commit_index
 
     @property
     def applied_index(self) -> int:
-        """The last index whose transactions this node answers for."""
+        """The index of the last block that is visible to reads on this node."""
         return self._replica.applied_index
 
     @property
     def alarms(self) -> tuple[str, ...]:
-        """What a person must look at."""
+        """The active alarms, which need an operator's attention."""
         return (*self._own_alarms, *self._watch.alarms)
 
     @property
     def _own_alarms(self) -> tuple[str, ...]:
-        """Those of this node alone, which it tells the others."""
+        """The alarms about this node itself, which it reports to the other members."""
         found = alarms_of(self._replica, self._repairs, self._indexer, self._checkpointer)
         access = (self.credentials_alarm, self._watch.access_alarm)
         own = (*self._stalls.alarms, self._disk_space.alarm, *access)
@@ -407,22 +418,22 @@ class Node:
 
     @property
     def obstacle(self) -> str | None:
-        """Why this node takes no part at all though it runs: it is removed, or CORRUPT."""
+        """The REMOVED or CORRUPT alarm if this running node has left consensus, else None."""
         return self._replica.halt_reason if self._running else None
 
     @property
     def is_full(self) -> bool:
-        """Whether a submit would find no room, or wait too long: it need not even be read."""
+        """True if the node is overloaded, so a submit can be rejected without reading its body."""
         return self._running and (self._replica.is_full or self._loop.is_overloaded)
 
     @property
     def ready(self) -> bool:
-        """Whether clients should use this node; see `unready_reason`."""
+        """True if clients should use this node; see `unready_reason`."""
         return self.unready_reason is None
 
     @property
     def unready_reason(self) -> str | None:
-        """Why clients should use another node, or None if this node is ready."""
+        """The reason why clients should use another node, or None if this node is ready."""
         if not self._running:
             return "the node is not running"
         stalls = "; ".join(self._stalls.alarms)
@@ -435,7 +446,7 @@ class Node:
 
     @property
     def metrics(self) -> dict[str, int]:
-        """Counters and gauges by name, as plain numbers."""
+        """The counters and gauges by metric name."""
         numbers = node_metrics(self._replica, self._loop, self._transport.counters)
         own = {"indexed_index": self._index.applied_index, "alarms": len(self.alarms)}
         own["long_readers"] = len(self._readers.alarms)
@@ -460,10 +471,10 @@ class Node:
         """Round-trip times by the name of the peer."""
         return self._watch.round_trips
 
-    # Setting up
+    # Startup
 
     async def _open_stores(self, opened: AsyncExitStack) -> None:
-        """The chain, and its index caught up to what was known to be committed."""
+        """Open the chain and the index, and index all blocks known to be committed."""
         config, is_stopped = self.config, self._stop_asked.is_set
         self._chain = await open_repaired(config, self._bootstrap, is_stopped)
         opened.callback(self._chain.close)
@@ -476,7 +487,7 @@ class Node:
             on_rows=self._repairs.rows,
         )
         opened.push_async_callback(self._indexer.close)
-        asyncio.get_running_loop().call_soon(self._beside)
+        asyncio.get_running_loop().call_soon(self._on_starting)
         secret = self._bootstrap.identity.index_secret
         await self._indexer.start(
             config.data_dir,
@@ -499,12 +510,12 @@ class Node:
         self._readers = ReaderAlarms(self._chain, self._index)
 
     async def _join(self, opened: AsyncExitStack) -> None:
-        """The core, the replica, and the peers; from here on the node takes part."""
+        """Create the Raft core, the replica and the transport, and start participating."""
         config = self.config
         recent = RecentIndex()
         lookup = Lookup(self._index, recent)
         seed = secrets.randbits(256)
-        self._random = random.Random(seed)  # noqa: S311 - timeouts and nonces are no secrets
+        self._random = random.Random(seed)  # noqa: S311 - timeouts and nonces are not secret
         self._raft = self._make_raft()
         self._bootstrap = self._bootstrap.without_old_invitation(self._raft.log.roster.incarnations)
         self._indexer.block_in_memory = self._raft.log.recent_block
@@ -537,7 +548,7 @@ class Node:
         self._administration = Administration(self._loop, self._replica)
         await self._open_transport(opened)
         if self.failed is not None or self._stop_asked.is_set():
-            raise NodeFailedError("the node was stopped while it started") from self.failed
+            raise NodeFailedError("the node was stopped during startup") from self.failed
         self._running = True
         self._loop.start(self._transport.send)
         opened.callback(self._leave)
@@ -548,7 +559,7 @@ class Node:
             checkpointer=self._checkpointer,
             free_bytes=lambda: self._loop.free_bytes,
         )
-        opened.push_async_callback(self._alarm_monitor.start(on_end=self._on_task_end))
+        self._run_task(opened, self._alarm_monitor.run())
         self._watch.start()
         self._run_task(opened, self._stalls.run())
         opened.push_async_callback(self._readers.start(on_failure=self.fail))
@@ -571,7 +582,6 @@ class Node:
         )
 
     def _open_reads(self, lookup: Lookup) -> None:
-        """What answers from the applied blocks."""
         self._queries = QueryService(
             lookup,
             self._index,
@@ -588,7 +598,7 @@ class Node:
         )
 
     async def _open_transport(self, opened: AsyncExitStack) -> None:
-        """The sockets to and from the peers, at the address that the chain has for this node."""
+        """Open the peer sockets, by default at this node's address in the membership."""
         config = self.config
         own = self._bootstrap.member(self._raft.log)
         check_name(config, own)
@@ -637,7 +647,7 @@ class Node:
             self._run_task(opened, self._repairs.ask_archive())
 
     def _run_task(self, opened: AsyncExitStack, work: Coroutine[None, None, None]) -> None:
-        """Runs `work` until the node stops. An exception in it fails the node."""
+        """Run `work` until the node stops. An exception in `work` fails the node."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(self._on_task_end)
         opened.push_async_callback(cancelled, task)
@@ -655,7 +665,7 @@ class Node:
         )
 
     def _index_progress(self) -> tuple[str, int]:
-        """Any response counts as progress, unless the backlog of the index blocks new blocks."""
+        """Return the index's progress marker: any response, unless its backlog blocks sealing."""
         self._indexer.ping()
         if self._replica.awaits_index:
             return "applied", self._indexer.applied_index
@@ -669,13 +679,13 @@ class Node:
         self._replica.expire(submission, slot, self._delay_cause())
 
     def _delay_cause(self) -> str:
-        """Why requests time out on this node, or an empty string if no cause is known."""
+        """Return why requests time out on this node, or an empty string if no cause is known."""
         replica = self._replica
         cause = replica.halt_reason or self._watch.leaderless_reason or replica.no_space_reason
         return cause or "; ".join(self._stalls.alarms)
 
     def _connect_peers(self) -> None:
-        """Connections follow the chain; of whom it does not know, the invitation tells."""
+        """Connect to the members in the chain and to any newer members in the invitation."""
         peers = {key: member.peer for key, member in self._replica.fetching.peers.items()}
         self._transport.set_peers(peers, self._replica.fetching.former_places)
 
@@ -692,7 +702,6 @@ class Node:
         self._loop.reachable(peer)
 
     def _report(self) -> Report:
-        """What the other members are told of this one."""
         return Report(
             commit_index=self.commit_index,
             applied_index=self.applied_index,
@@ -707,14 +716,14 @@ class Node:
         )
 
     def _leave(self) -> None:
-        """Takes no further part: the loop stops, and whoever waits hears "unknown"."""
+        """Stop participating, and settle in-flight submissions with an unknown outcome."""
         self._running = False
         self._watch.stop()
         self._loop.stop()
         self._calls.end_all()
 
     def _on_indexed(self, index: int) -> None:
-        """The index process may report before this node has joined, and after it has left."""
+        """Handle the index process's progress. It can report before startup and after shutdown."""
         if self._running:
             self._index.expect(index)
             self._loop.flushed(index)
@@ -723,10 +732,10 @@ class Node:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.fail(error)
 
-    # Small parts
+    # Failures
 
     def fail(self, error: BaseException) -> None:
-        """Stops taking part, for a fault of our own; the owner hears of it from `wait_ended`."""
+        """Stop participating because of an internal error, which `wait_ended` then raises."""
         if self.failed is None:
             self.failed = error
         if self._running:

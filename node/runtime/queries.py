@@ -1,9 +1,8 @@
-"""Answers reads from a node's applied blocks: histories, receipts and blocks, each verified.
+"""Serves verified reads of histories, receipts and blocks from a node's applied blocks.
 
-Recent blocks are read from memory, older ones in a thread: single transactions by the index's
-tables of pieces, or whole blocks if a table has no answer. The index only says where to look. If
-something else stands at that place, the index is damaged, and the read is not answered from it.
-Relies on `storage.index.recent` for places, and on the chain store, which verifies what it reads.
+Recent blocks are read from memory and older blocks on a thread. A single transaction is read
+through the index's row offsets, with the whole block as the fallback. The index supplies only
+locations. If a location holds a different transaction, the index is damaged and the read fails.
 """
 
 from __future__ import annotations
@@ -42,20 +41,20 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.store import IndexStore
 
 MANY_ROWS: Final = 32
-"""So many rows of one block take half as long by themselves as with all of it, which is kept."""
+"""From this many rows of one block on, the whole block is read, because it is then cached."""
 
 SEARCHED_HEADERS: Final = 1_000
-"""Those that are searched for a hash in one go, in a millisecond or two."""
+"""The number of headers searched for a hash in one step, which takes 1 to 2 ms."""
 
 _MAX_CACHED_TIMES: Final = 1_024
 
 _Found = TypeVar("_Found")
 _Rows = dict["Place", StoredRow | None]
-"""What stands at each place, None where nothing does."""
+"""The row at each location, or None if the block has no such position."""
 
 
 class QueryService:
-    """The reads of one running node."""
+    """Serves the read queries of a running node."""
 
     def __init__(
         self,
@@ -66,7 +65,7 @@ class QueryService:
         recent: Callable[[int], Block | None],
         on_fault: Callable[[DamagedBlockError | IndexMistakenError], None],
     ) -> None:
-        """`recent` has the blocks in memory; `on_fault` hears of damage, of chain and index."""
+        """`recent` returns a block if it is in memory. `on_fault` receives reports of damage."""
         self._lookup = lookup
         self._index = index
         self._chain = chain
@@ -77,20 +76,20 @@ class QueryService:
     async def history(
         self, user_id: str, *, after: Place | None, limit: int, newest_first: bool
     ) -> list[HistoryRow]:
-        """A user's applied transactions strictly beyond `after`, at most `limit`.
+        """Return up to `limit` of a user's applied transactions, starting after `after`.
 
         Raises:
-            DamagedBlockError: one of them is in a block that is damaged on this disk.
+            DamagedBlockError: a transaction's block is damaged on this disk.
             IndexMistakenError: the index is damaged.
         """
         wanted = Selection(user_id, newest_first, after=after)
         return (await self.select(wanted, limit=limit)).rows
 
     async def select(self, wanted: Selection, *, limit: int) -> HistoryPart:
-        """The next rows of a selection, at most `limit`; raises as `history`.
+        """Return the next page of up to `limit` rows that match `wanted`. Raises like `history`.
 
-        One call looks at some thousand transactions at most, so that there may be none of a rare
-        kind yet.
+        One call scans at most a few thousand transactions, so a page for a rare kind can be empty
+        without being the last page.
         """
         places = self._looked_up(
             lambda: self._lookup.history(
@@ -119,7 +118,7 @@ class QueryService:
         return HistoryPart(rows, None if is_end else own[-1])
 
     def users(self, prefix: str, *, after: str, limit: int) -> list[str]:
-        """Users whose names begin so and come after a name, in order, at most `limit`.
+        """Return up to `limit` sorted user names that start with `prefix` and follow `after`.
 
         Raises UsersNotReadyError and IndexMistakenError.
         """
@@ -130,31 +129,29 @@ class QueryService:
             ]
         )
         if stored is None or recent is None:
-            raise UsersNotReadyError("the list of users is not ready yet: this node is making it")
+            raise UsersNotReadyError("this node is still building its list of users. Retry later")
         return sorted({*stored, *recent})[:limit]
 
     async def first_block_at(self, timestamp_us: int, last_index: int) -> int:
-        """The first block that is not older than a time, `last_index` + 1 where all are.
-
-        Raises DamagedBlockError.
-        """
+        """Run `BlockTimes.first_at` on a thread. Raises DamagedBlockError."""
         return await self._in_thread(lambda: self._times.first_at(timestamp_us, last_index))
 
     async def receipt(self, transaction_id: bytes) -> ReceiptStatus | None:
-        """What is recorded under an id, None where nothing is; raises as `history`."""
+        """Return a transaction's receipt, or None if it is not recorded. Raises like `history`."""
         (place,) = self._looked_up(lambda: self._lookup.places([transaction_id]))
         if place is None:
             return None
         row = (await self._rows_at([place]))[place]
         recorded = _recorded(transaction_id, place, row)
         if recorded is None:
-            raise self._mistaken(f"an id is at {place}, and another transaction")
+            raise self._mistaken(f"an id is indexed at {place}, which holds another transaction")
         return recorded
 
     def receipts_at_hand(self, transaction_ids: Sequence[bytes]) -> list[ReceiptStatus | None]:
-        """What is recorded under each id, by one look-up; None where `receipt` must tell.
+        """Return the receipts that are in memory, using one index lookup.
 
-        That is so for what is not in memory, is not recorded, or is damaged.
+        An entry is None if the transaction is on disk only, unrecorded or damaged. Call `receipt`
+        for those ids.
         """
         try:
             places = self._lookup.places(transaction_ids)
@@ -170,22 +167,22 @@ class QueryService:
         return statuses
 
     async def block(self, index: int) -> Block:
-        """The block at `index`, which must be there; raises DamagedBlockError."""
+        """Return the block at `index`, which must exist. Raises DamagedBlockError."""
         block = self._in_memory(index)
         if block is None:
             block = await self._in_thread(lambda: self._chain.block(index))
         return block
 
     async def find_block(self, block_hash: bytes, last_index: int) -> Block | None:
-        """The block with that hash among those up to `last_index`; raises DamagedBlockError.
+        """Return the block with this hash up to `last_index`, or None. Raises DamagedBlockError.
 
-        No index leads to it: the chain is searched from its newest block back, in short steps.
+        Hashes are not indexed, so the chain is scanned backwards in short steps.
         """
         newest = await self.block(last_index)
         if newest.hash == block_hash:
             return newest
         if newest.header.cluster_id == block_hash:
-            return await self.block(0)  # every header names it
+            return await self.block(0)  # the cluster id is the genesis block's hash
         for last in range(last_index, 0, -SEARCHED_HEADERS):
             first = max(1, last - SEARCHED_HEADERS + 1)
             find = partial(self._chain.find_parent, block_hash, first=first, last=last)
@@ -196,7 +193,7 @@ class QueryService:
         return None
 
     def _looked_up(self, look: Callable[[], list[_Found]]) -> list[_Found]:
-        """What the index says; raises IndexMistakenError where that is damaged."""
+        """Run an index lookup. Raises IndexMistakenError if the index is damaged."""
         try:
             return look()
         except DamagedStoreError as error:
@@ -206,7 +203,7 @@ class QueryService:
         return self._recent(index) or self._chain.cached_block(index)
 
     async def _rows_at(self, places: Sequence[Place]) -> _Rows:
-        """What stands there, in the same order; raises as `history`."""
+        """Return the rows at `places`, in the same order. Raises like `history`."""
         blocks = {index: self._in_memory(index) for index in {place.index for place in places}}
         old = [place for place in places if blocks[place.index] is None]
         read = await self._in_thread(lambda: self._read_rows(old)) if old else {}
@@ -217,9 +214,9 @@ class QueryService:
         }
 
     def _read_rows(self, places: Sequence[Place]) -> _Rows:
-        """Read each by the table of its block, or with all of its block where that says nothing.
+        """Read rows through their block's row offsets.
 
-        Where many are in one block, as of a batch for one user, all of it is read as well.
+        The whole block is read instead if the offsets are unusable or it holds many of the rows.
         """
         counts = Counter(place.index for place in places)
         rows: _Rows = {}
@@ -230,7 +227,7 @@ class QueryService:
         return rows
 
     def _table(self, index: int) -> bytes | None:
-        """One by one, for the loop looks up ids in between: it must not wait for a slow disk."""
+        """Read one block's row offsets. Short reads let the event loop use the index in between."""
         try:
             return self._index.row_offsets((index,)).get(index)
         except DamagedStoreError as error:
@@ -252,19 +249,18 @@ class QueryService:
 
 
 class BlockTimes:
-    """The times of one chain. Any thread may ask."""
+    """Finds blocks by time with a binary search, since block times never decrease. Thread-safe."""
 
     def __init__(self, chain: ChainStore) -> None:
-        """Read from this chain."""
         self._chain = chain
         self._known: dict[int, int] = {}
-        """Where the blocks of a time begin, once there is one: pages of a day ask again."""
+        """Cached results by timestamp, because each page of a time range repeats the search."""
 
     def first_at(self, timestamp_us: int, last_index: int) -> int:
-        """Return the first block that is not older than a time, `last_index` + 1 where all are.
+        """Return the index of the first block at or after a time, or `last_index` + 1 if none is.
 
-        `last_index` is committed. Costs some 25 headers among ten million blocks, and the proof of
-        two. Raises DamagedBlockError.
+        `last_index` must be committed. With ten million blocks this reads about 25 headers and
+        proves two of them. Raises DamagedBlockError.
         """
         known = self._known.get(timestamp_us)
         if known is not None:
@@ -275,7 +271,7 @@ class BlockTimes:
 
         found = search(lambda index: self._chain.header(index).header.timestamp_us)
         if not self._is_border(found, timestamp_us, last_index):
-            found = search(self._proven_time)  # somebody has changed a header that led here
+            found = search(self._proven_time)  # a header on the search path was tampered with
         if found <= last_index:
             if len(self._known) >= _MAX_CACHED_TIMES:
                 self._known.clear()
@@ -283,7 +279,7 @@ class BlockTimes:
         return found
 
     def _is_border(self, index: int, timestamp_us: int, last_index: int) -> bool:
-        """Whether the newest block proves that this one is the first."""
+        """Verify with proven timestamps that `index` is the first block at or after the time."""
         is_after_older = index == 0 or self._proven_time(index - 1) < timestamp_us
         return is_after_older and (index > last_index or self._proven_time(index) >= timestamp_us)
 
@@ -292,23 +288,23 @@ class BlockTimes:
 
 
 def _is_within(wanted: Selection, place: Place) -> bool:
-    """Whether a place is before the end of a selection."""
+    """Return True if `place` comes before the end of the selection."""
     if wanted.until is None:
         return True
     return place > wanted.until if wanted.newest_first else place < wanted.until
 
 
 def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[HistoryRow]:
-    """A user's rows among these, without those of whoever shares their key in the index.
+    """Return the user's rows, omitting rows of other users whose index key collides.
 
-    Raises IndexMistakenError where a place holds something else.
+    Raises IndexMistakenError if a location holds a transaction with a different index key.
     """
     user = user_id.encode()
     own = []
     for place, row in rows.items():
         found = None if row is None else user_of(row.transaction)
         if row is None or found is None or user_key(found.decode()) != user_key(user_id):
-            what = f"a row of a user is at {place}, and no transaction of theirs"
+            what = f"a user's row is indexed at {place}, which holds no transaction of that user"
             raise IndexMistakenError(what)
         if found == user:
             own.append(HistoryRow(place, row.transaction, row.timestamp_us))
@@ -316,7 +312,7 @@ def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[Histor
 
 
 def _recorded(transaction_id: bytes, place: Place, row: StoredRow | None) -> ReceiptStatus | None:
-    """The receipt for what stands at a place; None where that is not what was looked for."""
+    """Return the receipt for a row, or None if the row is missing or has a different id."""
     if row is None or id_of(row.transaction) != transaction_id:
         return None
     (receipt,) = receipts((transaction_id,), place, row.block_hash, row.timestamp_us)
@@ -324,7 +320,7 @@ def _recorded(transaction_id: bytes, place: Place, row: StoredRow | None) -> Rec
 
 
 def _row_in(block: Block, place: Place) -> StoredRow | None:
-    """What a block has at a place, None where it ends before that."""
+    """Return the row at `place`, or None if the block has no such position."""
     if place.position >= len(block.transactions):
         return None
     return StoredRow(block.transactions[place.position], block.hash, block.timestamp_us)

@@ -1,7 +1,6 @@
-"""Warns of programs that hold a read open, so that a node cannot reuse space in its files.
+"""Warns about processes with a long LMDB read transaction, which prevents the reuse of space.
 
-An alarm, a metric and a line of the log name the process; the node goes on. Relies on
-`storage.lmdb.readers`.
+An alarm and a log line name the process. The node keeps running.
 """
 
 from __future__ import annotations
@@ -25,18 +24,17 @@ PAUSE_S: Final = 5.0
 
 
 class ReaderAlarms:
-    """Looks at the readers of some environments again and again."""
+    """Periodically checks LMDB environments for long-running readers."""
 
     def __init__(self, *watched: Read) -> None:
-        """Nothing is looked at before `run`."""
         self.alarms: tuple[str, ...] = ()
         self._watch = ReaderWatch(*watched)
-        self._told: set[int] = set()
+        self._logged: set[int] = set()
 
     def start(
         self, *, on_failure: Callable[[BaseException], None]
     ) -> Callable[[], Coroutine[None, None, None]]:
-        """Look from now on; returns what ends that. `on_failure` hears of a failed store."""
+        """Start checking, and return a function that stops it. `on_failure` receives any error."""
         task = asyncio.get_running_loop().create_task(self._run())
 
         def on_end(ended: asyncio.Task[None]) -> None:
@@ -47,15 +45,12 @@ class ReaderAlarms:
         return partial(cancelled, task)
 
     def look(self, now_s: float) -> None:
-        """Look once; each process is logged once for as long as it reads.
-
-        Raises StorageFailedError.
-        """
+        """Update `alarms`, and log each long reader once. Raises StorageFailedError."""
         readers = self._watch.look(now_s)
         for reader in readers:
-            if reader.process_id not in self._told:
+            if reader.process_id not in self._logged:
                 _log.warning("long reader", process=reader.process_id, path=str(reader.path))
-        self._told = {reader.process_id for reader in readers}
+        self._logged = {reader.process_id for reader in readers}
         self.alarms = tuple(str(reader) for reader in readers)
 
     async def _run(self) -> None:

@@ -1,7 +1,4 @@
-"""The state that a node shows: the cluster's status, metrics, and the blocks for the checkpointer.
-
-Relies on the core's public state; changes nothing.
-"""
+"""Builds a node's cluster status, alarms and metrics, and reads its applied blocks for copying."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 COPY_LOOK_S: Final = 3.0
-"""How often the checkpointer looks at PostgreSQL while there is nothing to copy."""
+"""How often an idle checkpointer checks PostgreSQL."""
 
 
 def cluster_status(
@@ -45,7 +42,7 @@ def cluster_status(
     checkpointer: Checkpointer | None,
     watch: MemberMonitor,
 ) -> ClusterStatus:
-    """The cluster called `name` as the member `node` sees it."""
+    """Return the status of the cluster `name` from the viewpoint of the member `node`."""
     health = watch.health()
     membership = raft.log.roster.latest
     leader = next((m.name for m in membership.members if m.public_key == raft.leader), None)
@@ -97,10 +94,10 @@ def _member_status(member: Member, raft: Raft, health: MemberHealth | None) -> M
 def alarms_of(
     replica: Replica, repairs: DamageHandler, indexer: Indexer, checkpointer: Checkpointer | None
 ) -> tuple[str, ...]:
-    """What a person must look at, of the chain and of what is made from it."""
+    """Return the alarms of the replica, the clocks, the chain, the checkpointer and the index."""
     checkpoint = None if checkpointer is None else checkpointer.alarm
     damage = repairs.alarm
-    # An index that waits for a damaged block says the same again.
+    # An index that is waiting for a damaged block would duplicate the damage alarm.
     waits = indexer.wait_reason if damage is None else None
     clocks = clock_alarm(replica.raft)
     found = (replica.halt_reason, replica.no_space_reason, clocks, damage, checkpoint, waits)
@@ -108,7 +105,7 @@ def alarms_of(
 
 
 def members_metrics(watch: MemberMonitor) -> dict[str, int]:
-    """Gauges of what this member hears of the others, by name."""
+    """Return the gauges of member health by metric name."""
     states = Counter(health.state for health in watch.health().values())
     return {
         "members_silent": states[MemberState.SILENT],
@@ -120,9 +117,9 @@ def members_metrics(watch: MemberMonitor) -> dict[str, int]:
 def node_metrics(
     replica: Replica, loop: MemberLoop, transport: TransportCounters
 ) -> dict[str, int]:
-    """Counters and gauges of a running member, by name.
+    """Return the counters and gauges of a running member by metric name.
 
-    `loop_stall_worst_us` is of the time since this was last asked for: it is for one reader.
+    Each call resets `loop_stall_worst_us`, so that metric supports only one scraper.
     """
     raft = replica.raft
     return {
@@ -153,7 +150,7 @@ def node_metrics(
 
 
 def scrub_metrics(scrubbed: ScrubPass, rows_repaired: int) -> dict[str, int]:
-    """Counters and gauges of the walk over the chain, by name."""
+    """Return the scrubber's counters and gauges by metric name."""
     return {
         "scrub_next_index": scrubbed.next_index,
         "scrub_blocks_total": scrubbed.checked,
@@ -163,7 +160,7 @@ def scrub_metrics(scrubbed: ScrubPass, rows_repaired: int) -> dict[str, int]:
 
 
 def checkpoint_metrics(checkpointer: Checkpointer | None) -> dict[str, int]:
-    """Counters and gauges of the copy to PostgreSQL, by name; where none is kept, little."""
+    """Return the checkpointer's counters and gauges by metric name."""
     if checkpointer is None:
         return {"checkpointed_index": -1}
     return {
@@ -177,20 +174,20 @@ def checkpoint_metrics(checkpointer: Checkpointer | None) -> dict[str, int]:
 
 
 class Applied(Protocol):
-    """How far a member has applied its chain."""
+    """A source of a member's applied index."""
 
     @property
     def applied_index(self) -> int:
-        """The last index applied."""
+        """The index of the last applied block."""
         ...
 
     async def wait_applied(self, beyond: int) -> int:
-        """Waits until more than `beyond` is applied; how far that is."""
+        """Wait until the applied index exceeds `beyond`, and return it."""
         ...
 
 
 class AppliedBlocks:
-    """What the checkpointer copies: the blocks that this node has applied, read beside the loop."""
+    """Reads this node's applied blocks on a worker thread, for example for the checkpointer."""
 
     def __init__(
         self,
@@ -200,10 +197,9 @@ class AppliedBlocks:
         on_damage: Callable[[DamagedBlockError], None] = lambda _error: None,
         timeout_s: float | None = None,
     ) -> None:
-        """Reads `chain` as far as `applied` has come.
+        """`on_damage` is called for each damaged block that a read finds.
 
-        `on_damage` hears of each damaged block that is come upon. With `timeout_s` nobody waits
-        for longer for a block, though none has come: who copies them looks at its target again.
+        `timeout_s` limits `wait_committed`, so that an idle checkpointer still checks its database.
         """
         self._timeout_s = timeout_s
         self._on_damage = on_damage
@@ -216,7 +212,7 @@ class AppliedBlocks:
         return self._applied.applied_index
 
     async def wait_committed(self, beyond: int) -> int:
-        """Waits until more than `beyond` is applied, or the timeout is over; how far that is."""
+        """Wait until the applied index exceeds `beyond` or the timeout expires, and return it."""
         if self._timeout_s is None:
             return await self._applied.wait_applied(beyond)
         try:
@@ -226,11 +222,13 @@ class AppliedBlocks:
             return self.commit_index
 
     async def committed_blocks(self, first: int, max_bytes: int) -> list[Block]:
-        """Applied blocks from `first`, about `max_bytes` but at least one; none that is damaged.
+        """Return applied blocks from `first`, up to about `max_bytes` but at least one block.
+
+        The result ends before the first damaged block.
 
         Raises:
-            BlockNotFoundError: nothing is applied there.
-            DamagedBlockError: the first one is damaged on this disk.
+            BlockNotFoundError: block `first` is not applied.
+            DamagedBlockError: block `first` is damaged on this disk.
         """
         beyond = self.commit_index + 1
         if first >= beyond:
@@ -244,7 +242,7 @@ class AppliedBlocks:
                 self._on_damage(error)
                 if not first < error.index < beyond:
                     raise
-                beyond = error.index  # what comes before it is sound
+                beyond = error.index  # return the intact blocks before it
             else:
-                assert blocks, f"block {first} is applied, and not on the disk"
+                assert blocks, f"block {first} is applied but missing from the disk"
                 return blocks

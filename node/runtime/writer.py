@@ -1,10 +1,9 @@
-"""The thread that saves and repairs blocks: one durable write at a time, beside the loop.
+"""The writer thread, which saves and repairs blocks with one durable write at a time.
 
-It is a thread with a queue and not an executor: an executor makes two futures and takes three turns
-of the loop for each save, and every acknowledgement waits for a save. A journal in front of LMDB,
-with one `fdatasync` for each save where LMDB syncs twice, makes a lone submit 14 % faster and many
-at once no faster: too little for a second durable format and its recovery. Relies on
-`storage.chain.contract.Chain`, and on an event loop that takes the results.
+It uses a queue instead of an executor, because an executor costs two futures and three event-loop
+iterations per save, and every acknowledgement waits for a save. There is no journal in front of
+LMDB: one `fdatasync` per save instead of two makes sequential submits 14 % faster and concurrent
+submits no faster, which does not justify a second durable format and its recovery.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class WriterThread:
-    """Carries out saves, in the order given. Its callbacks come on the loop that starts it."""
+    """Writes to the chain in FIFO order. Callbacks run on the event loop that called `start`."""
 
     def __init__(
         self,
@@ -42,14 +41,15 @@ class WriterThread:
         on_unrepaired: Callable[[int, NoSpaceError], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
-        """`on_saved` hears of each save that is durable, `on_failure` of the first that failed.
+        """Set the callbacks for the results of writes.
 
-        `on_refused` hears of a save for which there was no room, and of which nothing was written:
-        what becomes of it is for others to say. `on_repaired` hears of each repair by its block's
-        index, and whether it was that block's turn still: another may stand there by now;
-        `on_unrepaired` of each for which not even the disk's reserve had room.
-
-        After a failure nothing more is saved: what is on the disk is not known.
+        Args:
+            chain: the block store.
+            on_saved: a save is durable.
+            on_refused: a save wrote nothing because the disk is full.
+            on_repaired: a repair ended. The flag is False if another block now has that index.
+            on_unrepaired: a repair did not fit, even into the disk's reserve.
+            on_failure: a write failed. The thread exits, because the disk's state is unknown.
         """
         self.durations = Histogram()
         """The time that each successful save took."""
@@ -63,30 +63,29 @@ class WriterThread:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Wait for saves from now on."""
+        """Start the thread."""
         loop = asyncio.get_running_loop()
-        # Whoever must not lose the save under way calls `close`; nobody waits for a thread that
-        # an interpreter at its end has left behind.
+        # A daemon thread does not block interpreter exit. Call `close` to finish pending saves.
         self._thread = threading.Thread(target=self._work, args=(loop,), name="saver", daemon=True)
         self._thread.start()
 
     def save(self, save: Save) -> None:
-        """Have it done; never waits."""
+        """Queue a save. Does not block."""
         self._wanted.put(save)
 
     def repair(self, block: Block) -> None:
-        """Have a block put back in the place of its damaged copy; never waits."""
+        """Queue a block that replaces its damaged copy. Does not block."""
         self._wanted.put(block)
 
     def run(self, work: Callable[[], None]) -> None:
-        """Have something else written to the chain's files; never waits.
+        """Queue another write to the chain's files. Does not block.
 
-        It must be something that is found missing again where the disk has no room for it.
+        The write is silently dropped if the disk is full, so it must be safe to redo later.
         """
         self._wanted.put(work)
 
     async def close(self) -> None:
-        """Return when what was asked for has ended; harmless where nothing was started."""
+        """Wait for the queued writes and stop the thread. Safe to call before `start`."""
         if self._thread is not None:
             self._wanted.put(None)
             await asyncio.to_thread(self._thread.join)
@@ -101,7 +100,7 @@ class WriterThread:
                 loop.call_soon_threadsafe(self._carry_out(wanted))
 
     def _carry_out(self, wanted: Save | Block | Callable[[], None]) -> Callable[[], None]:
-        """Write durably; what is to be said of it."""
+        """Perform one durable write and return the callback that reports its result."""
         if callable(wanted):
             with suppress(NoSpaceError):
                 wanted()
@@ -109,8 +108,8 @@ class WriterThread:
         if isinstance(wanted, Block):
             try:
                 is_repaired = self._chain.repair(wanted)
-            except NoSpaceError as shortage:
-                return partial(self._on_unrepaired, wanted.index, shortage)
+            except NoSpaceError as error:
+                return partial(self._on_unrepaired, wanted.index, error)
             return partial(self._on_repaired, wanted.index, is_repaired)
         started_s = time.monotonic()
         try:
@@ -119,7 +118,7 @@ class WriterThread:
                 truncate_from=wanted.truncate_from,
                 blocks=wanted.blocks,
             )
-        except NoSpaceError as shortage:
-            return partial(self._on_refused, wanted, shortage)
+        except NoSpaceError as error:
+            return partial(self._on_refused, wanted, error)
         self.durations.observe(time.monotonic() - started_s)
         return partial(self._on_saved, wanted)

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.cluster
 
 def test_blocks_appear_and_hold_still_under_the_pointer(page, cluster):
     page.goto(cluster.url("node2"))
-    expect(page.get_by_role("heading", level=1)).to_have_text("All 3 nodes in step")
+    expect(page.get_by_role("heading", level=1)).to_have_text("All 3 nodes in sync")
     with Ledger(cluster.urls) as ledger:
         first = ledger.record_transaction(user_id="live", kind="order", payload=1).index
         newest = page.locator(".blocks tbody tr").first
@@ -48,7 +48,7 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
         ledger.record_transaction(user_id="kept", kind="order", payload={"memo": "still here"})
     page.goto(cluster.url("node1"))
     verdict = page.get_by_role("heading", level=1)
-    expect(verdict).to_have_text("All 3 nodes in step")
+    expect(verdict).to_have_text("All 3 nodes in sync")
     with cluster.nemesis.kill("node2"):
         expect(verdict).to_contain_text("node2 silent")
         expect(page.get_by_role("article").filter(has_text="node2")).to_contain_text(

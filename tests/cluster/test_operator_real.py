@@ -301,7 +301,7 @@ def test_cluster_lives_through_losses(base):
                 serial = "openssl x509 -noout -serial"
                 new = f"$({serial} -in node2/tls.pem)"
                 desk.ask(f'until [ "$({shown} | {serial})" = "{new}" ]; do :; done')
-            assert "All 3 nodes in step" in desk.ask("bitnexus status --timeout 60")
+            assert "All 3 nodes in sync" in desk.ask("bitnexus status --timeout 60")
         with machines.step("a backup"):
             node = "/var/lib/bitnexus/node"
             desk.type(f"ssh root@10.77.0.1 bitnexus backup --data-dir {node} --output backup")

@@ -68,7 +68,7 @@ async def test_a_node_waits_until_the_block_is_applied(tmp_path):
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         await node.read_barrier(timeout_s=5)
         following = node.applied_index + 1
-        with pytest.raises(BehindError, match=f"block {following} is not applied"):
+        with pytest.raises(BehindError, match=f"did not apply block {following} within"):
             await node.wait_applied(following, timeout_s=0.05)
         assert 0 == len(node._loop._applied_waiters)
 

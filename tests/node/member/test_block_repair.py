@@ -51,7 +51,7 @@ def test_a_block_is_asked_for_by_its_hash_and_put_back(blocks):
     ((target, request),) = repair.go_on(0, PEERS, last_index=LAST)
     assert RepairRequest(5, blocks[5].hash) == request
     assert [] == repair.go_on(1, PEERS, last_index=LAST)
-    assert "block 5 cannot be read" in str(repair.alarm(()))
+    assert "cannot read block 5" in str(repair.alarm(()))
 
     assert repair.arrived(target, reply(blocks[5], first=5))
     assert (blocks[5],) == repair.take_repairs()
@@ -118,7 +118,7 @@ def test_block_that_no_peer_has_is_named_and_requested_again(blocks):
         now_us += FIRST_PAUSE_US << 4
     assert {ONE: 4, TWO: 4} == {peer: asked.count(peer) for peer in PEERS}
     alarm = str(repair.alarm(("node2", "node3")))
-    assert "no sound copy of block 5" in alarm
+    assert "no intact copy of block 5" in alarm
     assert "node2, node3" in alarm
     assert (LookAgain(5),) * 4 == repair.take_repairs(), "its own copy, once in each round"
     assert repair.offer(blocks[5]), "it comes from elsewhere"

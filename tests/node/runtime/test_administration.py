@@ -55,12 +55,12 @@ async def test_a_refusal_says_whose_a_name_or_an_address_is(node):
         (Member("node5", bytes(32), "127.0.0.1:1", "h:1"), "peer"),
         (Member("node5", bytes(32), "127.0.0.1:3", "127.0.0.1:1"), "http"),
     ):
-        expected = (ChangeRefusal.INVALID, f"{what}: is that of the member node4")
+        expected = (ChangeRefusal.INVALID, f"{what}: already used by member node4")
         assert expected == await refusal(calls.add(taken, timeout_s=5))
-    assert (ChangeRefusal.INVALID, "peer: is that of the member node1") == await refusal(
+    assert (ChangeRefusal.INVALID, "peer: already used by member node1") == await refusal(
         calls.move("node4", peer=own.peer, http=None, timeout_s=5)
     )
-    assert (ChangeRefusal.INVALID, "http: is that of the member node1") == await refusal(
+    assert (ChangeRefusal.INVALID, "http: already used by member node1") == await refusal(
         calls.move("node4", peer=None, http=own.http, timeout_s=5)
     )
 
@@ -133,7 +133,7 @@ async def test_log_tells_a_transfer_and_a_change_of_unknown_fate(tmp_path):
     own = [line for line in lines if line["event"].startswith("change_")]
     assert made.items() <= own[1].items()
     assert "change_unknown" == own[3]["event"]
-    assert "is not committed within" in own[3]["detail"]
+    assert "was not committed within" in own[3]["detail"]
 
 
 @pytest.mark.asyncio

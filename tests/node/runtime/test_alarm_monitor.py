@@ -63,7 +63,7 @@ def test_a_chain_that_is_ahead_of_the_clock_is_told():
     raft.log.last_tip = SimpleNamespace(timestamp_us=1_000_000_000)
     assert (0, None) == (chain_ahead_s(raft, 1_000), chain_alarm(raft, 1_001 - CHAIN_AHEAD_S))
     assert 400 == chain_ahead_s(raft, 600)
-    assert "was sealed 400 s later" in str(chain_alarm(raft, 600))
+    assert "is 400 s ahead" in str(chain_alarm(raft, 600))
 
 
 class Copy:
@@ -91,7 +91,7 @@ def test_a_copy_that_lags_or_is_gone_is_told():
     copy.last_error = "connection refused"
     watch.look(5_000)
     watch.look(5_000 + OUTAGE_ALARM_S)
-    assert "has failed for 10 s (connection refused)" in str(watch.alarm)
+    assert "has been failing for 10 s (connection refused)" in str(watch.alarm)
     copy.checkpointed_index += copy.lag
     copy.last_error, copy.lag = None, 0
     watch.look(6_000)
@@ -110,7 +110,7 @@ def test_a_disk_that_fills_within_three_days_is_told():
     assert (90, None) == (pace.hours_left, pace.alarm)
     for hour in range(11, 31):
         pace.look(hour * HOUR_S, (100 - hour) * gib)
-    assert "is full in 70 h" in str(pace.alarm)
+    assert "will be full in 70 h" in str(pace.alarm)
     pace.look(31 * HOUR_S, 200 * gib)
     assert (NEVER, None) == (pace.hours_left, pace.alarm)
 

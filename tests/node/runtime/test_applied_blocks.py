@@ -65,7 +65,7 @@ async def test_an_applied_block_that_is_not_there_is_a_fault_and_is_not_waited_f
     stream.unverified = None
 
     async with asyncio.timeout(5):
-        with pytest.raises(AssertionError, match="applied, and not on the disk"):
+        with pytest.raises(AssertionError, match="applied but missing from the disk"):
             await feed.take(stream)
     feed.close(stream)
 

@@ -23,7 +23,7 @@ def test_a_wrong_clock_is_an_alarm_and_one_line_of_the_log():
     def alarms():
         return alarms_of(replica, sound, sound, None)
 
-    text = "CLOCK: of the members' clocks, that of b is 3600 s ahead, that of c is 2 s behind"
+    text = "CLOCK: wrong system clock: b is 3600 s ahead, c is 2 s behind. Check NTP"
     assert (text,) == alarms()
     log = ClockLog(raft)
     with capture_logs() as lines:

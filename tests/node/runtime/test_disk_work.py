@@ -169,8 +169,8 @@ def test_a_disk_that_no_longer_writes_is_an_alarm(tmp_path, monkeypatch):
         found.append(room.alarm)
     chain.close()
     assert [None, None, None] == [found[0], found[2], found[4]]
-    assert "does not write: Input/output error" in str(found[1])
-    assert "does not write: Read-only file system" in str(found[3])
+    assert "failed: Input/output error" in str(found[1])
+    assert "failed: Read-only file system" in str(found[3])
     assert 70 == room.sync_us
 
 

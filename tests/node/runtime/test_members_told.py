@@ -21,7 +21,7 @@ async def test_each_node_says_how_all_are(tmp_path):
     """All in step; then one is gone; then the majority is."""
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await until(lambda: {"All 3 nodes in step"} == {words_of(node) for node in nodes})
+        await until(lambda: {"All 3 nodes in sync"} == {words_of(node) for node in nodes})
         for member in nodes[0].status().members:
             assert member.health.version == VERSION
             assert 0 < (member.health.disk_free_bytes or 0) <= (member.health.disk_total_bytes or 0)

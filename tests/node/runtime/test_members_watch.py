@@ -57,9 +57,9 @@ class Stage:
 
 def test_all_are_in_step_who_report():
     stage = Stage()
-    assert stage.words.startswith("degraded: node2 tells no state")
+    assert stage.words.startswith("degraded: node2 has not reported its state")
     stage.pass_time(1, b=REPORT, c=REPORT)
-    assert "healthy: All 3 nodes in step" == stage.words
+    assert "healthy: All 3 nodes in sync" == stage.words
     assert [B, C, B, C] == [member for member, _ in stage.sent]
     assert {REPORT} == {
         msgspec.structs.replace(decode_report(raw), sent_us=0) for _, raw in stage.sent
@@ -70,15 +70,15 @@ def test_silent_member_is_named_and_raises_an_alarm():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.pass_time(2, c=REPORT)
-    assert "healthy: All 3 nodes in step" == stage.words
+    assert "healthy: All 3 nodes in sync" == stage.words
     stage.pass_time(1, c=REPORT)
     assert ("degraded: node2 silent for 3 s", ()) == (stage.words, stage.watch.alarms)
     stage.pass_time(37, c=REPORT)
     assert "degraded: node2 silent for 40 s" == stage.words
     (alarm,) = stage.watch.alarms
-    assert alarm.startswith("SILENT: node2 has not been heard for 40 s")
+    assert alarm.startswith("SILENT: no message from node2 for 40 s")
     stage.pass_time(1, b=REPORT, c=REPORT)
-    assert ("healthy: All 3 nodes in step", ()) == (stage.words, stage.watch.alarms)
+    assert ("healthy: All 3 nodes in sync", ()) == (stage.words, stage.watch.alarms)
 
 
 def test_a_broken_connection_shortens_the_wait():
@@ -108,7 +108,7 @@ def test_own_standstill_is_nobodys_silence():
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.now_s += 3_600
     stage.watch.look(stage.now_s)
-    assert "healthy: All 3 nodes in step" == stage.words
+    assert "healthy: All 3 nodes in sync" == stage.words
 
 
 def test_without_a_leader_it_says_whether_a_majority_is_there():
@@ -129,7 +129,7 @@ def test_member_without_blocks_a_second_old_is_behind():
     stage.own = report
     stage.raft.log.commit_index = 200
     stage.pass_time(1, b=report, c=slow)
-    assert "healthy: All 3 nodes in step" == stage.words  # it may have been committed just now
+    assert "healthy: All 3 nodes in sync" == stage.words  # it may have been committed just now
     stage.pass_time(1, b=report, c=slow)
     assert "degraded: node3 is 120 blocks behind" == stage.words
     assert 120 == stage.watch.health()[C].behind_blocks
@@ -159,7 +159,7 @@ def test_an_older_version_is_unknown_and_not_silent():
     stage.watch.connected_again(B)
     stage.pass_time(60, c=REPORT)
     assert MemberState.UNKNOWN is stage.watch.health()[B].state
-    assert stage.words.startswith("degraded: node2 tells no state")
+    assert stage.words.startswith("degraded: node2 has not reported its state")
 
 
 def test_rates_are_means_of_ten_seconds():
@@ -218,7 +218,7 @@ def test_corrupt_node_reports_only_its_corruption():
     stage.raft.leader, stage.replica.halt_reason = None, "CORRUPT: block 4 differs"
     with capture_logs() as logs:
         stage.pass_time(20)
-    assert "down: This node does not serve. CORRUPT: block 4 differs" == stage.words
+    assert "down: This node is out of service. CORRUPT: block 4 differs" == stage.words
     assert () == stage.watch.alarms
     assert "quorum_lost" not in [line["event"] for line in logs]
 

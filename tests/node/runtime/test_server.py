@@ -97,7 +97,7 @@ async def test_a_lone_member_of_three_answers_unknown(tmp_path):
         with pytest.raises(RefusedError) as refused:
             await node.record_transaction(user_id="ada", kind="n", payload=1, timeout_s=0.2)
         assert RefusalReason.UNKNOWN is refused.value.refusal.reason
-        assert "it may be recorded; retry with the same id" in refused.value.refusal.detail
+        assert "may still be recorded. Retry with the same id" in refused.value.refusal.detail
         with pytest.raises(NoLeaderError):
             await node.read_barrier(timeout_s=0.2)
         assert not node.ready

@@ -96,7 +96,7 @@ async def record(node):
 async def test_leader_with_a_frozen_index_transfers_leadership_until_all_are_frozen(tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await until(lambda: leader_of(nodes) and "in step" in verdict_of(leader_of(nodes)))
+        await until(lambda: leader_of(nodes) and "in sync" in verdict_of(leader_of(nodes)))
         first = leader_of(nodes)
         others = [node for node in nodes if node is not first]
         await check_with_responsive_index(first)

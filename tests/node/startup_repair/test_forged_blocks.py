@@ -100,7 +100,7 @@ async def test_forged_block_is_never_told_raises_the_alarm_and_is_repaired(tmp_p
             with pytest.raises(DamagedBlockError) as caught:
                 await read()
             assert index == caught.value.index
-            assert any(f"block {index} cannot be read" in alarm for alarm in nodes[0].alarms)
+            assert any(f"cannot read block {index}." in alarm for alarm in nodes[0].alarms)
             await until(lambda count=number: nodes[0].metrics["blocks_repaired_total"] == count)
             assert right == await nodes[0].block(index)
             await read()

@@ -164,7 +164,7 @@ async def test_a_block_that_reads_well_again_is_no_longer_missed(tmp_path, monke
         await asyncio.wait_for(tried.wait(), DEADLINE_S)
         with pytest.raises(DamagedBlockError):
             await node.block(bad)
-        await until(lambda: any("no sound copy" in alarm for alarm in node.alarms))
+        await until(lambda: any("no intact copy" in alarm for alarm in node.alarms))
         monkeypatch.setattr(ChainStore, "stored_block", read)
         await until(lambda: node.metrics["blocks_repaired_total"] == 1)
         assert (await node.block(bad)).index == bad
@@ -182,7 +182,7 @@ async def test_block_damaged_on_all_nodes_is_reported_and_kept(tmp_path):
         nodes = await start_all(stack, [quick(config) for config in configs])
         await until(
             lambda: all(
-                any(f"no sound copy of block {bad}" in alarm for alarm in node.alarms)
+                any(f"no intact copy of block {bad}" in alarm for alarm in node.alarms)
                 for node in nodes
             ),
         )
