@@ -42,7 +42,7 @@ from bitnexus.node.config import (
     load_config,
     split_address,
 )
-from bitnexus.node.files.folder_lock import DataFolderInUseError, FolderLock
+from bitnexus.node.files.folder_lock import DataFolderInUseError, DirectoryLock
 from bitnexus.node.files.staged import names_in, write_atomically
 from bitnexus.node.identity import IdentityError, create_identity
 
@@ -96,7 +96,7 @@ _DEFAULT: Final = _ClusterToml(
 class ClusterDirectory:
     """A cluster's data directory, locked until `close`. Obtain one with `open_directory`."""
 
-    def __init__(self, path: Path, genesis: Genesis, lock: FolderLock) -> None:
+    def __init__(self, path: Path, genesis: Genesis, lock: DirectoryLock) -> None:
         self.path = path
         self.genesis = genesis
         self._lock = lock
@@ -206,7 +206,7 @@ def open_directory(path: Path, shape: Shape) -> ClusterDirectory:
     _refuse_foreign(path)
     try:
         path.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
-        lock = FolderLock(path / LOCK_FILE)
+        lock = DirectoryLock(path / LOCK_FILE)
         lock.take()
     except DataFolderInUseError as error:
         raise ClusterError(str(error), ExitCode.FOLDER_IN_USE) from error

@@ -23,7 +23,7 @@ from bitnexus.node.cli.restore import (
     restore_errors,
 )
 from bitnexus.node.config import LOCK_FILE, load_config
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.files.staged import require_empty_directory, staged_directory
 from bitnexus.node.identity import mark_used
 from bitnexus.node.offline.audit import ChainAuditor, audit_store
@@ -83,7 +83,7 @@ def recover_node(
     in the configured PostgreSQL are appended first, unless `ignores_postgres` is set.
     """
     config = load_config(data_dir)
-    with FolderLock(config.data_dir / LOCK_FILE):
+    with DirectoryLock(config.data_dir / LOCK_FILE):
         bootstrap = load_bootstrap(config)
         if backup is None:
             opened = _own_chain(config, bootstrap.genesis, is_meant=is_meant)

@@ -29,7 +29,7 @@ class DataFolderInUseError(PicklableError, RuntimeError):
         self.owner = owner
 
 
-class FolderLock:
+class DirectoryLock:
     """An exclusive lock on a directory's lock file. Also usable as a context manager."""
 
     def __init__(self, file: Path) -> None:

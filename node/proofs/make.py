@@ -46,7 +46,7 @@ class UnprovenError(LedgerError):
     """
 
 
-class Proving:
+class ProofBuilder:
     """Builds proofs for one node. Sizes must not exceed the number of applied blocks."""
 
     def __init__(

@@ -22,7 +22,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.aio.futures import cancelled, resolver
 from bitnexus.node.bootstrap import check_name, load_bootstrap
 from bitnexus.node.config import LOCK_FILE
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
@@ -53,7 +53,7 @@ from bitnexus.node.outcomes import (
 from bitnexus.node.peers.disk_ids import KeyReuseGuard
 from bitnexus.node.peers.report import Report
 from bitnexus.node.peers.transport import Transport
-from bitnexus.node.proofs.make import Proving
+from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
@@ -127,7 +127,7 @@ class Node:
             NodeFailedError: the node was stopped or failed during startup.
         """
         async with self._life, AsyncExitStack() as opened:
-            opened.enter_context(FolderLock(self.config.data_dir / LOCK_FILE))
+            opened.enter_context(DirectoryLock(self.config.data_dir / LOCK_FILE))
             self._bootstrap = load_bootstrap(self.config)
             await self._open_stores(opened)
             await self._join(opened)
@@ -590,7 +590,7 @@ class Node:
             on_fault=self._repairs.fault,
         )
         self.applied_blocks = AppliedBlocks(self._loop, self._chain, on_damage=self._loop.damaged)
-        self.proving = Proving(
+        self.proving = ProofBuilder(
             self._chain,
             cluster_id=self.cluster_id,
             signing_key=self._bootstrap.identity.signing_key,

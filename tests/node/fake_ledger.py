@@ -34,7 +34,7 @@ from bitnexus.node.outcomes import (
     TransactionState,
     Wait,
 )
-from bitnexus.node.proofs.make import Proving
+from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from tests.node.fake_administration import FakeAdministration
@@ -66,7 +66,7 @@ class FakeNode:
         self.catching_up_to = None
         self._sealer = Sealer(key, genesis.hash, random.Random(1))
         self.applied_blocks = FakeChain(self)
-        self.proving = Proving(
+        self.proving = ProofBuilder(
             self.applied_blocks,
             cluster_id=genesis.hash,
             signing_key=key,

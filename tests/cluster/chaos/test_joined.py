@@ -27,7 +27,7 @@ from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 
 STORY = "On a cluster that others use."
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))
@@ -184,7 +184,7 @@ def test_a_process_is_known_by_the_lock_that_it_holds(tmp_path):
     process = joined.ExternalProcess("node1", file)
     assert process.pid is None
     file.unlink()
-    with FolderLock(file):
+    with DirectoryLock(file):
         assert os.getpid() == process.pid
 
 
@@ -192,7 +192,7 @@ def test_a_process_that_closes_files_is_there_all_the_same(tmp_path, monkeypatch
     """What was listed may be gone when it is looked at: connections come and go."""
     files_of = joined._files_of
     monkeypatch.setattr(joined, "_files_of", lambda pid: ["999999999", *files_of(pid)])
-    with FolderLock(tmp_path / "lock"):
+    with DirectoryLock(tmp_path / "lock"):
         assert os.getpid() == joined.ExternalProcess("node1", tmp_path / "lock").pid
 
 

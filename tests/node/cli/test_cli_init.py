@@ -13,7 +13,7 @@ from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.cli.run import exit_code_of
 from bitnexus.node.config import load_config
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.identity import load_identity
 from bitnexus.storage.errors import (
     DamagedStoreError,
@@ -315,7 +315,7 @@ def test_run_refuses_a_folder_in_use(tmp_path):
     """The line names the process that has it."""
     members = make_members(tmp_path, 1)
     genesis(tmp_path / "n1", *members)
-    with FolderLock(tmp_path / "n1" / "lock"):
+    with DirectoryLock(tmp_path / "n1" / "lock"):
         result = run_process("--data-dir", tmp_path / "n1")
     assert result.code == ExitCode.FOLDER_IN_USE
     assert result.error == f"{tmp_path / 'n1'} is in use by process {os.getpid()}"

@@ -12,7 +12,7 @@ from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.offline.audit import rebuild_block
-from bitnexus.node.proofs.make import Proving
+from bitnexus.node.proofs.make import ProofBuilder
 from tests.node.archive_stage import (
     BLOCKS,
     bytes_of,
@@ -91,7 +91,7 @@ def test_a_running_node_tells_what_its_folder_holds(tmp_path, folder, society, w
     whole = (tmp_path / "whole").read_bytes()
     node = FakeNode()
     node.blocks = society.blocks[: COMMITTED + 1]
-    node.proving = Proving(
+    node.proving = ProofBuilder(
         node.applied_blocks,
         cluster_id=society.genesis.hash,
         signing_key=make_key(2),

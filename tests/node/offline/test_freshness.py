@@ -5,7 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from bitnexus.node.api.answers import time_text
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.offline import freshness
 from tests.node.archive_stage import back_up, make_folder
 from tests.node.cli_stage import serving
@@ -23,7 +23,7 @@ def society():
 
 @contextmanager
 def running(folder, node):
-    with serving(node) as (url,), FolderLock(folder / "lock"):
+    with serving(node) as (url,), DirectoryLock(folder / "lock"):
         (folder / "node.toml").write_text(f'name = "n2"\nhttp_port = {url.rpartition(":")[2]}\n')
         yield
 

@@ -15,7 +15,7 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.answers import time_text
 from bitnexus.node.bootstrap import JOIN_FILE, Invitation, dump_invitation
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run, serving
@@ -228,7 +228,7 @@ def test_it_must_be_asked_for_as_what_it_is(survivor):
 @pytest.mark.parametrize("options", [("--unsafe",), ("--unsafe", "--yes")])
 def test_a_running_node_is_refused(survivor, options):
     """What it would tell is out of date at once, and what it would do is ruin."""
-    with FolderLock(survivor.folder / "lock"):
+    with DirectoryLock(survivor.folder / "lock"):
         result = survivor.recover(*options)
     assert ExitCode.FOLDER_IN_USE == result.code
     assert f"in use by process {os.getpid()}" in result.error

@@ -25,7 +25,7 @@ from bitnexus.node.bootstrap import (
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.cli.run import exit_code_of
 from bitnexus.node.config import LOCK_FILE
-from bitnexus.node.files.folder_lock import FolderLock
+from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.offline.force_recovery import plan_recovery, recover
 from bitnexus.node.outcomes import LostChainError, NodeFailedError
@@ -218,7 +218,7 @@ async def expect_end_of_start(config, waits):
     await asyncio.wait_for(node.stop(), 5)
     with pytest.raises(NodeFailedError, match="stopped during startup"):
         await start
-    with FolderLock(config.data_dir / LOCK_FILE):
+    with DirectoryLock(config.data_dir / LOCK_FILE):
         pass
 
 
