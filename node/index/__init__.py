@@ -1,1 +1,1 @@
-"""The index process, which also scrubs the chain, and the node's handle on it."""
+"""The index process, which also scrubs the chain, and the node's handle to that process."""

@@ -1,7 +1,4 @@
-"""How the index process takes blocks: read in batches, each durable before anybody hears of it.
-
-Relies on a chain that verifies what it reads.
-"""
+"""Indexes blocks in batches, and reports each batch only after it is durable."""
 
 from __future__ import annotations
 
@@ -26,41 +23,41 @@ if TYPE_CHECKING:
 
 _PAUSE_S: Final = 5.0
 BATCH_TRANSACTIONS: Final = 40_000
-"""Enough of them for one LMDB commit: each costs a sixth less than with half as many."""
+"""The target size of one LMDB commit. A transaction costs a sixth less than at half this size."""
 BATCH_BYTES: Final = 64 << 20
-"""Enough of blocks to hold in memory, where transactions are large."""
+"""The memory limit of a batch, which applies when transactions are large."""
 
 
 class BlockSource(Protocol):
-    """Where blocks are read."""
+    """A source of verified blocks."""
 
     def block(self, index: int) -> Block | StoredBody:
         """Return the verified block at `index`."""
 
 
 class IndexWriter(Protocol):
-    """What is written of an index store."""
+    """The write interface of an index store."""
 
     @property
     def applied_index(self) -> int:
-        """The index of the last block applied."""
+        """The index of the last indexed block."""
 
     def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
-        """Index the blocks that follow the last one applied, durably."""
+        """Durably index the blocks that follow the last indexed block."""
 
 
 class ChecksummedChain:
-    """The chain, with the sums of the bodies from block `first` on that the node has verified."""
+    """Reads blocks, verifying a body by the node's checksum if the node supplied one."""
 
     def __init__(self, chain: ChainStore, first: int, sums: Sequence[int]) -> None:
-        """Read from `chain`; `sums` are those of blocks `first`, `first` + 1, and so on."""
+        """`sums` are the body checksums of consecutive blocks, starting at index `first`."""
         self._chain = chain
         self._first = first
         self._sums = sums
         self._bodies = chain.stored_bodies(first, sums)
 
     def block(self, index: int) -> Block | StoredBody:
-        """The block at `index`, verified in the cheapest way there is."""
+        """Return the block at `index`, verified by the cheapest available method."""
         place = index - self._first
         if place < len(self._bodies):
             return self._bodies[place]
@@ -72,10 +69,10 @@ class ChecksummedChain:
 def apply_through(
     chain: BlockSource, index: IndexWriter, target: int, *, report: Callable[[str, int, str], None]
 ) -> None:
-    """Index the blocks up to `target` in batches; each is durable before `report` hears of it.
+    """Index the blocks up to `target` in batches, and report each batch when it is durable.
 
-    Raises what reading the chain raises, and `IndexStore.apply`, but for a full disk, a damaged
-    block and a doubled id: those are reported, and what was asked for is asked again.
+    A full disk, a damaged block and a duplicate id are reported, and the node then repeats its
+    request. Other errors of the chain and the index are raised.
     """
     applied = index.applied_index
     if applied >= target:
@@ -100,22 +97,21 @@ def apply_through(
 
 
 class UserListBuilder:
-    """Makes the list of users whole where a node's start has left it, a batch at a time."""
+    """Adds users to the user list in the background, for blocks indexed without them at startup."""
 
     def __init__(self, chain: ChainStore, index: IndexStore) -> None:
-        """Whether there is something to do is known at once."""
         self._chain = chain
         self._index = index
         self._paused_until_s = 0.0
 
     def wait_s(self, now_s: float) -> float | None:
-        """How long there is nothing to do; None until the list is left again."""
+        """Return the time until the next batch is due, or None if the list is complete."""
         if self._index.named_index >= self._index.applied_index:
             return None
         return max(0.0, self._paused_until_s - now_s)
 
     def go_on(self, now_s: float, *, report: Callable[[str, int, str], None]) -> None:
-        """Take the next blocks; a damaged one is reported, and a full disk waited for."""
+        """Process one batch. Pause after a damaged block, which is reported, or on a full disk."""
         index = self._index
         try:
             index.apply_names(_next_blocks(self._chain, index.named_index + 1, index.applied_index))
@@ -133,18 +129,17 @@ def check_index(
     *,
     report: Callable[[str, int, str], None],
 ) -> None:
-    """Compare the index with sound blocks; an id that the chain has twice is reported.
+    """Compare the index with verified blocks. Raises the errors of `IndexStore.check`.
 
-    So is a damaged block that would tell whether it has.
-
-    Raises what `IndexStore.check` raises.
+    A mismatch is reported instead of raised if an id occurs twice in the chain, or if a damaged
+    block prevents checking for that.
     """
     try:
         index.check(blocks)
     except IndexMistakenError:
         try:
             doubled = _find_doubled(chain, index, blocks)
-        except DamagedBlockError as error:  # the next pass compares again, once it is repaired
+        except DamagedBlockError as error:  # the next pass checks again after the repair
             report("damaged", error.index, error.what)
             return
         if doubled is None:
@@ -155,7 +150,7 @@ def check_index(
 def _find_doubled(
     chain: ChainStore, index: IndexStore, blocks: Sequence[Block]
 ) -> DuplicateTransactionError | None:
-    """An id of these blocks that the index rightly has elsewhere, since it stands there too."""
+    """Return an error for an id in `blocks` that also occurs at its indexed location, or None."""
     for block in blocks:
         ids = ids_of(block)
         for position, (wanted, place) in enumerate(zip(ids, index.places(ids), strict=True)):
@@ -170,7 +165,7 @@ def _find_doubled(
 
 
 def _next_blocks(chain: BlockSource, first: int, target: int) -> list[Block | StoredBody]:
-    """Read blocks for one commit: up to `target`, or until there are transactions enough."""
+    """Read the blocks for one commit, up to `target` or the batch limits."""
     blocks: list[Block | StoredBody] = []
     transactions = size_bytes = 0
     for number in range(first, target + 1):
@@ -180,7 +175,7 @@ def _next_blocks(chain: BlockSource, first: int, target: int) -> list[Block | St
             block = chain.block(number)
         except DamagedBlockError:
             if blocks:
-                break  # what comes before it can be answered
+                break  # index the intact blocks before it
             raise
         transactions += count_of(block)
         size_bytes += block.size_bytes

@@ -1,14 +1,12 @@
-"""The index process: applies committed blocks to the index store, and scrubs the chain.
+"""The index process: indexes committed blocks and scrubs the chain.
 
-It is the child of its node, whose `node.index.process_handle` says why it is a process of its own,
-and in which lines they speak. It ends when its standard input does, so it never outlives the node,
-however that ends; it ignores SIGINT and SIGTERM, which reach whole process groups, since the node
-says when to end. An index that cannot be used is deleted and rebuilt at the start. What fails is
-one line on standard error and a non-zero exit code.
+It is a child of the node; `node.index.process_handle` describes the protocol. It exits when its
+standard input closes, so it never outlives the node. It ignores SIGINT and SIGTERM, which can be
+sent to a whole process group, because the node controls its shutdown. An unusable index is deleted
+and rebuilt at startup. A failure prints one line to standard error and exits with a non-zero code.
 
-Relies on `storage.chain.store` and `storage.index.store`, and on no event loop, whose import would
-make every start of a node later; run as
-`python -m bitnexus.node.index.process DATA_DIR RESERVE_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S [keyed]`.
+It must not import asyncio, which would slow every node start. Usage: `python -m
+bitnexus.node.index.process DATA_DIR RESERVE_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S [keyed]`.
 """
 
 from __future__ import annotations
@@ -57,12 +55,12 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.derived import Row
 
 DISK_FAILED: Final = 2
-"""The exit code that tells the node of a disk that refused; not one of a node's."""
+"""The index process's exit code for a disk error. It is unrelated to the node's exit codes."""
 KEYED: Final = "keyed"
-"""The argument that says that standard input begins with the index's secret."""
+"""The argument that indicates that standard input begins with the index's secret."""
 SECRET_BYTES: Final = 32
 MANY_BLOCKS: Final = 1_000
-"""So many at a node's start are indexed without their users, who are listed while it serves."""
+"""With a larger backlog at startup, the user list is built later, while the node serves."""
 _FAILED: Final = 1
 _LOCK_FILE: Final = "index.lock"
 _STANDARD_INPUT: Final = 0
@@ -76,7 +74,7 @@ def main(
     *,
     has_secret: bool = False,
 ) -> int:
-    """Be the child; return its exit code."""
+    """Run the index process and return its exit code."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     index_dir = data_dir / INDEX_FOLDER
@@ -84,9 +82,9 @@ def main(
         secret = _read_secret() if has_secret else None
         _serve(data_dir / CHAIN_FOLDER, index_dir, reserve_bytes, pace, secret)
     except BrokenPipeError:
-        return 0  # nobody listens any more: the node is gone
+        return 0  # the node has exited
     except StorageError as error:
-        _say(str(error))
+        _print_error(str(error))
         is_damaged = isinstance(error, DamagedStoreError) and error.path == index_dir
         if is_damaged or isinstance(error, IndexMistakenError | IndexUnusableError):
             remove_index(index_dir)  # the next start rebuilds it
@@ -96,7 +94,7 @@ def main(
 
 
 def _read_secret() -> bytes:
-    """Read the secret, which the node writes at once; raises BrokenPipeError where that is gone."""
+    """Read the index's secret from standard input. Raises BrokenPipeError if the node exited."""
     secret = os.read(_STANDARD_INPUT, SECRET_BYTES)
     if len(secret) < SECRET_BYTES:
         raise BrokenPipeError
@@ -106,10 +104,10 @@ def _read_secret() -> bytes:
 def _serve(
     chain_dir: Path, index_dir: Path, reserve_bytes: int, pace: ScrubPace, secret: bytes | None
 ) -> None:
-    """Apply what is asked for until standard input ends, and scrub when nothing is asked."""
+    """Serve requests until standard input closes, and scrub the chain while idle."""
     # Held until the process ends.
     lock = os.open(index_dir.parent / _LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    # Waits for the child of a node that was killed, until that child has seen its input end.
+    # If the previous node was killed, this waits for its index process to exit.
     fcntl.flock(lock, fcntl.LOCK_EX)
     with (
         closing(ChainStore.open(chain_dir, readonly=True)) as chain,
@@ -118,21 +116,21 @@ def _serve(
         _report("applied", index.applied_index, "")
         scrub = ScrubClock(_scrubber_of(chain, index), pace)
         names = UserListBuilder(chain, index)
-        orders = RequestReader(_STANDARD_INPUT)
+        requests = RequestReader(_STANDARD_INPUT)
         is_first = True
         while True:
             now_s = time.monotonic()
             names_wait_s, scrub_wait_s = names.wait_s(now_s), scrub.wait_s(now_s)
             waits = [wait_s for wait_s in (names_wait_s, scrub_wait_s) if wait_s is not None]
-            order = orders.next(min(waits, default=None))
-            if order is None:
+            request = requests.next(min(waits, default=None))
+            if request is None:
                 return
-            if order != NO_REQUEST:
-                # The node waits for the first order before it serves anybody.
-                is_far = order.target - index.applied_index > MANY_BLOCKS
+            if request != NO_REQUEST:
+                # The node serves no clients until the first request is complete.
+                is_far = request.target - index.applied_index > MANY_BLOCKS
                 index.lists_users = not (is_first and is_far)
-                source = ChecksummedChain(chain, index.applied_index + 1, order.sums)
-                apply_through(source, index, order.target, report=_report)
+                source = ChecksummedChain(chain, index.applied_index + 1, request.sums)
+                apply_through(source, index, request.target, report=_report)
                 is_first = False
             elif names_wait_s is not None and names_wait_s == min(waits):
                 names.go_on(now_s, report=_report)
@@ -141,7 +139,7 @@ def _serve(
 
 
 def _scrubber_of(chain: ChainStore, index: IndexStore) -> Scrubber:
-    """A scrubber that reports over standard output; a wrong row of the index ends the process."""
+    """Create a scrubber that reports on standard output. A wrong index row ends the process."""
     return Scrubber(
         chain,
         faults=chain.derived.faults,
@@ -159,11 +157,11 @@ def _report_rows(rows: Sequence[Row]) -> None:
 def _open_index(
     path: Path, chain: ChainStore, reserve_bytes: int, secret: bytes | None = None
 ) -> IndexStore:
-    """Open the index, or rebuild it where it is not one of this chain."""
+    """Open the index, or replace it with an empty index if it does not match the chain."""
     try:
         return _open_matching_index(path, chain, reserve_bytes, secret)
     except IndexUnusableError as error:
-        _say(str(error))
+        _print_error(str(error))
     remove_index(path)
     return _open_matching_index(path, chain, reserve_bytes, secret)
 
@@ -171,16 +169,16 @@ def _open_index(
 def _open_matching_index(
     path: Path, chain: ChainStore, reserve_bytes: int, secret: bytes | None
 ) -> IndexStore:
-    """Open the index and compare its last block with the chain; raises IndexUnusableError."""
+    """Open the index and compare its last block with the chain. Raises IndexUnusableError."""
     index = IndexStore.open(
         path, cluster_id=chain.cluster_id, secret=secret, reserve_bytes=reserve_bytes
     )
     applied, last_index = index.applied_index, chain.last_index
     why: str | None = None
     if applied > last_index:
-        why = f"it reaches block {applied}, and the chain ends at {last_index}"
+        why = f"it covers block {applied}, but the chain ends at block {last_index}"
     elif applied >= 0 and chain.expected_hash(applied) not in {None, index.applied_hash}:
-        why = f"its block {applied} is not that of the chain"
+        why = f"its hash of block {applied} differs from the chain's"
     if why is not None:
         index.close()
         raise IndexUnusableError(path, why)
@@ -188,11 +186,11 @@ def _open_matching_index(
 
 
 def _report(word: str, number: int | str, detail: str) -> None:
-    # Not through sys.stdout: its buffer would be flushed again at the end, into a closed pipe.
+    # Bypass sys.stdout, whose buffer would be flushed into a closed pipe at exit.
     os.write(_STANDARD_OUTPUT, f"{word} {number} {detail}\n".encode())
 
 
-def _say(text: str) -> None:
+def _print_error(text: str) -> None:
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()
 

@@ -1,26 +1,25 @@
-"""The node's handle on its index process, `node.index.process`, and how the two speak.
+"""The node's handle to its index process, `node.index.process`, and the protocol between them.
 
-Indexing is many small LMDB puts, each of which lets go of the GIL: in a thread beside a busy loop
-they are fifty times slower, so they have a process of their own. It reads the chain and writes the
-index; the node reads the index. It scrubs the chain as well, in the time that is left: it reads the
-chain in any case, and a walk over everything has no place in the process that holds elections. It
-runs at the node's priority: at a lower one the node's loop was measured to stand still for longer.
-The child gets the secret that guards the index as the first bytes of its standard input: others may
-see its arguments and its environment. Then they speak lines over its standard streams:
+Indexing makes many small LMDB puts, and each releases the GIL. On a thread next to a busy event
+loop they are fifty times slower, so they run in a child process. The child reads the chain and
+writes the index, and the node reads the index. When idle, the child scrubs the chain, which keeps
+that work out of the process that runs elections. It runs at the node's priority, because a lower
+priority was measured to lengthen the node's event-loop stalls.
 
-    node  -> child   apply N SUM... index the blocks up to N, which are committed and saved here;
-                     SUM... are sums of the next blocks' bodies, as far as the node has verified
-                     them and still has them in memory: the child need not hash these once more.
-                     Their key is a random one of the node's, so nobody can make another body fit
-    child -> node    applied N      at the start, and after each LMDB commit
-                     full N why     the disk has no room; N is as far as it came
-                     damaged N why  block N of the chain cannot be read
-                     waits N why    that block comes next; N is as far as it came
-                     mistaken N why the chain itself breaks a rule; N is as far as it came
-                     row ...        a derived row of the chain, as it should be: name, key, value
-                     scrubbed N C P the next block to check, those checked, the passes done
+The child reads the index's secret as the first bytes of its standard input, because other users can
+see arguments and environment variables. After that, both sides exchange lines:
 
-Relies on asyncio's child processes.
+    node  -> child   apply N SUM... index the blocks up to N, which are committed and saved.
+                                    The SUMs are checksums of the next bodies that the node has
+                                    verified and holds in memory, so the child need not hash them.
+                                    Their key is random, so a matching body cannot be forged.
+    child -> node    applied N      indexed up to N; sent at startup and after each LMDB commit
+                     full N why     stopped after block N because the disk is full
+                     damaged N why  block N is unreadable
+                     waits N why    stopped after block N because the next block is damaged
+                     mistaken N why stopped after block N because the chain violates a rule
+                     row ...        the correct name, key and value of a damaged derived row
+                     scrubbed N C P the next block to scrub, and the blocks and passes completed
 """
 
 from __future__ import annotations
@@ -49,36 +48,38 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.derived import Row
 
 PAUSE_S: Final = 0.2
-"""The least time between two flushes: an fsync for every block would slow the chain's own."""
+"""The minimum time between flushes. An fsync per block would slow the chain's own writes."""
 BUSY_PAUSE_S: Final = 1.0
-"""The time between two flushes while blocks keep coming: the more transactions one takes, the less
-each costs, half as much for 16,000 as for 4,000."""
+"""The flush interval under load. A transaction costs half as much at 16,000 as at 4,000."""
 ENOUGH_TRANSACTIONS: Final = 24_000
-"""With so many waiting a flush begins at once. More would be hardly cheaper, and from 32,768 on
-the node's loop reads their users itself (`storage.index.recent`)."""
+"""The backlog that triggers an immediate flush.
+
+Larger flushes are barely cheaper, and from 32,768 transactions on the node's event loop has to
+parse their users (`storage.index.recent`).
+"""
 _QUIET_S: Final = 0.05
-"""No block for so long: nothing is gained by waiting for more."""
+"""After this long without a new block, the flush is not delayed any further."""
 RETRY_S: Final = 1.0
-"""How long to wait for room on the disk."""
+"""The retry delay after a full disk or a damaged chain."""
 CLOSE_TIMEOUT_S: Final = 10.0
 
 MAX_SUMS: Final = 256
-"""A line stays much shorter than a pipe's buffer."""
+"""The limit on checksums per request, which keeps a line far shorter than the pipe's buffer."""
 _SUM_KEY_BITS: Final = 128
 
 _PROJECT: Final = str(Path(__file__).absolute().parents[3])
 
 
 class IndexerFailedError(Exception):
-    """The index process has ended by itself, or was killed."""
+    """The index process exited unexpectedly or was killed."""
 
 
 class IndexDiskFailedError(IndexerFailedError):
-    """The index process has ended since its disk refused; the text names path and cause."""
+    """The index process exited because of a disk error. The message has the path and cause."""
 
 
 class Indexer:
-    """The node's handle on its index process. All calls and callbacks are on one event loop."""
+    """The node's handle to its index process. Use it from one asyncio loop only."""
 
     def __init__(
         self,
@@ -89,33 +90,33 @@ class Indexer:
         on_rows: Callable[[Sequence[Row]], None] = lambda _rows: None,
         pause_s: float = PAUSE_S,
     ) -> None:
-        """`on_applied` hears how far the index reaches, each time it is durable.
+        """Set the callbacks for the child's reports.
 
-        `on_damage` hears of blocks that cannot be read and of rules that the chain breaks, maybe
-        several times of the same; `on_rows` gets the right values of derived rows that are wrong.
-        `on_failure` hears once of the child's end where nobody asked for it, and of a callback
-        that raised.
+        `on_applied` receives the last durably indexed block. `on_damage` receives damaged blocks
+        and violations of the chain's rules, possibly repeatedly. `on_rows` receives the correct
+        values of damaged derived rows. `on_failure` is called once if the child exits unexpectedly
+        or a callback raises.
         """
         self._on_applied = on_applied
         self._on_failure = on_failure
         self.block_in_memory: Callable[[int], Block | None] = lambda _: None
-        """Where verified blocks are found by their index, once the node has any."""
+        """Returns a verified block if the node has it in memory."""
         self._on_damage = on_damage
         self._on_rows = on_rows
         self.scrubbed = ScrubPass(0, 0, 0)
-        """How far the scrubber is."""
+        """The scrubber's last reported progress."""
         self.reports = 0
         """The number of lines received from the child. It rises while the child responds."""
         self._pause_s = pause_s
         self._sum_key = secrets.randbits(_SUM_KEY_BITS)
         self._process: Process | None = None
         self._watch: asyncio.Task[None] | None = None
-        self._news = asyncio.Event()
-        self._last_words = ""
-        self._obstacle = ""
-        self._meets_damage = False
+        self._reported = asyncio.Event()
+        self._last_error = ""
+        self._wait_reason = ""
+        self._is_blocked_by_damage = False
         self.is_full = False
-        """Whether the disk has no room for more of the index."""
+        """True if indexing is paused because the disk is full."""
         self._applied: int | None = None
         self._wanted = -1
         self._asked: int | None = None
@@ -126,17 +127,17 @@ class Indexer:
 
     @property
     def applied_index(self) -> int:
-        """How far the index reaches, as last reported; -1 where not even genesis is in it."""
+        """The last block reported as indexed, or -1 if the index is empty."""
         return -1 if self._applied is None else self._applied
 
     @property
     def wait_reason(self) -> str:
-        """Why the index cannot go on for now: the disk has no room. Empty while it can."""
-        return self._obstacle
+        """The reason why indexing is paused, such as a full disk, or an empty string."""
+        return self._wait_reason
 
     @property
     def process_id(self) -> int | None:
-        """The child's process id, None before `start`."""
+        """The child's process id, or None before `start`."""
         return None if self._process is None else self._process.pid
 
     async def start(
@@ -147,17 +148,16 @@ class Indexer:
         reserve_bytes: int = DEFAULT_RESERVE_BYTES,
         pace: ScrubPace = NO_SCRUB,
     ) -> None:
-        """Start the child on a data folder that has a chain; return once the index is open there.
+        """Start the child on a data directory with a chain, and wait until the index is open.
 
-        `secret` guards the index, as `IndexStore.open` says. It leaves `reserve_bytes` of the disk
-        free.
-
-        Raises IndexerFailedError where the child ends instead; IndexDiskFailedError for its disk.
+        `secret` keys the index's checksums; see `IndexStore.open`. The child leaves `reserve_bytes`
+        of the disk free. Raises IndexerFailedError if the child exits, or IndexDiskFailedError if
+        the cause is a disk error.
         """
         assert self._process is None, "an indexer is started once"
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
-            "-P",  # the folder that somebody is in may have a `storage` of its own
+            "-P",  # do not import modules from the working directory
             "-m",
             index_process.__name__,
             str(data_dir),
@@ -169,7 +169,7 @@ class Indexer:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             env=_child_environment(),
-            start_new_session=True,  # a Ctrl-C must not reach it before it can ignore it
+            start_new_session=True,  # keep Ctrl-C away until it can ignore the signal
         )
         assert self._process.stdin is not None, "its standard input is a pipe"
         if secret is not None:
@@ -178,12 +178,12 @@ class Indexer:
         self._watch = asyncio.create_task(self._follow(self._process))
         self._watch.add_done_callback(self._on_end)
         while self._applied is None:
-            await self._wait_for_news()
+            await self._wait_for_report()
 
     def request(self, index: int) -> None:
-        """Ask for the blocks up to `index`, which must be committed and saved on this node.
+        """Request indexing up to block `index`, which must be committed and saved on this node.
 
-        Never waits; many requests become few flushes.
+        Does not block. Requests are coalesced into few flushes.
         """
         for added in range(max(self._wanted + 1, index - MAX_SUMS), index + 1):
             if (block := self.block_in_memory(added)) is not None:
@@ -194,24 +194,24 @@ class Indexer:
     def ping(self) -> None:
         """Make an idle child report, by requesting a block that it has already indexed."""
         if self._asked is None and self._wanted <= self.applied_index:
-            self._send_order(self.applied_index)
+            self._send_request(self.applied_index)
 
     async def catch_up(self, index: int) -> None:
-        """Return once the index reaches `index`, or the disk has no room for more of it.
+        """Wait until block `index` is indexed or the disk is full.
 
-        Raises IndexerFailedError where the child ends, or a block of the chain is damaged.
+        Raises IndexerFailedError if the child exits or a block is damaged.
         """
         self._hurry = max(self._hurry, index)
         self.request(index)
         while self.applied_index < index:
-            await self._wait_for_news()
-            if self._meets_damage:
-                raise IndexerFailedError(self._obstacle)
-            if self._obstacle:
+            await self._wait_for_report()
+            if self._is_blocked_by_damage:
+                raise IndexerFailedError(self._wait_reason)
+            if self._wait_reason:
                 return
 
     async def close(self, *, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
-        """Wait for the last flush and end the child; kill it where that takes too long."""
+        """Wait for the last flush and stop the child. Kill it after `timeout_s`."""
         self._is_closing = True
         if self._process is None or self._watch is None:
             return
@@ -227,10 +227,10 @@ class Indexer:
         self._cancel_pause()
         await asyncio.wait({self._watch})
 
-    # What the child says
+    # Reports from the child
 
     async def _follow(self, process: Process) -> None:
-        """Listen to the child until it ends; raises IndexerFailedError where nobody asked it to."""
+        """Read the child's output until it exits. Raises IndexerFailedError unless closing."""
         assert process.stdout is not None, "its standard output is a pipe"
         assert process.stderr is not None, "its standard error is a pipe"
         async with asyncio.TaskGroup() as group:
@@ -239,8 +239,8 @@ class Indexer:
         code = await process.wait()
         if not self._is_closing:
             if code == index_process.DISK_FAILED:
-                raise IndexDiskFailedError(self._last_words)
-            raise IndexerFailedError(self._last_words or _exit_text(code))
+                raise IndexDiskFailedError(self._last_error)
+            raise IndexerFailedError(self._last_error or _exit_text(code))
 
     async def _read_reports(self, reports: asyncio.StreamReader) -> None:
         async for line in reports:
@@ -253,16 +253,16 @@ class Indexer:
             if self._applied is None or applied > self._applied:
                 self._applied = applied
                 self._on_applied(applied)
-            self._obstacle = "".join(why).strip()
-            self._meets_damage = word == "waits"
+            self._wait_reason = "".join(why).strip()
+            self._is_blocked_by_damage = word == "waits"
             self.is_full = word == "full"
             if word == "mistaken":
-                self._on_damage(ChainMistakenError(self._obstacle))
+                self._on_damage(ChainMistakenError(self._wait_reason))
             if word in {"full", "waits", "mistaken"}:
                 self._finish(RETRY_S)
             elif self._asked is not None and applied >= self._asked:
                 self._finish(self._pause_s)
-            self._news.set()
+            self._reported.set()
 
     def _note_scrub(self, word: str, first: str, rest: str) -> None:
         if word == "damaged":
@@ -274,54 +274,54 @@ class Indexer:
             self.scrubbed = ScrubPass(int(first), checked, passes)
 
     async def _pass_on(self, errors: asyncio.StreamReader) -> None:
-        """Repeat what the child says on standard error, and remember it."""
+        """Copy the child's standard error to the node's, and keep the last line."""
         async for line in errors:
-            self._last_words = line.decode("utf-8", "replace").rstrip("\n")
-            sys.stderr.write(f"{self._last_words}\n")
+            self._last_error = line.decode("utf-8", "replace").rstrip("\n")
+            sys.stderr.write(f"{self._last_error}\n")
 
     def _on_end(self, watch: asyncio.Task[None]) -> None:
         self._cancel_pause()
-        self._news.set()
+        self._reported.set()
         error = None if watch.cancelled() else watch.exception()
-        # Until it has started, `start` raises what went wrong.
+        # During startup, `start` raises the error instead.
         if error is not None and self._applied is not None:
             self._on_failure(error)
 
-    async def _wait_for_news(self) -> None:
-        """Return when the child has reported something; raises IndexerFailedError at its end."""
+    async def _wait_for_report(self) -> None:
+        """Wait for the child's next report. Raises IndexerFailedError if the child has exited."""
         assert self._watch is not None, "the child has been started"
-        self._news.clear()
+        self._reported.clear()
         if not self._watch.done():
-            await self._news.wait()
+            await self._reported.wait()
         if self._watch.done():
             error = None if self._watch.cancelled() else self._watch.exception()
             if isinstance(error, IndexerFailedError):
                 raise error
-            raise IndexerFailedError(self._last_words or "the index process has ended")
+            raise IndexerFailedError(self._last_error or "the index process has exited")
 
-    # What the child is asked
+    # Requests to the child
 
     def _ask(self) -> None:
-        """Ask for what is wanted, unless a flush is running or the pause after one is."""
+        """Request the next flush, unless a flush or the pause after it is in progress."""
         if self._asked is not None or self._wanted <= self.applied_index:
             return
-        has_enough = self._unasked_transactions >= ENOUGH_TRANSACTIONS and not self._obstacle
+        has_enough = self._unasked_transactions >= ENOUGH_TRANSACTIONS and not self._wait_reason
         if self._pause is not None and self.applied_index >= self._hurry and not has_enough:
             return
-        self._send_order(self._wanted)
+        self._send_request(self._wanted)
 
-    def _send_order(self, index: int) -> None:
+    def _send_request(self, index: int) -> None:
         assert self._process is not None, "the child has been started"
         assert self._process.stdin is not None, "its standard input is a pipe"
         if self._process.stdin.is_closing():
             return  # uvloop would raise; `_follow` reports the exit of the child
         self._cancel_pause()
         self._asked, self._unasked_transactions = index, 0
-        # One short line is in the pipe at a time, so that writing it never has to wait.
+        # At most one short line is in the pipe, so this write never blocks.
         self._process.stdin.write(b"apply %d %b\n" % (self._asked, self._sums()))
 
     def _sums(self) -> bytes:
-        """What is known of the blocks that come next."""
+        """Return the body checksums of the next unindexed blocks that are in memory."""
         first = self.applied_index + 1
         sums = []
         for index in range(first, min(self._wanted + 1, first + MAX_SUMS)):
@@ -332,19 +332,19 @@ class Indexer:
         return b" ".join(sums)
 
     def _finish(self, pause_s: float) -> None:
-        """A flush is over: the next may begin after a pause."""
+        """End a flush and start the pause before the next flush."""
         self._asked = None
         self._cancel_pause()
         loop = asyncio.get_running_loop()
         busy_until_s = loop.time() + BUSY_PAUSE_S
         self._pause = loop.call_later(pause_s, self._end_pause, self._wanted, busy_until_s)
-        if not self._obstacle:
+        if not self._wait_reason:
             self._ask()
 
     def _end_pause(self, last_wanted: int, busy_until_s: float) -> None:
-        """Ask for the next flush, unless blocks have come since the last look.
+        """Request the next flush, or extend the pause while new blocks keep arriving.
 
-        Blocks leave the node's memory some time, and have no sums then.
+        The backlog is limited because blocks that have left the node's memory have no checksums.
         """
         loop = asyncio.get_running_loop()
         has_few = self._wanted - self.applied_index < MAX_SUMS // 2
@@ -362,12 +362,12 @@ class Indexer:
 
 def _exit_text(code: int) -> str:
     if code < 0:
-        return f"the index process was ended by signal {-code} ({signal.strsignal(-code)})"
+        return f"the index process was killed by signal {-code} ({signal.strsignal(-code)})"
     return f"the index process exited with code {code}"
 
 
 def _child_environment() -> dict[str, str]:
-    """Return an environment in which the child finds this package where the node found it."""
+    """Return an environment in which the child imports the same package as the node."""
     known = os.environ.get("PYTHONPATH")
     path = _PROJECT if known is None else f"{_PROJECT}{os.pathsep}{known}"
     return {**os.environ, "PYTHONPATH": path}

@@ -1,10 +1,9 @@
-"""The scrubber: walks the committed chain at a bounded rate and reads every byte of it.
+"""The scrubber, which repeatedly reads and verifies the whole committed chain.
 
-Rot is silent until something is read, and what nobody reads for a year may have rotted on every
-member by then. So each block is read and verified in turn, with its links, the tree over the
-history and the runs of terms, a little at a time, and from the start again when a pass is done.
-What it finds it reports; who writes to the chain repairs. Relies on the chain store; pure but for
-its reads.
+Bit rot is undetected until the data is read, and a block that is not read for a year may have
+rotted on every member. The scrubber therefore verifies each block, its links, the history tree and
+the term runs, one slice at a time. It only reports damage. The node, which writes the chain,
+repairs it.
 """
 
 from __future__ import annotations
@@ -24,24 +23,24 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.derived import Row
 
 SLICE_BYTES: Final = 256 << 10
-"""Read and verified at one time: some five milliseconds, for whoever waits for the process."""
+"""The bytes verified per slice. This delays a request from the node by about 5 ms."""
 SLICE_BLOCKS: Final = 64
 
 
 class ScrubSource(Protocol):
-    """What is read of a chain store."""
+    """The part of a chain store that the scrubber reads."""
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state, which says how far the chain is known to be committed."""
+        """The hard state, which holds the commit index."""
 
     def blocks(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Consecutive blocks, verified."""
+        """Return consecutive verified blocks."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubPass:
-    """How far the scrubber is: of this pass, and of all that this process has done."""
+    """The scrubber's position in this pass, and its totals since the process started."""
 
     next_index: int
     checked: int
@@ -49,7 +48,7 @@ class ScrubPass:
 
 
 class Scrubber:
-    """One walk after the other over a chain."""
+    """Verifies a chain in repeated passes."""
 
     def __init__(
         self,
@@ -61,9 +60,9 @@ class Scrubber:
         check_index: Callable[[Sequence[Block]], None] = lambda _blocks: None,
         check_signature: Callable[[Block], None] = check_signed,
     ) -> None:
-        """`on_block` hears of a damaged block, `on_rows` of derived rows that are not right.
+        """`on_block` receives damaged blocks, and `on_rows` corrections for derived rows.
 
-        `check_index` is given every sound block, and raises where the index has another row.
+        `check_index` receives all intact blocks, and raises if the index does not match them.
         """
         self._check_index = check_index
         self._check_signature = check_signature
@@ -77,17 +76,17 @@ class Scrubber:
         self._tip: Tip | None = None
         self._is_whole = True
         self._before: int | None = None
-        """A block that is known to be damaged: what stands before it comes first."""
+        """The index of a known damaged block. The blocks before it are checked first."""
 
     @property
     def progress(self) -> ScrubPass:
-        """How far it is."""
+        """The current progress."""
         return ScrubPass(self._next, self._checked, self._passes)
 
     def go_on(self, max_bytes: int = SLICE_BYTES) -> int:
-        """Check the next blocks; how many bytes that were, 0 at the end of a pass.
+        """Check the next slice and return its size in bytes, or 0 at the end of a pass.
 
-        Behind a damaged block the tree over the history is not known, until the next pass.
+        After a damaged block, the history tree cannot be checked until the next pass.
         """
         last_index = self._chain.hard_state.commit_index
         count = min(SLICE_BLOCKS, last_index - self._next + 1)
@@ -107,10 +106,10 @@ class Scrubber:
         return sum(block.size_bytes for block in blocks)
 
     def _skip(self, error: DamagedBlockError, count: int) -> int:
-        """Report the next block and go on behind it; if it is a later one, come to that first.
+        """Report and skip a damaged block, after first checking any blocks before it.
 
-        Where it is beyond the `count` blocks that were read, nothing tells of those until it is
-        repaired: the next pass does.
+        If the damaged block lies beyond the `count` requested blocks, those blocks cannot be
+        verified until it is repaired, so they are left for the next pass.
         """
         behind = self._next + count
         if self._next < error.index < behind:
@@ -121,7 +120,7 @@ class Scrubber:
         return 1
 
     def _take(self, blocks: Sequence[Block]) -> None:
-        """Check the links of blocks that are whole in themselves, then what is derived."""
+        """Check the links between individually valid blocks, then the data derived from them."""
         self._checked += len(blocks)
         sound: list[Block] = []
         tip = self._tip
@@ -140,20 +139,20 @@ class Scrubber:
             return
         first = blocks[len(sound)]
         stray = self._stray(first)
-        self._on_block(stray, "it is a block of another branch")
+        self._on_block(stray, "it belongs to a different branch of the chain")
         self._next, self._tip, self._is_whole = first.index + 1, None, False
 
     def _stray(self, block: Block) -> int:
-        """Which is of another branch, a block or the one before it: what follows both tells."""
+        """Return the index of the wrong block at a broken link, judging by the following block."""
         try:
             following = self._chain.blocks(block.index + 1, max_blocks=1, max_bytes=0)
         except DamagedBlockError:
-            return block.index - 1  # it is asked for in vain, until that one is repaired
+            return block.index - 1  # a guess, until the following block is repaired
         if following and following[0].previous_hash != block.hash:
             return block.index
         return block.index - 1
 
 
 def _follows(tip: Tip, block: Block) -> bool:
-    """Whether a block names the one before it, and the tree over all before it."""
+    """Return True if the block's previous hash and history root match `tip`."""
     return block.previous_hash == tip.hash and block.header.history_root == tip.history.root()

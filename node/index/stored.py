@@ -1,7 +1,4 @@
-"""Opens the index of a data folder for tools, with the secret of its node where that can be read.
-
-Relies on `node.identity` for the secret.
-"""
+"""Opens a data directory's index for command-line tools."""
 
 from __future__ import annotations
 
@@ -16,12 +13,10 @@ if TYPE_CHECKING:
 
 
 def open_index(data_dir: Path, *, cluster_id: bytes, readonly: bool = True) -> IndexStore:
-    """Open the index of a data folder, running node or not.
+    """Open the index of a running or stopped node. Raises the errors of `IndexStore.open`.
 
-    Without the node's key it tells how far it reaches, and compares its rows with the chain's, but
-    tells none (`IndexStore.open`).
-
-    Raises what `IndexStore.open` raises.
+    If the node's key is unreadable, the index still reports its last block and can be compared with
+    the chain, but it serves no lookups.
     """
     return IndexStore.open(
         data_dir / INDEX_FOLDER,
@@ -32,7 +27,7 @@ def open_index(data_dir: Path, *, cluster_id: bytes, readonly: bool = True) -> I
 
 
 def _read_secret(data_dir: Path) -> bytes | None:
-    """Return the secret of a folder's index, None where we cannot read the key."""
+    """Return the index's secret, or None if the node's key cannot be read."""
     try:
         has_config = (data_dir / NODE_FILE).exists()
         file = load_config(data_dir).identity_file if has_config else data_dir / IDENTITY_FILE

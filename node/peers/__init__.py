@@ -1,1 +1,1 @@
-"""Connections between members: addresses, sockets, admission."""
+"""Connections between members: name resolution, sockets and authentication."""

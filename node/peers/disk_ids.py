@@ -7,7 +7,7 @@ detect the difference:
 1. A node draws a random disk ID when it begins its chain, and saves it before it contacts a peer.
 2. Each member saves the first disk ID that it receives from each key.
 3. The first message on every connection is a `Hello` with the ID that the sender has saved for the
-   receiver. If that is not the receiver's ID, the receiver stops for good. So it never handles a
+   receiver. If that is not the receiver's ID, the receiver stops permanently. So it never handles a
    Raft message from a peer that knows its earlier disk.
 
 No node waits for a `Hello`, and older versions drop the message. A node that began its chain under
@@ -44,7 +44,7 @@ class Hello(Message, frozen=True):
 
     disk_id: str
     receiver_disk_id: str | None
-    """The ID that the sender has saved for the receiver; None if it has never met the key."""
+    """The ID that the sender has saved for the receiver; None if it has never seen the key."""
 
 
 _KIND: Final = slice(1, 7)
@@ -126,7 +126,7 @@ class KeyReuseGuard:
         if remembered is None or not self._ids.own:
             return False
         if not remembered:
-            # The peer met this key under an older version. That may have been this disk, during a
+            # The peer saw this key under an older version. That may have been this disk, during a
             # downgrade, unless this disk had not seen any term when the node started.
             return self._is_new
         return remembered != self._ids.own
@@ -148,7 +148,7 @@ class KeyReuseGuard:
         """Write the file. This blocks the event loop, once for each member that ever joins."""
         try:
             _save(self._config.data_dir, self._ids)
-        except OSError as error:  # A full disk stops no node. The next Hello retries the write.
+        except OSError as error:  # A full disk is not fatal. The next Hello retries the write.
             self._is_saved = False
             self._log.warning("disk_ids_not_saved", error=str(error))
         else:

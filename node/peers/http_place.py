@@ -1,7 +1,6 @@
-"""Whether clients reach two members at the same address, so that a redirect could go wrong.
+"""Detects two members with the same HTTP address, which would misdirect client redirects.
 
-The chain does not forbid it: a loopback or wildcard address is a different one on each machine.
-Relies on the configuration's addresses.
+The chain's rules allow this, because a loopback or wildcard address differs from host to host.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def share_http(one: Member, other: Member) -> bool:
-    """Whether clients that go to either arrive at the same place; `one` is well-formed."""
+    """Return True if both HTTP addresses reach the same server. `one` must be well-formed."""
     if one.http != other.http:
         return False
     host = split_address(one.http)[0]
@@ -26,7 +25,7 @@ def share_http(one: Member, other: Member) -> bool:
 
 
 def is_unspecified(host: str) -> bool:
-    """Whether a host is a wildcard: every address of its machine."""
+    """Return True if `host` is a wildcard address such as 0.0.0.0."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:

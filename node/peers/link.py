@@ -1,12 +1,10 @@
-"""One sending connection to one peer: a PUSH socket that is opened anew whenever it breaks.
+"""An outgoing connection to one peer: a PUSH socket that is replaced whenever it disconnects.
 
-libzmq tries again by itself while nobody listens at the endpoint. Once a connection was there and
-broke, this module opens a new socket instead. libzmq would reconnect after some faults, but gives
-up for ever after others (a refused key, bytes that are no ZMTP), and its events do not tell which.
-A fresh socket also holds no stale messages. If the peer's name has several endpoints, they are
-tried in turn. A link that cannot even be opened is tried again later, and stops nothing. Relies on
-`node.peers.zmq_loop`, and on `node.peers.resolver` for numeric endpoints, which libzmq needs not
-look up.
+libzmq retries automatically while nothing listens at the endpoint. After an established connection
+breaks, libzmq reconnects for some errors but gives up permanently for others (a rejected key,
+invalid ZMTP), and its events do not distinguish the two. This module therefore opens a new socket,
+which also discards stale messages. Multiple endpoints of a peer are tried in rotation. If a socket
+cannot be opened, the link retries later.
 """
 
 from __future__ import annotations
@@ -26,32 +24,31 @@ if TYPE_CHECKING:
     from bitnexus.node.peers.resolver import PeerAddress
 
 HANDSHAKE_MS: Final = 1_000
-"""How long the other side may take to prove its key: hundreds of silent connections cost little."""
+"""The handshake timeout. It is short so that hundreds of silent connections cost little."""
 _CONNECT_MS: Final = 2_000
 _RECONNECT_MS: Final = 20
-_KNOCK_MAX_MS: Final = 100
-"""How often libzmq knocks where nobody listens: that costs little, and a member that has come back
-is missed until it is heard, by an election most of all."""
+_CONNECT_RETRY_MAX_MS: Final = 100
+"""The maximum interval of libzmq's connection attempts, short so that restarts are seen soon."""
 _RECONNECT_MAX_MS: Final = 500
-"""How often a connection is made anew that the other side breaks again and again."""
+"""The maximum backoff for a connection that the peer keeps closing."""
 _MAX_ANSWER_BYTES: Final = 4 * 1024
-"""The most a peer may send back: handshakes and pongs, never a message."""
+"""The size limit for incoming frames. The peer sends only handshakes and pongs on a link."""
 _EVENTS: Final = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED
 
 
 @dataclass(frozen=True, slots=True)
 class LinkSettings:
-    """How a link behaves."""
+    """The queue limit and heartbeat timing of a link."""
 
     high_water_mark: int
-    """Messages that may wait for the network."""
+    """The maximum number of queued outgoing messages."""
     heartbeat_ms: int
     heartbeat_timeout_ms: int
-    """How long a ping may be late, or its answer, before a side drops the connection."""
+    """How late a ping or its pong may be before the connection is dropped."""
 
 
 class Link:
-    """Sends to one peer, encrypted for one key, and keeps the connection up."""
+    """Sends encrypted messages to one peer and reconnects automatically."""
 
     def __init__(
         self,
@@ -65,12 +62,11 @@ class Link:
         on_error: Callable[[str], None],
         hello: Callable[[], bytes] | None = None,
     ) -> None:
-        """Open nothing yet: see `follow`.
+        """Create an unconnected link; `follow` connects it.
 
-        `on_change` hears when `connected` turned true, and when it turned false because the
-        connection broke: not when this side closes it. `on_error` hears each time that no socket
-        can be had, or none for this endpoint, with the cause. `hello` returns the message that
-        precedes all others on each new connection.
+        `on_change` is called when the link connects or loses its connection, but not on `close`.
+        `on_error` receives the cause each time a socket cannot be opened. `hello` returns the first
+        message to send on each new connection.
         """
         self._hub = hub
         self._settings = settings
@@ -90,7 +86,7 @@ class Link:
         self.error: str | None = None
 
     def follow(self) -> None:
-        """Connect where the route leads, unless this is connected or being tried already."""
+        """Connect to the peer's first endpoint, unless connected or trying a current endpoint."""
         if self.connected or self._endpoint in self._route.endpoints or not self._route.endpoints:
             return
         self.close()
@@ -98,7 +94,7 @@ class Link:
         self._open()
 
     def send(self, message: bytes) -> bool:
-        """Queue a message; False where there is no connection or no room."""
+        """Queue a message. Return False if the link is disconnected or its queue is full."""
         if self._needs_hello and not self._send_hello():
             return False
         return self._send(message)
@@ -114,12 +110,12 @@ class Link:
             return False
         if _queue(push, message):
             return True
-        # News of a connection, or of room, waits in the socket's mailbox. Sending looks there once
-        # a millisecond at most, reading EVENTS always.
+        # Notifications of a new connection or free queue space wait in the socket's mailbox. A send
+        # checks the mailbox at most once per millisecond, but reading EVENTS always checks it.
         return bool(int(push.getsockopt(zmq.EVENTS)) & zmq.POLLOUT) and _queue(push, message)
 
     def close(self) -> None:
-        """Close; what is queued is lost. Harmless when repeated."""
+        """Close the socket and discard queued messages. Safe to call more than once."""
         self.connected = False
         if self._retry is not None:
             self._retry.cancel()
@@ -130,8 +126,8 @@ class Link:
         self._retry = self._monitor = self._push = None
 
     def _open(self) -> None:
-        """Begin to connect to the endpoint; where that cannot be, later to the next one."""
-        assert self._endpoint is not None, "a route leads somewhere"
+        """Start connecting to the current endpoint. On an error, schedule the next endpoint."""
+        assert self._endpoint is not None, "an endpoint is selected"
         events = _EVENTS | zmq.EVENT_CONNECT_RETRIED if self._route.changes else _EVENTS
         self._needs_hello = self._hello is not None
         try:
@@ -141,7 +137,7 @@ class Link:
             self._monitor = Monitor(self._hub, self._push, events, self._on_event)
             self._push.connect(f"tcp://{self._endpoint}")
         except zmq.ZMQError as error:
-            self._give_up()
+            self._reconnect_later()
             self.error = cause_of(error)
             self._on_error(self.error)
         else:
@@ -156,21 +152,21 @@ class Link:
             if self._needs_hello:
                 self._send_hello()
         elif event == zmq.EVENT_DISCONNECTED:
-            self._give_up()
+            self._reconnect_later()
         else:
-            self._on_nobody_there()
+            self._on_connect_retried()
         if self.connected != was_connected:
             self._on_change(self)
 
-    def _on_nobody_there(self) -> None:
-        """Libzmq tries one endpoint again by itself; it knows neither another nor another name."""
+    def _on_connect_retried(self) -> None:
+        """Try the next endpoint or resolve the name again. libzmq retries only one endpoint."""
         if len(self._route.endpoints) > 1:
-            self._give_up()
+            self._reconnect_later()
         else:
             self._route.refresh()
 
-    def _give_up(self) -> None:
-        """Close, and try again later: where it was connected, or else the next endpoint."""
+    def _reconnect_later(self) -> None:
+        """Close and retry later: the same endpoint if it was connected, else the next endpoint."""
         if not self.connected:
             self._endpoint = _following(self._endpoint, self._route.endpoints)
         self.close()
@@ -180,7 +176,7 @@ class Link:
 
 
 def _following(endpoint: str | None, endpoints: tuple[str, ...]) -> str:
-    """The next one in turn; the first where this is the last, or is known no more."""
+    """Return the endpoint after `endpoint`, or the first if it is the last or not listed."""
     if endpoint not in endpoints:
         return endpoints[0]
     return endpoints[(endpoints.index(endpoint) + 1) % len(endpoints)]
@@ -190,14 +186,14 @@ def _push(hub: SocketHub, settings: LinkSettings, identity: Identity) -> zmq.Soc
     push = hub.socket(zmq.PUSH)
     push.setsockopt(zmq.CURVE_PUBLICKEY, identity.curve_public_z85)
     push.setsockopt(zmq.CURVE_SECRETKEY, identity.curve_secret_z85)
-    push.setsockopt(zmq.IMMEDIATE, 1)  # nothing waits for a peer that is not there
+    push.setsockopt(zmq.IMMEDIATE, 1)  # queue nothing for a disconnected peer
     push.setsockopt(zmq.SNDHWM, settings.high_water_mark)
     push.setsockopt(zmq.RCVHWM, 1)
     push.setsockopt(zmq.MAXMSGSIZE, _MAX_ANSWER_BYTES)
     push.setsockopt(zmq.CONNECT_TIMEOUT, _CONNECT_MS)
     push.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
     push.setsockopt(zmq.RECONNECT_IVL, _RECONNECT_MS)
-    push.setsockopt(zmq.RECONNECT_IVL_MAX, _KNOCK_MAX_MS)
+    push.setsockopt(zmq.RECONNECT_IVL_MAX, _CONNECT_RETRY_MAX_MS)
     push.setsockopt(zmq.HEARTBEAT_IVL, settings.heartbeat_ms)
     push.setsockopt(zmq.HEARTBEAT_TIMEOUT, settings.heartbeat_timeout_ms)
     push.setsockopt(zmq.HEARTBEAT_TTL, settings.heartbeat_ms + settings.heartbeat_timeout_ms)

@@ -1,8 +1,7 @@
-"""The report that members send each other once a second: progress, free disk space, alarms.
+"""The health report that members send each other every second: progress, disk space and alarms.
 
-It is no message of the core: nothing in Raft depends on it, and `consensus.messages` does not know
-it, so a member of an older version drops it like any message of a new kind. Like those messages it
-only ever grows at its end, by fields with a default. Relies on their base and on msgspec.
+Raft does not depend on it, and older versions drop it as an unknown message. As with Raft messages,
+new fields must be added at the end and have a default.
 """
 
 from __future__ import annotations
@@ -16,20 +15,20 @@ from bitnexus.consensus.messages import Message
 Count = Annotated[int, msgspec.Meta(ge=0)]
 MAX_ALARMS: Final = 20
 MAX_TEXT: Final = 500
-"""Characters of one alarm: a report stays small, whatever has gone wrong."""
+"""The character limit of one alarm, which keeps reports small."""
 
 
 class Report(Message, frozen=True):
-    """The state of the member that sends it."""
+    """The state of the sending member."""
 
     commit_index: Count
     applied_index: Count
     disk_free_bytes: Count
     disk_total_bytes: Count
     shortage: str
-    """Why it takes no transactions for now; empty where it would."""
+    """The sender's NOSPACE alarm if it is rejecting transactions, else an empty string."""
     alarms: tuple[str, ...]
-    """Its own, without what it says of other members."""
+    """The sender's alarms about itself, excluding its alarms about other members."""
     version: str
     disk_id: str = ""
     """See `node.peers.disk_ids`."""
@@ -45,18 +44,18 @@ class Report(Message, frozen=True):
 
 _KIND: Final = slice(1, 8)
 _REPORT: Final = b"\xa6Report"
-"""The kind as msgpack has it, behind the array's length: other messages are not decoded twice."""
+"""The msgpack tag after the array length. Checking it avoids decoding other messages twice."""
 _decoder: Final = msgspec.msgpack.Decoder(Report)
 
 
 def encode_report(report: Report) -> bytes:
-    """The report's bytes for the wire."""
+    """Encode a report, truncating its alarms to the limits."""
     alarms = tuple(alarm[:MAX_TEXT] for alarm in report.alarms[:MAX_ALARMS])
     return msgspec.msgpack.encode(msgspec.structs.replace(report, alarms=alarms))
 
 
 def decode_report(raw: bytes) -> Report | None:
-    """The report in `raw`; None where it is none that this version can read."""
+    """Decode a report. Return None if `raw` is not a valid report."""
     if raw[_KIND] != _REPORT:
         return None
     try:

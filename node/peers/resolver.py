@@ -1,11 +1,9 @@
-"""Resolves a peer's address "host:port" to the numeric endpoints that its links connect to.
+"""Resolves a peer's "host:port" address to the numeric endpoints that its links connect to.
 
-libzmq would look a name up by itself, but in the one thread that carries all connections: one slow
-name server would silence every peer. So it looks names up in threads beside the loop, again
-and again while its links cannot connect, and returns numeric endpoints. It uses the last answer
-until there is another one, so that a name server that is down breaks no connection. Numeric
-addresses are not looked up. Relies on the system's resolver, and on `node.peers.zmq_loop` for
-guarded calls.
+libzmq could resolve names, but it does so on the I/O thread of all connections, where one slow name
+server would block every peer. Names are therefore resolved on separate threads, repeatedly while a
+link cannot connect. The last result stays in use until a lookup succeeds again, so a name server
+outage breaks no connection.
 """
 
 from __future__ import annotations
@@ -31,26 +29,25 @@ if TYPE_CHECKING:
 _LOOKUP_MS: Final = 100
 _LOOKUP_MAX_MS: Final = 2_000
 _MAX_LOOKUPS: Final = 32
-"""Look-ups at a time: more than there can be peers, since one that was given up goes on."""
+"""The limit on concurrent lookups. It exceeds the peer count, as cancelled lookups keep running."""
 
 
 def look_up(host: str, port: int) -> tuple[str, ...]:
-    """The numeric endpoints of a host, IPv4 and IPv6, best first; at least one. Blocks.
+    """Return a host's numeric IPv4 and IPv6 endpoints in order of preference. Blocks.
 
-    Raises OSError where the resolver knows none, ValueError where this can be no name.
+    Raises OSError if the name does not resolve, and ValueError if it is not a valid name.
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return tuple(dict.fromkeys(_endpoint(str(place[0]), port) for *_, place in found))
 
 
 class Resolver:
-    """Looks hosts up, each in a thread of its own: one that hangs holds no other.
+    """Resolves each host name on its own thread, so that a hanging lookup delays no other.
 
-    The threads are daemons, as nothing ends a look-up that hangs: not this program's end either.
+    The threads are daemons, because a hanging lookup cannot be interrupted, even at exit.
     """
 
     def __init__(self, hub: SocketHub, look_up: ResolveFunction) -> None:
-        """Start nothing yet. `look_up` may block; see the function of that name."""
         self._hub = hub
         self._look_up = look_up
         self._running = 0
@@ -58,19 +55,19 @@ class Resolver:
     def ask(
         self, host: str, port: int, on_answer: Callable[[tuple[str, ...] | str], None]
     ) -> DnsQuery:
-        """Have the loop call `on_answer`, with the endpoints or with the cause why there are none.
+        """Start a lookup. `on_answer` receives the endpoints, or an error message, on the loop.
 
-        Never before this returns, and not at all once the look-up is cancelled.
+        It is never called before this method returns or after the query is cancelled.
         """
         lookup = DnsQuery(on_answer)
         if self._running >= _MAX_LOOKUPS:
-            return self._refuse(lookup, "too many names are being looked up")
+            return self._refuse(lookup, "too many DNS lookups are in progress")
         thread = threading.Thread(
             target=self._run, args=(lookup, host, port), name="look-up", daemon=True
         )
         try:
             thread.start()
-        except RuntimeError as error:  # out of threads: this name is out of reach, no more
+        except RuntimeError as error:  # out of threads, which fails only this lookup
             return self._refuse(lookup, str(error))
         self._running += 1
         return lookup
@@ -85,7 +82,7 @@ class Resolver:
             answer = self._look_up(host, port)
         except (OSError, ValueError) as error:
             answer = cause_of(error)
-        with suppress(RuntimeError):  # the loop was closed meanwhile: nobody is there to hear it
+        with suppress(RuntimeError):  # the event loop has been closed
             self._hub.loop.call_soon_threadsafe(
                 self._hub.guard.run, partial(self._end, lookup, answer)
             )
@@ -96,23 +93,23 @@ class Resolver:
 
 
 class DnsQuery:
-    """One question to the resolver."""
+    """A pending lookup that can be cancelled."""
 
     def __init__(self, on_answer: Callable[[tuple[str, ...] | str], None]) -> None:
         self._on_answer: Callable[[tuple[str, ...] | str], None] | None = on_answer
 
     def answer(self, answer: tuple[str, ...] | str) -> None:
-        """Tell the answer to whoever asked, if it still wants to hear it."""
+        """Deliver the result, unless the query was cancelled."""
         if self._on_answer is not None:
             self._on_answer(answer)
 
     def cancel(self) -> None:
-        """Let the answer come to nothing."""
+        """Discard the result when it arrives."""
         self._on_answer = None
 
 
 class PeerAddress:
-    """The endpoints of one peer's address, looked up as often as its links need it."""
+    """The endpoints of one peer's address, resolved again whenever its links need it."""
 
     def __init__(
         self,
@@ -123,11 +120,7 @@ class PeerAddress:
         on_endpoints: Callable[[], None],
         on_error: Callable[[str], None],
     ) -> None:
-        """Look up nothing yet: see `open`.
-
-        `on_endpoints` hears when the resolver answered; `on_error` each time that nothing is
-        found, with the cause.
-        """
+        """`on_endpoints` is called after a successful lookup, and `on_error` after a failure."""
         self._hub = hub
         self._resolver = resolver
         self._address = address
@@ -143,18 +136,18 @@ class PeerAddress:
 
     @property
     def changes(self) -> bool:
-        """Whether the address is a name, so that there may be other endpoints another time."""
+        """True if the address is a host name, so its endpoints can change."""
         return self._name is not None
 
     def open(self) -> None:
-        """Find the endpoints: at once where the address is of numbers."""
+        """Start resolving the address. A numeric address is available immediately."""
         try:
             host, port = split_address(self._address, least_port=0)
         except ValueError as error:
             self._report_error(str(error))
             return
         if port == 0:
-            self._report_error("nobody listens at port 0")
+            self._report_error("port 0 is not a valid destination")
             return
         if _is_numeric(host):
             self.endpoints = (_endpoint(host, port),)
@@ -163,7 +156,7 @@ class PeerAddress:
             self.refresh()
 
     def refresh(self) -> None:
-        """Look the name up again, as soon as the last time is long enough ago."""
+        """Resolve the name again, as soon as the backoff allows."""
         if self._name is None or self._lookup is not None or self._timer is not None:
             return
         delay_s = self._earliest_s - self._hub.loop.time()
@@ -173,18 +166,18 @@ class PeerAddress:
             self._ask()
 
     def reached(self) -> None:
-        """Note that the peer was found: whenever it is lost, the name is asked for soon again."""
+        """Reset the backoff, because the peer was reached."""
         self._delay_ms = _LOOKUP_MS
 
     def close(self) -> None:
-        """Look up nothing more; an answer that is still to come is not heard."""
+        """Stop resolving, and discard the result of a pending lookup."""
         if self._timer is not None:
             self._timer.cancel()
         if self._lookup is not None:
             self._lookup.cancel()
 
     def _ask(self) -> None:
-        assert self._name is not None, "numbers are not looked up"
+        assert self._name is not None, "only host names are resolved"
         self._timer = None
         self._lookup = self._resolver.ask(*self._name, self._on_answer)
 
@@ -195,7 +188,7 @@ class PeerAddress:
         if isinstance(answer, str):
             self._report_error(answer)
             if not self.endpoints:
-                self.refresh()  # with endpoints, the links ask when they find nobody there
+                self.refresh()  # otherwise the links refresh when they cannot connect
         else:
             self.endpoints = answer
             self.error = None
@@ -207,7 +200,7 @@ class PeerAddress:
 
 
 def _is_numeric(host: str) -> bool:
-    """Whether nobody needs to be asked; the zone of an IPv6 address is the name of a device."""
+    """Return True if `host` is an IP address without an IPv6 zone, which would need a lookup."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -1,17 +1,15 @@
-"""Sends and receives the messages between members, and drops those from anybody else.
+"""Sends and receives messages between members, and drops messages from non-members.
 
-One PULL socket receives from every peer. Two PUSH sockets send to each peer, one for each
-`Channel`, so that a heartbeat never queues behind blocks. Messages are one-way: an answer leaves
-through the other side's PUSH. Delivery is what Raft asks for and no more: in order within a
-channel, at most once, and lost when a queue is full or a connection breaks. ROUTER and DEALER would
-route answers back, which nobody needs, for a further frame in each message; and the other side can
-crash a ROUTER (see `node.zmq_port.server`).
+One PULL socket receives from all peers. Each peer has two PUSH sockets, one per `Channel`, so that
+a heartbeat never queues behind blocks. Messages are one-way, and a reply uses the other side's PUSH
+socket. Delivery is at most once and in order within a channel. Messages are lost when a queue is
+full or a connection breaks, which Raft tolerates. ROUTER and DEALER sockets are not used: their
+reply routing would add an unnecessary frame to each message, and a remote peer can crash a ROUTER
+(see `node.zmq_port.server`).
 
-CURVE is always on. Its keys come from the members given to `set_peers`. The sender of a message is
-the User-Id that `node.peers.zap` put on the authenticated connection. If a peer cannot be connected
-to, whatever its address says, the transport reports that and tries again; it stops nothing. Relies
-on `node.peers.resolver` for the peers' endpoints, on `node.peers.link` for sending and on
-`node.peers.zmq_loop` for reading.
+CURVE encryption is always on, with the keys of the members passed to `set_peers`. A message's
+sender is the User-Id that `node.peers.zap` attached to its connection. An unusable peer address is
+reported and retried, and never stops the node.
 """
 
 from __future__ import annotations
@@ -45,64 +43,64 @@ if TYPE_CHECKING:
 
 _log = structlog.get_logger("node")
 CLUSTER_ID_BYTES: Final = 32
-"""A message is one frame: the cluster id, then the payload. Each frame is encrypted for itself."""
+"""A message is the cluster id and the payload in one frame, since frames are encrypted singly."""
 MAX_PAYLOAD_BYTES: Final = 4 * 1024 * 1024
-"""The most one message may carry: the limit "peer frame" of the design."""
+"""The size limit of one message's payload."""
 _CURVE_OVERHEAD_BYTES: Final = 33
-"""What a CURVE MESSAGE adds to a frame: name 8, nonce 8, authenticator 16, flags 1 (RFC 26)."""
+"""The overhead of a CURVE MESSAGE: name 8, nonce 8, authenticator 16, flags 1 (RFC 26)."""
 _MAX_FRAME_BYTES: Final = CLUSTER_ID_BYTES + MAX_PAYLOAD_BYTES + _CURVE_OVERHEAD_BYTES
 _RECEIVE_HIGH_WATER_MARK: Final = 64
-"""Messages held for each connection before TCP pushes back on the peer."""
+"""The messages buffered per connection before TCP applies backpressure."""
 _BACKLOG: Final = 512
 _EVENTS: Final = int(zmq.EVENTS)
 _POLLIN: Final = int(zmq.POLLIN)
-"""As a plain number: `&` of an enum's flags runs in Python."""
+"""A plain int, because `&` on enum flags runs slow Python code."""
 _REFUSALS: Final = zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
 
 
 class TransportError(Exception):
-    """The transport cannot listen; the message says why."""
+    """The node cannot listen on its peer address."""
 
 
 _CHANNEL_SETTINGS: Final = {
     Channel.CONTROL: LinkSettings(
         high_water_mark=256, heartbeat_ms=1_000, heartbeat_timeout_ms=1_000
     ),
-    # A ping waits behind the blocks before it, on a slow network for seconds.
+    # A ping queues behind earlier blocks, which can take seconds on a slow network.
     Channel.BULK: LinkSettings(high_water_mark=64, heartbeat_ms=5_000, heartbeat_timeout_ms=10_000),
 }
 
 
 @dataclass(slots=True)
 class TransportCounters:
-    """What happened since the start. Bytes are payload bytes."""
+    """The transport's counters since startup. Byte counts include only payloads."""
 
     sent: int = 0
     sent_bytes: int = 0
     received: int = 0
     received_bytes: int = 0
     dropped_full: int = 0
-    """Not sent: the channel's queue is full."""
+    """Messages not sent because the channel's queue was full."""
     dropped_disconnected: int = 0
-    """Not sent: the channel has no connection."""
+    """Messages not sent because the channel was disconnected."""
     dropped_unknown: int = 0
-    """Not sent: the addressee is no peer."""
+    """Messages not sent because the recipient is not a peer."""
     refused_keys: int = 0
-    """Connections refused: the key on the other side is no peer's."""
+    """Connections rejected because the client's key is not a peer's key."""
     refused_handshakes: int = 0
-    """Connections refused earlier: no CURVE, meant for another server, or silent for too long."""
+    """Failed handshakes: no CURVE, the wrong server key, or a timeout."""
     refused_senders: int = 0
-    """Messages dropped: their sender is a peer no longer."""
+    """Messages dropped because their sender is no longer a peer."""
     wrong_cluster: int = 0
-    """Messages dropped: they name another cluster, or none."""
+    """Messages dropped because their cluster id is wrong or missing."""
     malformed: int = 0
-    """Messages dropped: they have more than one part."""
+    """Messages dropped because they had more than one frame."""
     connects: int = 0
-    """Connections made to peers, each channel for itself."""
+    """Connections established to peers, counted per channel."""
     disconnects: int = 0
-    """Connections to peers lost, each channel for itself."""
+    """Connections to peers lost, counted per channel."""
     unusable: int = 0
-    """Tries to connect that failed on this side: no such name, no socket, or no address at all."""
+    """Connection attempts that failed locally: unknown host, no socket, or an invalid address."""
 
 
 @dataclass(slots=True)
@@ -113,7 +111,7 @@ class _Peer:
     route: PeerAddress = field(init=False)
     links: dict[Channel, Link] = field(init=False)
     is_logged: bool = False
-    """Whether its being unusable was logged since it was last connected."""
+    """True if `peer_unusable` has been logged since the last connection."""
 
     @property
     def connected(self) -> bool:
@@ -121,7 +119,7 @@ class _Peer:
 
     @property
     def error(self) -> str | None:
-        """Why there is a channel that cannot even be tried."""
+        """The local error that prevents a connection attempt, or None."""
         if self.connected:
             return None
         found = (self.route.error, *(link.error for link in self.links.values()))
@@ -142,11 +140,10 @@ class _Peer:
 
 
 class Transport:
-    """Sends to and receives from the peers of one member. Lives on one asyncio loop.
+    """Exchanges messages with the peers of one member. Use it from one asyncio loop only.
 
-    Callbacks are synchronous and run on the loop. An exception in one of them, or in the transport
-    itself, is a fault of our own: it is handed to `on_failure`, once, and nothing is delivered any
-    more.
+    Callbacks are synchronous and run on the loop. The first exception in a callback or in the
+    transport is passed to `on_failure`, and no more messages are delivered.
     """
 
     def __init__(
@@ -162,19 +159,19 @@ class Transport:
         hello: Callable[[MemberId], bytes] | None = None,
         look_up: ResolveFunction = look_up,
     ) -> None:
-        """Open nothing yet: see `start`.
+        """Create a stopped transport; `start` opens the sockets.
 
         Args:
-            identity: the keys of this member.
-            cluster_id: 32 bytes, the hash of the genesis block.
-            bind: where to listen, as "host:port"; port 0 takes a free one, see `address`.
-            on_message: a peer's message arrived.
-            on_disconnect: the control connection to a peer broke, as when its process dies; never
-                called for a connection that this side closes.
-            on_failure: takes the exception that must stop the node.
-            on_connect: both channels to a peer are open, for the first time or again.
+            identity: this member's keys.
+            cluster_id: the 32-byte id that prefixes every message.
+            bind: the "host:port" to listen on. Port 0 selects a free port; see `address`.
+            on_message: receives each message from a peer.
+            on_disconnect: called when the control connection to a peer breaks, for example because
+                its process died. It is not called when this side closes a connection.
+            on_failure: receives the exception that must stop the node.
+            on_connect: called each time both channels to a peer become connected.
             hello: returns the payload to send first on each new connection to a peer.
-            look_up: finds the numbers of peers' names; called in threads, where it may block.
+            look_up: resolves a host name. It runs on a thread and may block.
         """
         assert len(cluster_id) == CLUSTER_ID_BYTES
         self.counters = TransportCounters()
@@ -193,31 +190,31 @@ class Transport:
         self._members: dict[str, MemberId] = {}  # by User-Id
         self._peers: dict[MemberId, _Peer] = {}
         self._former: dict[MemberId, list[_Peer]] = {}
-        """The same peers where they were before, until they are found where they should be."""
+        """The previous addresses of moved peers, used until the new address connects."""
         self._hub: SocketHub | None = None
         self._pull: zmq.Socket[bytes] | None = None
         self._sockets = ExitStack()
 
     @property
     def address(self) -> str:
-        """Where this transport listens, as "host:port". Only while it is started."""
+        """The "host:port" on which the started transport listens."""
         assert self._pull is not None, "not started"
         return self._pull.getsockopt_string(zmq.LAST_ENDPOINT).removeprefix("tcp://")
 
     @property
     def connected(self) -> frozenset[MemberId]:
-        """The peers to which both channels are open."""
+        """The peers to which both channels are connected."""
         return frozenset(member for member, peer in self._places() if peer.connected)
 
     @property
     def unusable(self) -> dict[MemberId, str]:
-        """The peers that cannot be connected to for a cause on this side, each with a line on it.
+        """An error message for each peer that is unreachable because of a local error.
 
-        A peer that is merely not there is none of them.
+        A peer that is merely down is not included.
         """
         causes = {member: peer.error for member, peer in self._peers.items()}
         return {
-            member: f"peer {self._peers[member].address} cannot be connected to: {cause}"
+            member: f"cannot connect to peer {self._peers[member].address}: {cause}"
             for member, cause in causes.items()
             if cause is not None
         }
@@ -227,16 +224,15 @@ class Transport:
         peers: Mapping[MemberId, str],
         former: Mapping[MemberId, Collection[str]] = MappingProxyType({}),
     ) -> None:
-        """Make these the peers, each with its address "host:port": whom to send to and hear from.
+        """Set the peers and their "host:port" addresses, and update the connections to match.
 
-        Connections to new peers are opened, to those with another address opened anew, to all
-        others closed. What a former peer still sends is dropped, though its connection is open.
-        Those that have moved are looked for at their `former` addresses too, until they are found
-        at the new one: they may not have left yet, or the new one may be wrong.
-        Before `start` the peers are only noted. An address that cannot be used makes its peer one
-        of the `unusable`, no more. Raises `IdentityError` for an id that is no Ed25519 key.
+        Messages from a removed peer are dropped, although its incoming connection stays open. A
+        moved peer is also tried at its `former` addresses until the new address connects, because
+        it may not have moved yet or the new address may be wrong. Before `start`, the peers are
+        only recorded. An invalid address only adds its peer to `unusable`. Raises `IdentityError`
+        if an id is not an Ed25519 key.
         """
-        assert self._identity.public_key not in peers, "a member is no peer of itself"
+        assert self._identity.public_key not in peers, "a member cannot be its own peer"
         self._authenticator.admit_only(peers)
         self._members = {user_id(member): member for member in peers}
         self._addresses, self._former_addresses = dict(peers), former
@@ -244,7 +240,7 @@ class Transport:
             self._connect(self._hub)
 
     async def start(self) -> None:
-        """Listen, and connect to the peers. Raises `TransportError` where it cannot listen."""
+        """Listen and connect to the peers. Raises `TransportError` if it cannot listen."""
         assert self._hub is None, "already started"
         host, port, family = await _resolve(self._bind)
         async with AsyncExitStack() as undo:
@@ -258,7 +254,7 @@ class Transport:
             undo.pop_all()
 
     async def close(self) -> None:
-        """Close every connection at once; what is still queued is lost. Harmless when repeated."""
+        """Close all connections and discard queued messages. Safe to call more than once."""
         hub, self._hub, self._pull = self._hub, None, None
         for _, peer in self._places():
             peer.close()
@@ -269,11 +265,12 @@ class Transport:
             await asyncio.to_thread(hub.context.term)  # waits for libzmq's threads
 
     def send(self, member: MemberId, channel: Channel, payload: bytes) -> bool:
-        """Queue a message of at most `MAX_PAYLOAD_BYTES`; never waits.
+        """Queue a message of at most `MAX_PAYLOAD_BYTES` without blocking.
 
-        False where it was dropped, and counted: no such peer, no connection, or a full queue.
+        Returns False and counts the drop if the peer is unknown or disconnected, or the queue is
+        full.
         """
-        assert len(payload) <= MAX_PAYLOAD_BYTES, "the peer would cut the connection"
+        assert len(payload) <= MAX_PAYLOAD_BYTES, "the payload exceeds the peer's frame limit"
         peer = self._peers.get(member)
         if peer is None:
             self.counters.dropped_unknown += 1
@@ -315,7 +312,7 @@ class Transport:
         pull.setsockopt(zmq.CURVE_SERVER, 1)
         pull.setsockopt(zmq.CURVE_SECRETKEY, self._identity.curve_secret_z85)
         pull.setsockopt(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
-        pull.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # else everyone is let in
+        pull.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # otherwise any client is accepted
         pull.setsockopt(zmq.MAXMSGSIZE, _MAX_FRAME_BYTES)
         pull.setsockopt(zmq.RCVHWM, _RECEIVE_HIGH_WATER_MARK)
         pull.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
@@ -335,7 +332,7 @@ class Transport:
         self.counters.refused_handshakes += 1
 
     def _receive(self, pull: zmq.Socket[bytes]) -> bool:
-        """Take one message in; a peer's fault is dropped and counted. False when none is left."""
+        """Receive one message, and drop it if it is invalid. Return False if no more wait."""
         try:
             frame = pull.recv(zmq.DONTWAIT, copy=False)
         except zmq.Again:
@@ -354,16 +351,16 @@ class Transport:
             self.counters.received += 1
             self.counters.received_bytes += len(raw) - CLUSTER_ID_BYTES
             self._on_message(member, raw[CLUSTER_ID_BYTES:])
-        # Mostly there is no other, and to ask is quicker than the exception that would say so.
+        # Usually no more messages are waiting, and polling is faster than catching zmq.Again.
         return not pull.closed and bool(int(pull.getsockopt(_EVENTS)) & _POLLIN)
 
     def _places(self) -> list[tuple[MemberId, _Peer]]:
-        """Each peer, and those that have moved once more for each place where they may be yet."""
+        """Return every (member, address) pair in use, including previous addresses."""
         former = [(member, peer) for member, peers in self._former.items() for peer in peers]
         return [*self._peers.items(), *former]
 
     def _connect(self, hub: SocketHub) -> None:
-        """Make the connections match the addresses."""
+        """Open and close connections to match the configured addresses."""
         open_places = {(member, peer.address): peer for member, peer in self._places()}
         new: list[_Peer] = []
 
@@ -435,7 +432,7 @@ def _skip_rest(pull: zmq.Socket[bytes]) -> None:
 
 
 async def _resolve(bind: str) -> tuple[str, int, int]:
-    """Look up "host:port", as libzmq listens on numbers only: host, port and address family."""
+    """Resolve "host:port" to a numeric host, port and family, as libzmq binds only to those."""
     try:
         host, port = split_address(bind, least_port=0)
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)

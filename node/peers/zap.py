@@ -1,7 +1,7 @@
-"""Decides which nodes may connect to this one, by ZAP, the ZeroMQ Authentication Protocol.
+"""Authenticates incoming peer connections with ZAP, the ZeroMQ Authentication Protocol.
 
-libzmq asks once for each connection, after the CURVE handshake has proved that the other side owns
-its key (RFC 27/ZAP, RFC 26/CURVEZMQ). Pure: frames in, frames out; the transport owns the socket.
+libzmq sends one request per connection, after the CURVE handshake has proved that the client owns
+its key (RFC 27/ZAP, RFC 26/CURVEZMQ). This module does no I/O; the transport owns the socket.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _FIXED_FRAMES: Final = 6
 
 
 class ZapReply(NamedTuple):
-    """The frames of an answer, in their order on the wire."""
+    """The frames of a ZAP reply, in wire order."""
 
     version: bytes
     request_id: bytes
@@ -35,30 +35,30 @@ class ZapReply(NamedTuple):
 
     @property
     def admitted(self) -> bool:
-        """Whether the connection may go on."""
+        """True if the connection is accepted."""
         return self.status_code == b"200"
 
 
 class ZapAuthenticator:
-    """Admits the CURVE keys of the members it was given, and no other."""
+    """Accepts only the CURVE keys of the configured members."""
 
     def __init__(self) -> None:
         self._user_ids: dict[bytes, bytes] = {}
 
     def admit_only(self, members: Iterable[MemberId]) -> None:
-        """Admit these members from now on. Connections that are open already stay open.
+        """Accept only these members from now on. Existing connections stay open.
 
-        Raises `IdentityError` where a member id is no Ed25519 public key.
+        Raises `IdentityError` if a member id is not an Ed25519 public key.
         """
         self._user_ids = {
             z85.decode(curve_public_z85(member)): user_id(member).encode() for member in members
         }
 
     def answer(self, request: Sequence[bytes]) -> ZapReply:
-        """Answer one request; an admitted connection carries its member's User-Id."""
-        assert len(request) >= _FIXED_FRAMES, "libzmq alone asks, in the form of RFC 27"
+        """Return the reply to a ZAP request. An accepted connection gets its member's User-Id."""
+        assert len(request) >= _FIXED_FRAMES, "libzmq sends requests in the format of RFC 27"
         version, request_id, _domain, _address, _routing_id, mechanism = request[:_FIXED_FRAMES]
-        assert version == _VERSION, f"libzmq speaks ZAP {version!r}"
+        assert version == _VERSION, f"unsupported ZAP version {version!r}"
         credentials = request[_FIXED_FRAMES:]
         admitted = None
         if mechanism == b"CURVE" and len(credentials) == 1:

@@ -1,9 +1,8 @@
-"""Runs ZeroMQ sockets on an asyncio loop: reads them, watches their events, and reports failures.
+"""Integrates ZeroMQ sockets with an asyncio loop: reads messages and monitors connection events.
 
-Relies on plain non-blocking pyzmq sockets and `loop.add_reader`, which costs a quarter of what
-`zmq.asyncio` does. A socket's FD is edge-triggered: it tells that something changed, not that
-messages are waiting. So a `Reader` drains until the socket is empty, and asks the loop for another
-turn if it stopped earlier.
+It uses non-blocking pyzmq sockets with `loop.add_reader`, at a quarter of the cost of
+`zmq.asyncio`. A socket's file descriptor is edge-triggered: it signals a change, not waiting
+messages. A `Reader` therefore drains its socket, and reschedules itself if it has to stop early.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ if TYPE_CHECKING:
 
 _DRAIN_MESSAGES: Final = 256
 _DRAIN_S: Final = 0.002
-"""How long one drain may hold the loop, give or take a message; heartbeats are due every 50 ms."""
+"""The time limit of one drain, far below the default heartbeat interval of 50 ms."""
 _EVENT: Final = struct.Struct("=HI")  # event, value: zmq_socket_monitor(3)
 
 
 def cause_of(error: zmq.ZMQError | OSError | ValueError) -> str:
-    """What went wrong, without its number and its place."""
+    """Return an error's description without its error number or file name."""
     if isinstance(error, zmq.ZMQError):
-        assert error.errno is not None, "libzmq names a cause"
+        assert error.errno is not None, "libzmq sets errno"
         return zmq.strerror(error.errno)
     if isinstance(error, OSError) and error.strerror is not None:
         return error.strerror
@@ -37,7 +36,7 @@ def cause_of(error: zmq.ZMQError | OSError | ValueError) -> str:
 
 
 class SocketHub:
-    """What the sockets of one transport share: a ZeroMQ context of their own, a loop, a guard."""
+    """The ZeroMQ context, event loop and failure guard that one transport's sockets share."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, guard: FailureGuard) -> None:
         self.context = zmq.Context()
@@ -46,49 +45,49 @@ class SocketHub:
         self._monitors = itertools.count()
 
     def socket(self, kind: int) -> zmq.Socket[bytes]:
-        """Make a socket that drops what is unsent when it is closed, instead of waiting."""
+        """Create a socket that discards unsent messages on close instead of blocking."""
         made = self.context.socket(kind)
         made.setsockopt(zmq.LINGER, 0)
         return made
 
     def monitor_address(self) -> str:
-        """Return an address that no other monitor of this context has or had."""
+        """Return a unique inproc address for a socket monitor."""
         return f"inproc://monitor-{next(self._monitors)}"
 
     def call_later(self, delay_s: float, function: Callable[[], None]) -> asyncio.TimerHandle:
-        """Have the loop call a guarded function."""
+        """Schedule a delayed call whose exception goes to the failure guard."""
         return self.loop.call_later(delay_s, self.guard.run, function)
 
 
 class Reader:
-    """Takes messages from a socket as they come, in turns that leave the loop room for others."""
+    """Reads messages from a socket in short time slices, so that other callbacks can run."""
 
     def __init__(
         self, hub: SocketHub, socket: zmq.Socket[bytes], read_one: Callable[[], bool]
     ) -> None:
-        """Start reading. `read_one` takes one message in; False says that none is left."""
+        """Start reading. `read_one` receives one message and returns False if no more wait."""
         self._loop = hub.loop
         self._guard = hub.guard
         self._read_one = read_one
         self._fd = socket.fileno()
         self._closed = False
         self._loop.add_reader(self._fd, self._drain)
-        # What arrived before the reader was there may raise no edge any more.
+        # Messages that arrived before `add_reader` may not trigger another edge.
         self._turn = self._loop.call_soon(self._drain)
 
     def close(self) -> None:
-        """Stop reading. Must come before the socket is closed: its FD's number is then reused."""
+        """Stop reading. Call this before closing the socket, whose descriptor may be reused."""
         self._closed = True
         self._turn.cancel()
         self._loop.remove_reader(self._fd)
 
     def wake(self) -> None:
-        """Read in the loop's next turn, for what else uses the socket may have taken its edge."""
+        """Read in the next iteration, because another use of the socket may consume its edge."""
         self._turn.cancel()
         self._turn = self._loop.call_soon(self._drain)
 
     def _drain(self) -> None:
-        self._turn.cancel()  # this is it; an edge may have come first
+        self._turn.cancel()  # an edge may have triggered this call first
         deadline = self._loop.time() + _DRAIN_S
         with self._guard:
             for _ in range(_DRAIN_MESSAGES):
@@ -100,7 +99,7 @@ class Reader:
 
 
 class Monitor:
-    """Watches one socket's connections: libzmq tells their events on an inproc PAIR."""
+    """Receives a socket's connection events, which libzmq sends over an inproc PAIR socket."""
 
     def __init__(
         self,
@@ -109,11 +108,12 @@ class Monitor:
         events: int,
         on_event: Callable[[int], None],
     ) -> None:
-        """Start watching; to miss nothing, before the socket is bound or connected."""
+        """Start monitoring. Create the monitor before bind or connect, or events are missed."""
         self._watched = watched
         self._on_event = on_event
         self._pair = hub.socket(zmq.PAIR)
-        # At a full PAIR libzmq's I/O thread would wait, holding a lock that closing needs.
+        # If the PAIR filled up, libzmq's I/O thread would block while holding a lock that close
+        # needs.
         self._pair.setsockopt(zmq.RCVHWM, 0)
         address = hub.monitor_address()
         try:
@@ -125,8 +125,8 @@ class Monitor:
         self._reader = Reader(hub, self._pair, self._read_one)
 
     def close(self) -> None:
-        """Stop watching. Must come before the watched socket is closed."""
-        self._watched.disable_monitor()  # first: without a listener libzmq's thread would wait
+        """Stop monitoring. Call this before closing the monitored socket."""
+        self._watched.disable_monitor()  # first, or libzmq's thread would block
         self._reader.close()
         self._pair.close()
 

@@ -47,5 +47,5 @@ def test_killed_index_process_is_restarted_without_a_traceback(tmp_path):
         log += node.stderr.read()
 
     assert 0 == node.returncode
-    assert 'event=index_process_ended error="the index process was ended by signal 9' in log
+    assert 'event=index_process_ended error="the index process was killed by signal 9' in log
     assert "Traceback" not in log

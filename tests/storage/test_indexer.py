@@ -298,7 +298,7 @@ async def test_the_child_rebuilds_an_index_of_another_branch(
     await indexer.close()
 
     assert [-1, 3] == heard.applied
-    assert "its block 2 is not that of the chain" in capsys.readouterr().err
+    assert "its hash of block 2 differs from the chain's" in capsys.readouterr().err
     with closing(read_index(tmp_path, chain)) as index:
         assert chain.block(3).hash == index.applied_hash
 

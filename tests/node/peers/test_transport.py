@@ -49,7 +49,7 @@ async def test_payloads_arrive_whole(members, size):
 async def test_a_payload_over_the_limit_is_never_sent(members):
     """The peer would cut the connection: to send such a message is a fault of our own."""
     first, second = await members.pair()
-    with pytest.raises(AssertionError, match="cut the connection"):
+    with pytest.raises(AssertionError, match="frame limit"):
         first.send(second, bytes(MAX_PAYLOAD_BYTES + 1), Channel.BULK)
 
 

@@ -40,7 +40,7 @@ async def test_a_name_that_appears_late_is_found(members, names):
         first.transport.set_peers({second.id: "late.test:7001"})
         await until(lambda: first.transport.counters.unusable == 3)
         assert {
-            second.id: "peer late.test:7001 cannot be connected to: no such name"
+            second.id: "cannot connect to peer late.test:7001: no such name"
         } == first.transport.unusable
         names.answers["late.test"] = (NOWHERE,)
         await until(lambda: not first.transport.unusable)
@@ -66,7 +66,7 @@ async def test_want_of_threads_puts_a_look_up_off(members, names, monkeypatch):
         first.transport.set_peers({second.id: "peer.test:7001"})
         await until(lambda: first.transport.counters.unusable > 0)
     assert {
-        second.id: "peer peer.test:7001 cannot be connected to: can't start new thread"
+        second.id: "cannot connect to peer peer.test:7001: can't start new thread"
     } == first.transport.unusable
     assert second.id == await soon(first.ups.get())
 
@@ -151,7 +151,7 @@ async def test_look_ups_that_hang_are_bounded(members, names):
     for name in hanging:
         first.transport.set_peers({somebody(): f"{name}:7001"})
     first.transport.set_peers({second.id: "peer.test:7001"})
-    cause = "peer peer.test:7001 cannot be connected to: too many names are being looked up"
+    cause = "cannot connect to peer peer.test:7001: too many DNS lookups are in progress"
     await until(lambda: {second.id: cause} == first.transport.unusable)
     names.release()
     assert second.id == await soon(first.ups.get())

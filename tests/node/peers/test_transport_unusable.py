@@ -60,7 +60,7 @@ async def test_no_address_stops_a_running_member(members, address):
     await only_message_is_from(second, first)
     await until(lambda: odd in first.transport.unusable)
     assert [odd] == list(first.transport.unusable)
-    assert first.transport.unusable[odd].startswith(f"peer {address} cannot be connected to: ")
+    assert first.transport.unusable[odd].startswith(f"cannot connect to peer {address}: ")
     assert first.transport.counters.unusable > 0
     assert not first.send(Member(), b"to no peer")
 
@@ -89,7 +89,7 @@ async def test_want_of_descriptors_puts_a_new_peer_off(members, monkeypatch, kin
     left = scarce_sockets(monkeypatch, *kinds)
     with capture_logs() as logs:
         first.meet(second)
-        cause = f"peer {second.address} cannot be connected to: Too many open files"
+        cause = f"cannot connect to peer {second.address}: Too many open files"
         assert {second.id: cause} == first.transport.unusable
         assert second.id == await soon(first.ups.get())
     assert [] == left

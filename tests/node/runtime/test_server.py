@@ -138,7 +138,7 @@ async def test_a_peer_that_cannot_be_connected_to_is_an_alarm(tmp_path, monkeypa
         address = next(
             one.member.peer for one in nodes[0].status().members if one.member.name == gone.name
         )
-        alarm = f"peer {address} cannot be connected to: no such name"
+        alarm = f"cannot connect to peer {address}: no such name"
         assert [(alarm,)] * 2 == [node.status().alarms for node in nodes]
         assert 1 == nodes[0].metrics["alarms"]
         assert await nodes[1].read_barrier(timeout_s=5) >= receipt.index
