@@ -101,12 +101,10 @@ class Coverage:
 
     @property
     def line_percent(self) -> float:
-        """Percentage of lines covered, or 0 if there are none."""
         return 100 * self.covered_lines / self.lines if self.lines else 0.0
 
     @property
     def branch_percent(self) -> float:
-        """Percentage of branches covered, or 0 if there are none."""
         return 100 * self.covered_branches / self.branches if self.branches else 0.0
 
     def __str__(self) -> str:
@@ -126,7 +124,6 @@ class GateResult(NamedTuple):
 
 
 def coverage_of(package: str, report: dict[str, Any]) -> Coverage:
-    """Extract one package's coverage from a `coverage json` report."""
     summaries = [
         entry["summary"]
         for path, entry in report["files"].items()
@@ -142,7 +139,6 @@ def coverage_of(package: str, report: dict[str, Any]) -> Coverage:
 
 
 def passes(coverage: Coverage) -> bool:
-    """Return True if both line and branch coverage reach FLOOR_PERCENT."""
     return min(coverage.branch_percent, coverage.line_percent) >= FLOOR_PERCENT
 
 
@@ -167,7 +163,6 @@ def run_in_background(*command: str, niceness: int = LOW_PRIORITY) -> tuple[int,
 
 
 def run(*command: str) -> bool:
-    """Run one gate, print its result and return whether it passed."""
     return run_timed(*command) == 0
 
 

@@ -237,7 +237,6 @@ class Step:
             raise SetUpError(f"setup failed: status {status} from `{line}`")
 
     def status_of(self, *command: str, on_line: Callable[[str], None] | None = None) -> int:
-        """Run a command that may fail, and return its exit status."""
         with subprocess.Popen(
             command,
             cwd=self.root,
@@ -323,7 +322,6 @@ def scratch(directory: Path) -> Iterator[Path]:
 
 
 def remove(directory: Path) -> None:
-    """Remove a directory tree, or a symbolic link in its place."""
     if directory.is_symlink():
         directory.unlink()
     elif directory.exists():

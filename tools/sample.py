@@ -150,7 +150,6 @@ def _filled(payload: dict[str, Any], draw: Draw) -> dict[str, Any]:
 
 
 def encode(value: object) -> bytes:
-    """Encode a value as compact UTF-8 JSON."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
 

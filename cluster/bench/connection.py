@@ -32,7 +32,6 @@ def make_get(url: str) -> bytes:
 
 
 def make_post(url: str, body: bytes, *, token: str = "") -> bytes:
-    """Build a JSON POST request, with a bearer token if one is given."""
     parts = urlsplit(url)
     target = parts.path + (f"?{parts.query}" if parts.query else "")
     head = (

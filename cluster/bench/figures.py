@@ -221,7 +221,6 @@ class Growth(Run, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 def write_result(result: Result | Growth, path: Path) -> None:
-    """Write a result as JSON. Raises BenchError."""
     text = msgspec.json.format(msgspec.json.encode(result), indent=2)
     try:
         path.write_bytes(text + b"\n")

@@ -90,7 +90,6 @@ class OpenLoop:
 
     @property
     def is_over(self) -> bool:
-        """True if no request is left to send or in flight."""
         return self._place == len(self.due) and not self._in_flight
 
     def start_due(self, now: float) -> list[int]:

@@ -241,7 +241,6 @@ class Members:
     """
 
     def __init__(self, *, seed: int = 1) -> None:
-        """Start all members and elect a leader."""
         random = Random(seed)
         keys = [SigningKey(random.randbytes(32)) for _ in range(SIZE)]
         members = tuple(
@@ -260,7 +259,6 @@ class Members:
         self.leader = self._elect()
 
     def settle(self) -> None:
-        """Run events until none is left."""
         while self.events:
             self.events.popleft()()
 
@@ -277,7 +275,7 @@ class Members:
                 self.settle()
                 if host.replica.raft.leadership is not None and host.replica.applied_index > 0:
                     return host
-        raise AssertionError("healthy members elect a leader")
+        raise AssertionError("the members did not elect a leader")
 
 
 def measure_ratio(rounds: int = ROUNDS) -> float:
@@ -328,12 +326,10 @@ class Costs(msgspec.Struct, frozen=True):
 
 
 def is_regression(cost: float, baseline: float) -> bool:
-    """Return True if `cost` exceeds `baseline` by more than MARGIN."""
     return cost > baseline * (1 + MARGIN)
 
 
 def read_baselines() -> dict[str, Costs]:
-    """Return the saved baselines by Python version."""
     return msgspec.json.decode(BASELINE.read_bytes(), type=dict[str, Costs])
 
 

@@ -159,7 +159,6 @@ async def _submit_batches(stage: Stage, _wrk: Wrk | None, seconds: float) -> Tim
 
 
 async def _call_client(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timings:
-    """Record transactions from 64 coroutines that share one LedgerClient."""
     async with LedgerClient([await stage.leader_url()]) as ledger:
         record = partial(
             ledger.record_transaction, user_id=USER, kind="deposit", payload={"amount": 1}

@@ -79,7 +79,6 @@ class Recorder:
     def add_median(
         self, subject: str, workload: Workload, trials: Sequence[Trial], note: str = ""
     ) -> None:
-        """Record the median of each measure over the rounds."""
         values = {measure: median(trial[measure] for trial in trials) for measure in trials[0]}
         self.add(subject, workload, values, note)
 

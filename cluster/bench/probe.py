@@ -69,7 +69,6 @@ def probe_lmdb(seconds: float, directory: Path) -> Timings:
 
 
 def probe_sha256(seconds: float) -> Timings:
-    """Time hashing 1 MiB with SHA-256."""
     data = os.urandom(HASHED_BYTES)
     return _repeat(lambda _number: hashlib.sha256(data).digest(), seconds)
 

@@ -143,12 +143,10 @@ async def serving(module: str, arguments: Sequence[str] = ()) -> AsyncIterator[s
 
 
 def end_with_standard_input() -> None:
-    """Make this process exit immediately when its stdin is closed."""
     threading.Thread(target=_wait_for_end, daemon=True, name="standard input").start()
 
 
 def print_json(document: object) -> None:
-    """Print a value as one line of JSON."""
     sys.stdout.write(msgspec.json.encode(document).decode() + "\n")
     sys.stdout.flush()
 

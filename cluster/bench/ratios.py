@@ -55,7 +55,6 @@ class Comparison:
 
     @property
     def verdict(self) -> str:
-        """The change in one word: better, worse or same."""
         if self.ratio > 1 + NOISE:
             return "better"
         return "worse" if self.ratio < 1 - NOISE else "same"

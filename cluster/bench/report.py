@@ -41,7 +41,6 @@ _HEADERS = (
 
 
 def print_result(result: Result) -> None:
-    """Print the figures, ratios, load curve and skipped workloads of a run."""
     print_fields(facts_of(result))
     if result.figures:
         say("")
@@ -101,7 +100,6 @@ def print_comparison(before: Result, after: Result) -> None:
 
 
 def comparison_rows(found: list[Comparison]) -> list[dict[str, object]]:
-    """Convert comparisons to rows for JSON output."""
     return [
         {
             "subject": one.after.subject,

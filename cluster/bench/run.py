@@ -127,7 +127,6 @@ def _leaves(group: BaseExceptionGroup[Exception]) -> list[BaseException]:
 
 
 async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
-    """Run the workloads that share one three-node cluster."""
     async with running(options_for(directory, nodes=3)) as stage:
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)

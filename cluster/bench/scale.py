@@ -276,7 +276,6 @@ class Loader:
         self.recorded += count
 
     def _send(self, waiting: Iterator[int]) -> None:
-        """Send batches until the iterator that all threads share is exhausted."""
         with Connection(self.url) as connection:
             for _ in waiting:
                 request = make_post(self.url, self._make_body())
@@ -306,7 +305,7 @@ async def measure_end(
     stage: Stage, directory: Path, transactions: int, *, report: Callable[[str], None]
 ) -> dict[str, float]:
     """Measure catch-up, verification and index rebuild, keyed by `EndFigures` field names."""
-    report("a new node catches up")
+    report("adding a new node")
     catch_up_s = await _catch_up(stage, directory)
     leader = await stage.leader()
     away = next(name for name in stage.urls if name != leader)

@@ -100,7 +100,6 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 async def _measure(nodes: Nodes, load: Load, *, seconds: float, sources: int) -> Outcome:
-    """Apply one load to the leader. Raises OSError or BenchError."""
     leader = await nodes.leader()
     url = nodes.urls[leader]
     before = [await nodes.metrics(name) for name in nodes.urls]
@@ -194,7 +193,6 @@ class Nodes:
         return parse_metrics(response.raise_for_status().text)
 
     async def record(self, count: int) -> None:
-        """Record one batch for the benchmark's user."""
         url = self.urls[await self.leader()] + SUBMIT_PATH
         headers = {"Content-Type": "application/json"}
         response = await self.http.post(url, content=batch_body(count), headers=headers)

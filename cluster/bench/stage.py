@@ -71,12 +71,10 @@ class Stage:
         return [pid for name in self.urls for pid in self.processes(name)]
 
     async def metrics(self, name: str) -> dict[str, float]:
-        """Fetch and parse a node's /metrics. Raises OSError or BenchError."""
         text = await asyncio.to_thread(get, f"{self.urls[name]}/metrics")
         return parse_metrics(text)
 
     async def is_ready(self, name: str) -> bool:
-        """Return True if the node's /readyz succeeds."""
         try:
             await asyncio.to_thread(get, f"{self.urls[name]}/readyz")
         except (OSError, BenchError):
@@ -151,7 +149,6 @@ async def wait_until(
     timeout_s: float = 30.0,
     poll_s: float = 0.02,
 ) -> None:
-    """Poll until the condition is true. Raise BenchError after `timeout_s`."""
     try:
         async with asyncio.timeout(timeout_s):
             while not await condition():  # noqa: ASYNC110 - another process
@@ -214,7 +211,6 @@ def _fill(url: str, transactions: int) -> None:
 
 
 def get(url: str) -> str:
-    """GET a URL and return the body. Raises OSError or BenchError."""
     with Connection(url, timeout_s=_REQUEST_TIMEOUT_S) as connection:
         response = connection.exchange(make_get(url))
     if response.status != HTTPStatus.OK:

@@ -75,7 +75,6 @@ def poisson(rate_per_s: float, seconds: float, random: Random) -> Iterator[float
 
 @contextmanager
 def no_collection() -> Iterator[None]:
-    """Disable the cyclic garbage collector during the block."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -33,7 +33,6 @@ class Wrk:
         self._directory = directory
 
     async def post(self, url: str, body: bytes, *, clients: int, seconds: float) -> Timings:
-        """POST `body` repeatedly. Raise BenchError if any request fails."""
         file = self._directory / "body.json"
         file.write_bytes(body)
         environment = {"BENCH_BODY": str(file)}
@@ -42,7 +41,6 @@ class Wrk:
         )
 
     async def get(self, url: str, *, clients: int, seconds: float) -> Timings:
-        """GET `url` repeatedly. Raise BenchError if any request fails."""
         return await self.run(url, clients=clients, seconds=seconds)
 
     async def run(

@@ -233,7 +233,6 @@ def _print_result(verdict: Verdict, breaches: tuple[str, ...], out: Path, *, as_
 
 
 def render_progress(run: Run) -> RenderableType:
-    """Render the current state of the run for a terminal."""
     journal = run.journal
     title = Text.assemble((run.options.scenario.name, "bold"), f"  {run.stage}")
     if journal is None:
@@ -245,7 +244,6 @@ def render_progress(run: Run) -> RenderableType:
 
 
 def _status_line(run: Run) -> str:
-    """Format the current state of the run as one line."""
     journal = run.journal
     if journal is None:
         return f"{run.stage}"

@@ -49,7 +49,6 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
 
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
-    """Build the scenario for one seed from the options."""
     begin = Scenario(seed) if options.scenario is None else _from_file(options.scenario, seed)
     given: dict[str, Any] = {
         "nodes": options.nodes,

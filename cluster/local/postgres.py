@@ -466,7 +466,6 @@ class EmbeddedPostgres:
             )
 
     async def _until_ready(self, process: Process) -> None:
-        """Wait until the server accepts connections, or raise PostgresStartError."""
         deadline = asyncio.get_running_loop().time() + self._start_timeout_s
         while not self._is_ready(process.pid):
             with contextlib.suppress(TimeoutError):
@@ -578,7 +577,6 @@ class SupervisedPostgres:
         return self.dsn
 
     async def stop(self) -> None:
-        """Stop the server and do not restart it. Committed data is preserved."""
         self._stop_requested.set()
         if self._watch is not None:
             if self.pid is not None:

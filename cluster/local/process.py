@@ -55,7 +55,6 @@ class Backoff:
         self._next_s = first_s
 
     def delay_after(self, *, uptime_s: float) -> float:
-        """Return the seconds to wait after a run that lasted `uptime_s`."""
         if uptime_s >= self._healthy_s:
             self._next_s = self._first_s
         delay_s = self._next_s

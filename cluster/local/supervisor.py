@@ -334,7 +334,6 @@ class LocalCluster:
 
 
 def _check_http_host(host: str, *, insecure: bool) -> None:
-    """Reject a non-loopback HTTP address unless `insecure` is set."""
     if not insecure and not is_loopback(host):
         raise ClusterError(
             f"HTTP on {host} would be reachable from other machines without authentication: "
@@ -358,7 +357,6 @@ class ClusterView(msgspec.Struct, frozen=True):
 
     @property
     def is_leader(self) -> bool:
-        """True if the reporting node is the leader."""
         return self.leader == self.node
 
     def role_of(self, name: str) -> str:

@@ -44,7 +44,6 @@ class Authority:
 
     @classmethod
     def create(cls, cluster: str) -> Authority:
-        """Create a self-signed CA for the named cluster."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = _common_name(f"{cluster} authority")
         now = datetime.now(UTC)

@@ -308,7 +308,6 @@ def _unusable(path: Path, error: OSError) -> CommandError:
 
 
 def readme(genesis: Genesis, machines: Sequence[Machine], *, days: int) -> str:
-    """Return the README for a new cluster's directory."""
     is_remote = not is_loopback(machines[0].host)
     service = [line for one in machines for line in service_commands(one)]
     text = Path(__file__).with_name("readme.txt").read_text(encoding="utf-8")

@@ -114,7 +114,6 @@ def default_ports(members: Sequence[Member], *, name: str, host: str) -> tuple[i
 
 
 def check_name(name: str, *, option: str) -> None:
-    """Raise CommandError if `name` is not a valid cluster or node name."""
     if not _NAME.fullmatch(name):
         detail = "must be 1 to 63 characters from a-z, 0-9 and -, and must not start with -"
         raise _usage_error(f"{option}: {name!r} {detail}")

@@ -92,7 +92,6 @@ class Etcd(Store):
 
     @staticmethod
     def version() -> str | None:
-        """Return etcd's version, or None if etcd or wrk is not installed."""
         program = shutil.which("etcd")
         if program is None or shutil.which("wrk") is None:
             return None

@@ -54,7 +54,6 @@ class Mnesia(Store):
 
     @staticmethod
     def version() -> str | None:
-        """Return Mnesia's version, or None if it is not installed."""
         erl = shutil.which("erl")
         if erl is None:
             return None

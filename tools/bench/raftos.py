@@ -53,7 +53,6 @@ class Raftos(Store):
 
     @staticmethod
     def version() -> str | None:
-        """Return the version of raftos, or None if it is not installed."""
         return "0.2.6, patched to run" if find_spec("raftos") and find_spec("msgpack") else None
 
     async def start(self) -> None:
@@ -77,7 +76,6 @@ class Raftos(Store):
         return response
 
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
-        """Write through the leader."""
         assert (workload, clients) == (Workload.SEQUENTIAL, 1), "raftos loses concurrent writes"
 
         async def write() -> None:

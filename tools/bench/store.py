@@ -117,7 +117,6 @@ class Store(ABC):
 
     @classmethod
     def subject(cls) -> Subject:
-        """Describe this store for the result file."""
         return Subject(
             name=cls.name,
             version=cls.version() or "unknown",
