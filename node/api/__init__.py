@@ -1,7 +1,5 @@
-"""The HTTP API of a node: JSON in, JSON out, errors as problem details (RFC 9457).
+"""The HTTP API of a node: JSON requests and responses, with errors as RFC 9457 problem details.
 
-What each call means; `node.http` reads requests and writes answers. `routes` is the one table of
-all calls, with their handlers; `transaction_decoder` and `query` let nothing in that is not
-exactly what was asked for, and `faults` finds the place of what is wrong; `shapes` holds every
-JSON shape and `problems` every error. Handlers are given the running node.
+`routes` lists every endpoint and its handler. `transaction_decoder` and `query` validate the input.
+`shapes` defines the JSON schemas and `problem_kinds` the error types. The server is in `node.http`.
 """

@@ -1,7 +1,7 @@
-"""Checks which users a client may record and read for, and tells a client its own rights.
+"""Enforces the user scope of a token, and serves `GET /api/v1/access`.
 
-A client may be held to some users: a call either looks at whose data it takes and tells, by the
-functions here, or its route refuses such a client. Relies on `node.access` for the clients.
+A token can be scoped to specific users. A route either enforces the scope with these functions or
+rejects scoped tokens.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
     from bitnexus.node.api.transaction_decoder import Submission
     from bitnexus.node.runtime.node import Node
 
-STRANGER: Final = Client("a stranger", frozenset(), Users(frozenset(), ()))
-"""Who shows no token that is known."""
+STRANGER: Final = Client("an unauthenticated client", frozenset(), Users(frozenset(), ()))
+"""The client of a request without a valid token."""
 _SLICE_TRANSACTIONS: Final = 256
-"""How many are looked at in one turn of the loop."""
+"""Transactions to check per event-loop iteration."""
 _OK: Final = 200
 _SHOWN_RIGHTS: Final = (Right.READ, Right.RECORD, Right.ADMINISTER)
 
 
 def require_user(client: Client, user_id: str) -> None:
-    """Raise ProblemError where a client is held to others than the user of the path."""
+    """Raise ProblemError if the user in the request path is outside the client's scope."""
     if client.users is not None and user_id not in client.users:
         raise _other_users(client, "path.user_id")
 
 
 async def require_users(client: Client, submission: Submission) -> None:
-    """As `require_user` for all that a request asks to record; the error names the first fault."""
+    """Raise ProblemError for the first transaction whose user is outside the client's scope."""
     if client.users is None:
         return
     for place, raw in enumerate(submission.transactions):
@@ -90,17 +90,17 @@ async def require_own_ids(
 
 
 def refuse_held(client: Client, detail: str) -> None:
-    """Raise ProblemError where a client is held to some users."""
+    """Raise ProblemError if the client's token is scoped to specific users."""
     if client.users is not None:
-        detail = f"{client.name} is held to some users: {detail}"
+        detail = f"{client.name} is scoped to specific users: {detail}"
         raise ProblemError(make_problem(ProblemKind.FORBIDDEN, detail))
 
 
 async def own_status(client: Client, node: Node, status: ReceiptStatus) -> ReceiptStatus:
-    """Return what a client may hear of a transaction.
+    """Return a transaction's status, hiding it if it is outside the client's scope.
 
-    Held to some users it hears of committed transactions of these; any other is unknown, just as an
-    id that nobody has used. Whose a pending one is the node does not tell.
+    A scoped client sees only committed transactions of its own users. Every other id is reported as
+    unknown, including pending ids, because the node does not expose their user.
     """
     users = client.users
     if users is None:
@@ -113,11 +113,11 @@ async def own_status(client: Client, node: Node, status: ReceiptStatus) -> Recei
 
 
 def _other_users(client: Client, path: str) -> ProblemError:
-    return fault_error(ProblemKind.FORBIDDEN, path, f"{client.name} is held to other users")
+    return fault_error(ProblemKind.FORBIDDEN, path, f"{client.name} has no access to this user")
 
 
 def _path_of(submission: Submission, place: int) -> str:
-    """Name one of the transactions as the request has them, which may repeat some."""
+    """Return the JSON path of a deduplicated transaction in the original request."""
     if not submission.is_batch:
         return "$"
     sent = place if submission.order is None else submission.order.index(place)
@@ -125,18 +125,18 @@ def _path_of(submission: Submission, place: int) -> str:
 
 
 class Access(Shape, frozen=True, kw_only=True):
-    """Who asks, and what they may do."""
+    """The name, rights and user scope of the client that sent the request."""
 
-    guarded: Annotated[bool, Meta(description="Whether this node asks for tokens")]
-    name: Annotated[str, Meta(description="As the access file has it")] | None
+    guarded: Annotated[bool, Meta(description="True if this node requires tokens")]
+    name: Annotated[str, Meta(description="The client's name in the access file")] | None
     may: list[Right]
     users: Annotated[
-        list[str], Meta(description="Ids, or beginnings with a * after them; empty: all users")
+        list[str], Meta(description="User ids, or prefixes ending in *. Empty means all users")
     ]
 
 
 def read_access(_api: ApiContext, asked: Asked) -> Reply:
-    """Answer with who asks."""
+    """Respond with the name, rights and user scope of the request's token."""
     client = asked.client
     is_guarded = client is not ANYBODY
     access = Access(

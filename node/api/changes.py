@@ -1,8 +1,7 @@
-"""The handlers of the calls that change the cluster: its members, and who leads.
+"""Handlers for membership changes and leadership transfer.
 
-The node that leads makes them; the others send the client there. A change is answered
-once it is committed; where that is not known in time the answer is "unknown", never "failed".
-Relies on the node's `administration`.
+Only the leader makes a change. Other nodes redirect the client to it. The response is sent after
+the change commits. On timeout the outcome is reported as unknown, never as failed.
 """
 
 from __future__ import annotations
@@ -50,11 +49,11 @@ _OK: Final = 200
 _CREATED: Final = 201
 _DEPTH_AROUND: Final = 1
 _PROBE: Final = Member("probe", bytes(32), "probe:1", "probe:1")
-"""Good in every field, so that what is put into it is judged alone."""
+"""A valid member, used to validate new addresses in isolation."""
 
 
 async def add_member(api: ApiContext, asked: Asked) -> Reply:
-    """Add a learner, and answer 201 with the members."""
+    """Add a learner, and respond with 201 and the member list."""
     new = _decode(asked.body, NewMember)
     member = Member(new.name, bytes.fromhex(new.public_key), new.peer, new.http)
     _check(member)
@@ -63,7 +62,7 @@ async def add_member(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def promote_member(api: ApiContext, asked: Asked) -> Reply:
-    """Make a learner a voter."""
+    """Promote a learner to voter."""
     change = api.node.administration.promote(asked.path["name"], **_terms(asked))
     return await _make(api, asked, change)
 
@@ -75,12 +74,12 @@ async def remove_member(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def move_member(api: ApiContext, asked: Asked) -> Reply:
-    """Give a member other addresses."""
+    """Change a member's addresses."""
     new = _decode(asked.body, NewAddresses)
     peer = None if new.peer is UNSET else new.peer
     http = None if new.http is UNSET else new.http
     if peer is None and http is None:
-        raise fault_error(ProblemKind.INVALID_CONTENT, "$", "needs peer, or http, or both")
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$", "must have `peer`, `http` or both")
     given = {"peer": _PROBE.peer if peer is None else peer}
     given["http"] = _PROBE.http if http is None else http
     _check(msgspec.structs.replace(_PROBE, **given))
@@ -90,7 +89,7 @@ async def move_member(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def transfer_leadership(api: ApiContext, asked: Asked) -> Reply:
-    """Hand over, and answer with who leads then."""
+    """Transfer leadership, and respond with the new leader."""
     to = _decode(asked.body, Handover).to if asked.body else UNSET
     try:
         leader = await api.node.administration.transfer_leadership(
@@ -99,7 +98,7 @@ async def transfer_leadership(api: ApiContext, asked: Asked) -> Reply:
     except ChangeError as error:
         return _elsewhere(api, asked, error)
     except NoLeaderError as error:
-        # It was asked for, and may come about after all: another's election takes its time.
+        # The transfer has started and may still succeed, because the election takes time.
         raise UnknownChangeError(str(error)) from error
     return json_reply(_OK, NewLeader(leader=leader))
 
@@ -107,7 +106,7 @@ async def transfer_leadership(api: ApiContext, asked: Asked) -> Reply:
 async def _make(
     api: ApiContext, asked: Asked, change: Awaitable[CommittedChange], *, status: int = _OK
 ) -> Reply:
-    """Answer with the change once it is committed, or with where to ask for it."""
+    """Wait for a change to commit and respond with it, or redirect to the leader."""
     try:
         made = await change
     except ChangeError as error:
@@ -116,7 +115,7 @@ async def _make(
 
 
 def _elsewhere(api: ApiContext, asked: Asked, error: ChangeError) -> Reply:
-    """Return the answer of a node that does not lead; raises any other refusal again."""
+    """Redirect to the leader if the error is NOT_LEADER. Re-raise any other error."""
     if error.reason is not ChangeRefusal.NOT_LEADER:
         raise error
     return leader_reply(api.node.status(), asked)
@@ -128,12 +127,12 @@ class _Terms(TypedDict):
 
 
 def _terms(asked: Asked) -> _Terms:
-    """For how long a change is waited for, and who makes it."""
+    """Return the timeout and the client name that every change takes as arguments."""
     return {"timeout_s": asked.query.whole("timeout_ms") / 1000, "client": asked.client.name}
 
 
 def _decode(body: bytes, shape: type[Shape]) -> Shape:
-    """Read a body as strictly as a transaction; raises ProblemError naming the first fault."""
+    """Decode a body as strictly as a transaction. Raises ProblemError for the first error."""
     located = locate(body, "$", _DEPTH_AROUND)
     if located is not None:
         raise located
@@ -144,7 +143,7 @@ def _decode(body: bytes, shape: type[Shape]) -> Shape:
 
 
 def _check(member: Member) -> None:
-    """Refuse a name or an address that no member may have."""
+    """Raise ProblemError if a member's name or address is invalid."""
     try:
         check_members((member,))
     except GenesisError as error:
@@ -153,9 +152,9 @@ def _check(member: Member) -> None:
 
 
 def leader_reply(status: ClusterStatus, asked: Asked) -> Reply:
-    """Return 307 to the same call at the leader, or 503 where no leader can be reached.
+    """Redirect a request to the leader with 307, or respond with 503 if none is reachable.
 
-    The address is the leader's own word, from the membership: `host:port` as clients reach it.
+    The redirect uses the leader's HTTP address from the membership.
     """
     members = {seen.member.name: seen.member for seen in status.members}
     leader = None if status.leader is None else members.get(status.leader)
@@ -163,28 +162,28 @@ def leader_reply(status: ClusterStatus, asked: Asked) -> Reply:
     if leader is None or leader is own:
         verdict = status.verdict
         cause = f" ({verdict.text})" if verdict is not None and leader is None else ""
-        detail = f"no leader is known here{cause}; ask again"
+        detail = f"this node has no leader{cause}; retry shortly"
         return problem_reply(passing_problem(ProblemKind.NO_LEADER, detail))
     address = _reachable(leader, own=own, reached_as=host_name(asked.headers))
     detail = ""
     if address is None:
-        detail = f"{leader.name} leads, and takes HTTP from its own machine alone: ask there"
+        detail = f"the leader {leader.name} accepts HTTP only on loopback; retry on its machine"
     elif own is not None and share_http(leader, own):
         shared = f"its address {address} is this node's own"
-        detail = f"{leader.name} leads, but {shared}; ask it with --node"
+        detail = f"{leader.name} is the leader, but {shared}; specify the leader with --node"
     if detail:
         return problem_reply(passing_problem(ProblemKind.UNAVAILABLE, detail))
     location = f"{asked.scheme}://{address}".encode("ascii") + asked.target
-    detail = f"{leader.name} leads, and its address is {address}"
+    detail = f"the leader is {leader.name} at {address}"
     problem = make_problem(ProblemKind.NOT_LEADER, detail)
     return problem_reply(problem, ((b"location", location),))
 
 
 def _reachable(leader: Member, *, own: Member | None, reached_as: str | None) -> str | None:
-    """Return where a client of this node reaches the leader; None where it cannot.
+    """Return the leader's HTTP address for a client of this node, or None if it is unreachable.
 
-    Peers on loopback, or on this node's own host, are on this very machine. A wildcard is every
-    address of the leader's machine, so another name of that stands in for it.
+    A leader whose peer address is loopback, or has this node's host, runs on this machine. A
+    wildcard host is replaced by a concrete name of the leader's machine.
     """
     host, port = split_address(leader.http)
     peer_host = split_address(leader.peer)[0]

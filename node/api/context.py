@@ -1,7 +1,7 @@
-"""What every handler is given: the API it belongs to, and what was asked of it.
+"""The shared state that every handler receives together with the request.
 
-Relies on the node's interface alone. A handler takes both and returns a `Reply`, at once or to be
-awaited; it raises one of `problems.HANDLED_ERRORS` for everything that has an answer of its own.
+A handler returns a `Reply` or an awaitable. It reports expected errors by raising one of
+`problems.HANDLED_ERRORS`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = ["ApiContext", "Asked", "Handler"]
 
 @dataclass(frozen=True, slots=True)
 class ApiContext:
-    """The HTTP API of one node: what it shows, and what it was made with."""
+    """The node, static content and limiters that all handlers of one server share."""
 
     node: Node
     explorer: Explorer
@@ -35,16 +35,16 @@ class ApiContext:
     events: EventFeed
     more_metrics: Callable[[], Mapping[str, int]] = dict
     counts: Counter[int] = field(default_factory=Counter)
-    """How many answers of each status code were given."""
+    """The number of responses by status code."""
     bodies: BodyDecodeLimiter = field(default_factory=BodyDecodeLimiter)
     refusals: StepLimiter = field(default_factory=lambda: StepLimiter(1))
-    """Submits that are refused while the queue is full."""
+    """Paces the rejection of submits while the queue is full."""
     fair: FairScheduler = field(default_factory=FairScheduler)
-    """Work on the loop, of all connections."""
+    """Schedules the event-loop work of all connections."""
     pages: FairSemaphore = field(default_factory=lambda: FairSemaphore(4))
-    """Large answers to reads that are made at a time."""
+    """Limits how many large read responses are built concurrently."""
     barriers: FairSemaphore = field(default_factory=lambda: FairSemaphore(64))
-    """Reads for such answers that wait for the leader at a time: all go on at one moment."""
+    """Limits how many large reads wait for the leader, because they all resume at the same time."""
 
 
 Handler: TypeAlias = Callable[[ApiContext, Asked], Reply | Awaitable[Reply | StreamReply]]

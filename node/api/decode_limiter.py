@@ -1,7 +1,7 @@
-"""Limits how many bodies are decoded at once, and estimates the transactions in those that wait.
+"""Limits how many request bodies are decoded at once.
 
-What waits here waits for its commit as well, so the node is told how many transactions that will
-be, at a guess, and counts them among those that wait.
+It also estimates the number of transactions in the waiting bodies, so that the node's admission
+control can count them as queued.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 READING: Final = 2
-"""Batches of which a part is decoded and a part is not: each has a slice in every turn."""
+"""The most bodies to decode concurrently. Each decodes one slice per event-loop iteration."""
 FIRST_GUESS_BYTES: Final = 128
-"""Of body for each transaction, until some are read."""
+"""The initial estimate of body bytes per transaction."""
 _WEIGHT: Final = 0.1
-"""Of the newest body in that guess."""
+"""The weight of the newest body in the moving average of bytes per transaction."""
 
 
 class BodyDecodeLimiter:
-    """Those of one server."""
+    """Limits concurrent body decoding in one server, sharing it fairly among sources."""
 
     def __init__(self) -> None:
         self._reading = FairSemaphore(READING)
@@ -34,11 +34,11 @@ class BodyDecodeLimiter:
 
     @asynccontextmanager
     async def to_read(self, node: Node, size_bytes: int, source: str = "") -> AsyncIterator[None]:
-        """Wait until a body of that size may be decoded, which is done within the block.
+        """Wait for a decoding slot and hold it for the duration of the `async with` block.
 
-        Sources have it in turn. Until then it counts among what is to come. While it is decoded it
-        does not: a large one takes long, and a node with nothing else to answer meanwhile would be
-        taken for slow. The leader, which may wait for it to fill a block, is told of it all along.
+        The body counts in `node.arriving` only while it waits. Otherwise a large body that is slow
+        to decode would make an idle node appear overloaded. It counts in `node.decoding`
+        throughout, because the leader may wait for it to fill a block.
         """
         guess = int(size_bytes / self._each_bytes)
         guess = max(1, min(guess, MAX_BATCH_TRANSACTIONS))
@@ -55,5 +55,5 @@ class BodyDecodeLimiter:
             node.decoding -= guess
 
     def note_read(self, size_bytes: int, transactions: int) -> None:
-        """Learn from a body how many transactions are in so many bytes."""
+        """Update the estimate of bytes per transaction from a decoded body."""
         self._each_bytes += _WEIGHT * (size_bytes / transactions - self._each_bytes)

@@ -1,6 +1,6 @@
-"""Refuses requests by what their headers say: of another site's page, too long, or not JSON.
+"""Validates a request's Origin, Content-Length, Content-Type and encoding headers.
 
-Relies on RFC 9112 §3.2: an HTTP/1.1 request has exactly one Host.
+An HTTP/1.1 request has exactly one Host header (RFC 9112 §3.2).
 """
 
 from __future__ import annotations
@@ -20,34 +20,34 @@ _JSON_TYPES: Final = frozenset({b"application/json", b"application/json; charset
 
 
 def refuse_other_origin(headers: Headers) -> None:
-    """Raise ProblemError for a change that a web page of another origin asks for.
+    """Raise ProblemError if the Origin header does not match the Host header.
 
-    A browser lets any page send such a call where it needs no leave (a POST without a body), and
-    names the page's origin with it. Programs that are no browser send none.
+    This prevents CSRF. Browsers send a POST without a body from any page without a preflight, but
+    they add Origin. Other clients send no Origin.
     """
     origins = [value for name, value in headers if name == b"origin"]
     hosts = [value for name, value in headers if name == b"host"]
-    # Without its scheme: a proxy in front may speak TLS, and nobody else's page has this host.
+    # Ignore the scheme, because a reverse proxy may terminate TLS.
     sites = [origin.partition(b"://")[2].lower() for origin in origins]
     if sites and sites != [host.lower() for host in hosts]:
-        detail = "Origin names another site than Host"
+        detail = "the Origin header does not match the Host header"
         raise ProblemError(make_problem(ProblemKind.CROSS_ORIGIN, detail))
 
 
 def host_name(headers: Headers) -> str | None:
-    """Return the name by which the client reached this server, without port and brackets."""
+    """Return the host name in the Host header, without port and brackets."""
     hosts = [value.decode("latin-1") for name, value in headers if name == b"host"]
     match = HOST.fullmatch(hosts[0]) if hosts else None
     return None if match is None else match[1].strip("[]")
 
 
 def check_lengths(headers: Headers, *, limit_bytes: int) -> None:
-    """Refuse a body that says it is too long, or that is encoded; raises ProblemError."""
+    """Raise ProblemError if the declared body is too long or has an unsupported encoding."""
     for name, value in headers:
         if name == b"transfer-encoding" and value.lower() != b"chunked":
-            raise _unsupported("Transfer-Encoding must be chunked, or none")
+            raise _unsupported("Transfer-Encoding must be chunked or absent")
         if name == b"content-length":
-            # The HTTP parser has refused what is no number.
+            # The HTTP parser has already rejected non-numeric values.
             if int(value) > limit_bytes:
                 raise body_too_large(limit_bytes)
         elif name == b"content-encoding" and value.lower() != b"identity":
@@ -55,7 +55,7 @@ def check_lengths(headers: Headers, *, limit_bytes: int) -> None:
 
 
 def check_type(headers: Headers) -> None:
-    """Refuse a body that is not JSON by its own word; raises ProblemError."""
+    """Raise ProblemError unless Content-Type is application/json in UTF-8."""
     types = [value for name, value in headers if name == b"content-type"]
     if len(types) > 1:
         raise _unsupported("Content-Type is given twice")
@@ -71,7 +71,7 @@ def _is_json_type(content_type: bytes) -> bool:
 
 
 def body_too_large(limit_bytes: int) -> ProblemError:
-    """Return the error for a body that is too long."""
+    """Build the 413 error for a body that exceeds the size limit."""
     return fault_error(ProblemKind.TOO_LARGE, "$", f"has more than {limit_bytes} bytes")
 
 

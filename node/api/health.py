@@ -1,7 +1,7 @@
-"""The handlers that tell an operator how a node is: liveness, readiness and metrics.
+"""Handlers for liveness, readiness and metrics.
 
-Relies on the Prometheus client for its text format alone: the numbers are the node's and are read
-when they are asked for, so that nothing is counted twice and nothing is kept in global registries.
+The Prometheus client only formats the output. Values are read from the node on each scrape, so
+there is no second set of counters and no global registry.
 """
 
 from __future__ import annotations
@@ -38,20 +38,20 @@ _COUNTER_SUFFIX: Final = "_total"
 
 
 class _ValueCollector(Collector):
-    """The node's numbers and the API's own, as Prometheus families."""
+    """Exposes the counters and gauges of the node and the API to Prometheus."""
 
     def __init__(self, numbers: Mapping[str, int], answers: Mapping[int, int]) -> None:
         self._numbers = numbers
         self._answers = answers
 
     def collect(self) -> Iterator[Metric]:
-        """Yield each family; a name that ends in _total is a counter, any other a gauge."""
+        """Yield each metric. A name that ends in _total is a counter, and any other is a gauge."""
         for name, value in sorted(self._numbers.items()):
             text = name.removesuffix(_COUNTER_SUFFIX).replace("_", " ")
             family = CounterMetricFamily if name.endswith(_COUNTER_SUFFIX) else GaugeMetricFamily
             yield family(_PREFIX + name, f"The node's {text}", value=value)
         answers = CounterMetricFamily(
-            _PREFIX + "http_answers_total", "HTTP answers by status code", labels=["status"]
+            _PREFIX + "http_answers_total", "HTTP responses by status code", labels=["status"]
         )
         for status, count in sorted(self._answers.items()):
             answers.add_metric([str(status)], count)
@@ -62,7 +62,7 @@ class _ValueCollector(Collector):
 
 
 class _HistogramCollector(Collector):
-    """The node's latency histograms, as Prometheus families."""
+    """Exposes the node's latency histograms to Prometheus."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -81,24 +81,24 @@ class _HistogramCollector(Collector):
 
 
 def read_live(api: ApiContext, _asked: Asked) -> Reply:
-    """Answer 200 while the loop runs and the node has not stopped itself."""
+    """Respond with 200 unless the node has stopped after a fatal error."""
     if api.node.failed is None:
         return json_reply(_OK, Health(status="live"))
-    return _not_healthy(f"the node has stopped itself: {api.node.failed}")
+    return _not_healthy(f"the node stopped after a fatal error: {api.node.failed}")
 
 
 def read_ready(api: ApiContext, _asked: Asked) -> Reply:
     """Respond with 200 if the node has a leader, is up to date and has no stalled dependency."""
     node = api.node
     if node.failed is not None:
-        return _not_healthy(f"the node has stopped itself: {node.failed}")
+        return _not_healthy(f"the node stopped after a fatal error: {node.failed}")
     if (reason := node.unready_reason) is not None:
         return _not_healthy(reason)
     return json_reply(_OK, Health(status="ready"))
 
 
 def read_metrics(api: ApiContext, _asked: Asked) -> Reply:
-    """Answer with the node's numbers in Prometheus's text format."""
+    """Respond with the node's metrics in Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
     numbers = {
         **api.node.metrics,

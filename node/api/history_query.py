@@ -1,9 +1,8 @@
-"""The parameters of a history query: user, time range, kind and cursor.
+"""Parses the parameters of a history query: user, time range, kind and cursor.
 
-The path and the query are read before anything is waited for; where the blocks of a date begin is
-asked of the node then. Days are those of UTC, as the times in every answer are. A cursor says where
-a page ended: base64url of the place, and a checksum over place and user, so that one that was
-altered, or belongs to another user, is refused. That guards against mistakes and hides nothing.
+Dates are in UTC. A cursor is the base64url encoding of the position at which a page ended, plus a
+checksum over that position and the user. The checksum detects an altered cursor or another user's
+cursor. It guards against mistakes and is not a security measure.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ if TYPE_CHECKING:
 
 _NUL: Final = "must not contain a NUL character"
 _FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"
-FROM: Final = TextParam("from", f"Only what was recorded from then on: {_FORM}")
-TO: Final = TextParam("to", f"Only what was recorded until then, a day being meant whole: {_FORM}")
+FROM: Final = TextParam("from", f"The start of the time range, inclusive: {_FORM}")
+TO: Final = TextParam("to", f"The end of the time range, inclusive (a day counts in full): {_FORM}")
 _DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _TIME: Final = re.compile(
     _DAY.pattern + r"T[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,9})?(?:Z|[+-][0-9]{2}:[0-9]{2})",
@@ -46,11 +45,11 @@ _CHECKSUM: Final = struct.Struct(">I")
 _TEXT_LENGTH: Final = 22
 _PADDING: Final = "=="
 _MAX_INDEX: Final = (1 << 40) - 1
-"""Beyond it the index has no places."""
+"""The largest block index that the transaction index can store."""
 
 
 class HistoryQuery(msgspec.Struct, frozen=True):
-    """A question that is well formed."""
+    """The validated parameters of a history or totals request."""
 
     user_id: str
     newest_first: bool
@@ -59,7 +58,7 @@ class HistoryQuery(msgspec.Struct, frozen=True):
     kind: str | None
 
     async def selection(self, node: Node) -> Selection:
-        """Return what the node is to look for; raises as the node does."""
+        """Convert the time range and the cursor to a range of positions in the chain."""
         first_us, end_us = self.period
         low = high = None
         if first_us is not None and (first := await node.first_block_at(first_us)) > 0:
@@ -73,7 +72,7 @@ class HistoryQuery(msgspec.Struct, frozen=True):
 
 
 def parse_history_query(asked: Asked, *, newest_first: bool) -> HistoryQuery:
-    """Read path and query of a call; raises ProblemError."""
+    """Parse the path and query of a history or totals request. Raises ProblemError."""
     user_id, query = asked.path["user_id"], asked.query
     _check_user_id(user_id)
     kind = query.text("kind")
@@ -85,8 +84,8 @@ def parse_history_query(asked: Asked, *, newest_first: bool) -> HistoryQuery:
 
 def _check_user_id(user_id: str) -> None:
     if not user_id:
-        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, "there is no user without an id"))
-    # The look-up's keys can hold neither, so no such user can have a transaction.
+        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, "the user id in the path is empty"))
+    # Index keys cannot hold a NUL or a longer id, so such a user cannot have transactions.
     _check_text("path.user_id", user_id, MAX_USER_ID_BYTES)
 
 
@@ -109,14 +108,14 @@ def _read_cursor(text: str | None, user_id: str) -> Place | None:
 
 
 class TimeRange(NamedTuple):
-    """Microseconds since 1970: the first that counts, and the first that does not any more."""
+    """A half-open range in microseconds since the Unix epoch. None means unbounded."""
 
     first_us: int | None
     end_us: int | None
 
 
 def parse_time_range(query: Query) -> TimeRange:
-    """Return the period that a call asks for; raises ProblemError naming the parameter."""
+    """Parse the `from` and `to` parameters. Raises ProblemError."""
     first, last = query.text("from"), query.text("to")
     first_us = None if first is None else _read("from", first)
     end_us = None if last is None else _read("to", last)
@@ -135,23 +134,23 @@ def _read(name: str, text: str) -> int:
     try:
         moment = datetime.fromisoformat(text.upper())
     except ValueError:
-        raise fault from None  # there is no such day
+        raise fault from None  # The date does not exist.
     return ((moment.replace(tzinfo=UTC) if is_day else moment) - _EPOCH) // _MICROSECOND
 
 
 class CursorError(ValueError):
-    """A cursor that this service did not make for this user."""
+    """The cursor is malformed or belongs to another user."""
 
 
 def encode_cursor(place: Place, user_id: str) -> str:
-    """Return the cursor of a place in a user's history."""
+    """Encode a position in a user's history as a cursor."""
     raw = _PLACE.pack(place.index, place.position)
     checksum = _CHECKSUM.pack(zlib.crc32(user_id.encode(), zlib.crc32(raw)))
     return base64.urlsafe_b64encode(raw + checksum).decode("ascii").rstrip("=")
 
 
 def decode_cursor(text: str, user_id: str) -> Place:
-    """Return the place of a cursor; raises CursorError."""
+    """Decode a cursor to a position in a user's history. Raises CursorError."""
     if len(text) != _TEXT_LENGTH or not text.isascii():
         raise CursorError("is not a cursor")
     try:
@@ -162,7 +161,7 @@ def decode_cursor(text: str, user_id: str) -> Place:
     if index > _MAX_INDEX or position > MAX_POSITION:
         raise CursorError("is not a cursor")
     place = Place(index, position)
-    # Encoded anew, the text must be the same: its last character has spare bits.
+    # Re-encoding verifies the checksum and the unused bits of the last character.
     if encode_cursor(place, user_id) != text:
         raise CursorError("is not a cursor of this user")
     return place

@@ -1,9 +1,8 @@
-"""The header `Idempotency-Key` of a request that records one transaction.
+"""Handles the `Idempotency-Key` header of a request that records one transaction.
 
-As draft-ietf-httpapi-idempotency-key-header has it: the value is a string in quotes (RFC 8941),
-and another body under the same key is 422. Many clients leave the quotes out, which is taken as
-well. The transaction's id follows from its user and the key, so a retry gets the first receipt,
-from any node. Relies on `transaction_decoder` for the body and on `references` for the id.
+Following draft-ietf-httpapi-idempotency-key-header, the value is a quoted string (RFC 8941), and
+reusing a key with a different body gives 422. An unquoted value is also accepted. The transaction
+id is derived from the user and the key, so a retry at any node returns the first receipt.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ _ID: Final = slice(3, 3 + TRANSACTION_ID_BYTES)
 
 
 def read_key(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
-    """Return the key of a request, None where it has none; raises ProblemError."""
+    """Return a request's Idempotency-Key, or None if it has none. Raises ProblemError."""
     values = [value for name, value in headers if name == IDEMPOTENCY_KEY]
     if not values:
         return None
@@ -44,16 +43,16 @@ def read_key(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
     key = re.sub(r"\\(.)", r"\1", quoted[1]) if quoted else text
     is_sound = quoted is not None or _BARE.fullmatch(text) is not None
     if len(values) > 1 or not is_sound or not 0 < len(key) <= MAX_KEY_CHARACTERS:
-        detail = f'must be one string of 1 to {MAX_KEY_CHARACTERS} ASCII characters, as "order-17"'
+        detail = f'must be one string of 1 to {MAX_KEY_CHARACTERS} ASCII characters, e.g. "order-1"'
         raise fault_error(ProblemKind.INVALID_REQUEST, _PLACE, detail)
     return key
 
 
 async def read_with_key(body: bytes, key: str) -> Submission:
-    """Read a body as `read_submission`; a transaction without an id has the one of the key.
+    """Decode a submit body, deriving the transaction id from `key` if the body has no id.
 
-    An `id` in the body counts, and the key does not. Raises ProblemError also for a batch in which
-    a transaction has no id: one key cannot tell several apart.
+    An `id` in the body takes precedence. Raises ProblemError if a transaction in a batch has no id,
+    because one key cannot identify several transactions.
     """
     made: list[bytes] = []
 
@@ -65,7 +64,9 @@ async def read_with_key(body: bytes, key: str) -> Submission:
     if not made:
         return submission
     if submission.is_batch:
-        detail = "is for one transaction: in a batch give each an id of its own"
+        detail = (
+            "applies to a single transaction. In a batch, give each transaction an `id` or `key`"
+        )
         raise fault_error(ProblemKind.INVALID_REQUEST, _PLACE, detail)
     (raw,) = submission.transactions
     identifier = id_of_reference(decode_transaction(raw).user_id, key)
@@ -74,10 +75,10 @@ async def read_with_key(body: bytes, key: str) -> Submission:
 
 
 def check_reuse(submission: Submission, key: str, outcomes: Iterable[Outcome]) -> None:
-    """Raise ProblemError where the key was used with another body, which is no 409 but a 422."""
+    """Raise a 422 ProblemError, instead of 409, if the key was used with a different body."""
     for raw, outcome in zip(submission.transactions, outcomes, strict=True):
         if not isinstance(outcome, Refusal) or outcome.reason is not RefusalReason.CONFLICT:
             continue
         if outcome.id == id_of_reference(decode_transaction(raw).user_id, key):
-            detail = "was used by this user with another body: take a new key for a new transaction"
+            detail = "was already used by this user with a different body. Use a new key"
             raise fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)

@@ -1,9 +1,8 @@
-"""Finds the place of the first fault in a JSON text, so that a refusal can name it.
+"""Locates the first error in a JSON document, so that the response can give its path.
 
-msgspec refuses bad input in a microsecond but does not always say where it is, and forgives a few
-things that a ledger must not: this scanner says where. It runs only on a text that was refused,
-reads tokens without building values, and gives up after a bounded number of them. Relies on
-`exact_numbers` for the rule of numbers.
+msgspec rejects bad input quickly, but it does not always report the location, and it accepts some
+input that a ledger must reject. This scanner reads tokens without building values, and stops after
+a fixed number of tokens.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from bitnexus.consensus.payload import MAX_PAYLOAD_DEPTH
 from bitnexus.node.input.exact_numbers import advice, is_exact
 
 MAX_TOKENS: Final = 1_000
-"""Where the scanner gives up: about 2 ms, for anybody can send one faulty body after the other."""
+"""The scan limit, about 2 ms. It bounds the cost of a stream of invalid requests."""
 MAX_TEXT_BYTES: Final = 512 * 1024
-"""The longest text that is scanned."""
+"""The largest document that is scanned."""
 
 _TOKEN: Final = re.compile(
     r"""[ \t\n\r]*+(?:
@@ -40,12 +39,12 @@ _MAX_INTEGER: Final = (1 << 64) - 1
 _MAX_INTEGER_DIGITS: Final = 20
 _MAX_SHOWN_KEY: Final = 40
 _MAX_SHOWN_TOKEN: Final = 20
-_NO_TEXT: Final = "holds text that does not end, or a character or escape JSON forbids"
+_NO_TEXT: Final = "contains an unterminated string, or an invalid character or escape"
 
 
 @dataclass(frozen=True, slots=True)
 class JsonViolation:
-    """What is wrong, and where. `is_syntax` means the text is not JSON at all."""
+    """An error in a JSON document and its path. `is_syntax` is true if the JSON is malformed."""
 
     path: str
     detail: str
@@ -59,14 +58,14 @@ class _ViolationError(Exception):
 
 
 def find_violation(text: bytes, *, path: str = "$", depth_around: int = 1) -> JsonViolation | None:
-    """Return the first fault in a JSON text, or None where there is none or it is too far in.
+    """Return the first error in a JSON document, or None if none is within the scan limit.
 
-    `path` is the place of the text itself; `depth_around` is how many containers may be open
-    around a payload, which itself may nest MAX_PAYLOAD_DEPTH deep.
+    `path` is the path of the document itself. `depth_around` is the number of containers around a
+    payload, which may itself be nested MAX_PAYLOAD_DEPTH levels deep.
     """
     if len(text) > MAX_TEXT_BYTES:
         return None
-    # What is not UTF-8 becomes half a surrogate pair, and is found as such within its text.
+    # Invalid UTF-8 becomes an unpaired surrogate, which is then reported with its string's path.
     scanner = _Scanner(text.decode("utf-8", "surrogateescape"), path, depth_around)
     try:
         scanner.run()
@@ -76,7 +75,7 @@ def find_violation(text: bytes, *, path: str = "$", depth_around: int = 1) -> Js
 
 
 def show_step(step: str | int) -> str:
-    """Write one step of a path: `.memo`, `['two words']` or `[3]`."""
+    """Format one step of a JSON path: `.memo`, `['two words']` or `[3]`."""
     if isinstance(step, int):
         return f"[{step}]"
     short = step if len(step) <= _MAX_SHOWN_KEY else step[:_MAX_SHOWN_KEY] + "..."
@@ -84,7 +83,7 @@ def show_step(step: str | int) -> str:
 
 
 class _Scanner:
-    """Reads a text by recursive descent, no deeper than a payload may be nested."""
+    """A recursive-descent JSON scanner, limited to the maximum nesting depth of a payload."""
 
     def __init__(self, text: str, path: str, depth_around: int) -> None:
         self._text = text
@@ -93,19 +92,19 @@ class _Scanner:
         self._depth = 0
         self._max_depth = depth_around + MAX_PAYLOAD_DEPTH
         self._path = [path]
-        """The text itself, and a step for each container that is open."""
+        """The root path, followed by one step for each open container."""
 
     def run(self) -> None:
-        """Read to the end or to the bound; raises _FaultFoundError."""
+        """Scan the document. Raises _ViolationError at the first error or at the scan limit."""
         self._take_value(self._next())
         if self._match().lastgroup != "end":
-            raise self._fault("goes on after its end")
+            raise self._fault("has extra data after the JSON value")
 
     def _next(self) -> re.Match[str]:
-        """Read a token, of which there must be one more."""
+        """Read the next token. The end of the input is an error."""
         token = self._match()
         if token.lastgroup == "end":
-            raise self._fault("ends too early")
+            raise self._fault("ends unexpectedly")
         return token
 
     def _match(self) -> re.Match[str]:
@@ -138,17 +137,17 @@ class _Scanner:
             self._check_number(token)
 
     def _take_members(self) -> None:
-        """Read an object from behind its brace to its end."""
+        """Scan an object after its opening brace."""
         keys: set[str] = set()
         token = self._next()
         while keys or token["mark"] != "}":
-            self._path[-1] = ""  # until the key is known to be good, the place is the object itself
+            self._path[-1] = ""  # An invalid key is reported at the object's path.
             if token["text"] is None:
                 raise self._fault("expected a key in double quotes")
             key = self._read_text(token["text"], "has a key that ")
             self._path[-1] = show_step(key)
             if key in keys:
-                raise self._fault("is there twice", is_syntax=False)
+                raise self._fault("is a duplicate key", is_syntax=False)
             keys.add(key)
             self._expect(":", "a colon")
             self._take_value(self._next())
@@ -157,7 +156,7 @@ class _Scanner:
             token = self._next()
 
     def _take_items(self) -> None:
-        """Read an array from behind its bracket to its end."""
+        """Scan an array after its opening bracket."""
         self._path[-1] = show_step(0)
         token = self._next()
         if token["mark"] == "]":
@@ -178,13 +177,13 @@ class _Scanner:
         return mark
 
     def _read_text(self, token: str, subject: str) -> str:
-        """Return what a token in quotes says; half a surrogate pair and NUL are faults."""
+        """Decode a string token, rejecting unpaired surrogates and NUL."""
         try:
             text: str = json.loads(token)
         except ValueError:  # before Python 3.11.5 `re` lets a broken escape through
             raise self._fault(_NO_TEXT) from None
         if any("\ud800" <= character <= "\udfff" for character in text):
-            raise self._fault(f"{subject}holds half a surrogate pair, or bytes that are not UTF-8")
+            raise self._fault(f"{subject}contains an unpaired surrogate or invalid UTF-8")
         if "\x00" in text:
             raise self._fault(f"{subject}must not contain a NUL character", is_syntax=False)
         return text
@@ -193,7 +192,7 @@ class _Scanner:
         number = token["number"]
         if token["real"] is not None or token["power"] is not None:
             if not math.isfinite(float(number)):
-                raise self._fault("is beyond a 64-bit floating-point number", is_syntax=False)
+                raise self._fault("is out of range for a 64-bit float", is_syntax=False)
             if not is_exact(number):
                 raise self._fault(advice(number), is_syntax=False)
         elif (
@@ -203,7 +202,7 @@ class _Scanner:
             raise self._fault("must be from -2^63 to 2^64-1", is_syntax=False)
 
     def _not_json(self) -> _ViolationError:
-        """The error for what is no token: NaN, a comment, a control character in text."""
+        """Build the error for an invalid token, such as NaN, a comment or a control character."""
         found = _NOT_JSON.match(self._text, self._place)
         assert found is not None
         if found["found"] == '"':

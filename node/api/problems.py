@@ -1,7 +1,4 @@
-"""What the HTTP API answers to our own errors: problems (RFC 9457), as `problem_kinds` has them.
-
-Relies on `shapes` for the JSON and on `reply` for the answer.
-"""
+"""Maps the node's exceptions and rejections to RFC 9457 problem details."""
 
 from __future__ import annotations
 
@@ -60,17 +57,17 @@ _KIND_OF_CHANGE: Final = {
     ChangeRefusal.UNKNOWN_MEMBER: ProblemKind.UNKNOWN_MEMBER,
     ChangeRefusal.INVALID: ProblemKind.INVALID_CHANGE,
 }
-"""All others are CHANGE_REFUSED."""
+"""Every other reason maps to CHANGE_REFUSED."""
 assert set(_KIND_OF_REASON) == set(RefusalReason)
 
 _MAX_BACK_OFF_S: Final = 3
-_FULL: Final = "the queue is full, or too slow; nothing was taken by this call"
+_FULL: Final = "the queue is full or too slow, so this request was not accepted; retry later"
 _RETRY_AFTER_S: Final = 1
-"""What a client is told to wait where the node gave no time of its own."""
+"""The default value of the Retry-After header."""
 
 
 def refusal_problem(refusal: Refusal) -> Problem:
-    """Return what a transaction without a receipt is answered with."""
+    """Build the problem details for a transaction that failed or has an unknown outcome."""
     kind = _KIND_OF_REASON[refusal.reason]
     retry_after_s = refusal.retry_after_s
     if retry_after_s is None and kind is not ProblemKind.CONFLICT:
@@ -85,24 +82,24 @@ def refusal_problem(refusal: Refusal) -> Problem:
 
 
 def back_off_s() -> int:
-    """When who is refused for want of room may come again: not all of them in the same second."""
-    return random.randint(1, _MAX_BACK_OFF_S)  # noqa: S311 - it spreads clients, and hides nothing
+    """Return a random Retry-After value, so that rejected clients do not all retry at once."""
+    return random.randint(1, _MAX_BACK_OFF_S)  # noqa: S311 - jitter, not a secret
 
 
 def full_problem() -> Problem:
-    """Return why a request is refused unread while there is no room for what it may hold."""
+    """Build the 429 problem for a request that is rejected because the queue is full."""
     return make_problem(ProblemKind.QUEUE_FULL, _FULL, retry_after_s=back_off_s())
 
 
 def change_problem(error: ChangeError) -> Problem:
-    """Return what a change of the members that is not made is answered with."""
+    """Build the problem details for a rejected cluster change."""
     kind = _KIND_OF_CHANGE.get(error.reason, ProblemKind.CHANGE_REFUSED)
     retry_after_s = _RETRY_AFTER_S if error.reason in TRANSIENT_REFUSALS else None
     return make_problem(kind, error.detail, retry_after_s=retry_after_s, reason=error.reason.value)
 
 
 def problem_reply(problem: Problem, headers: tuple[tuple[bytes, bytes], ...] = ()) -> Reply:
-    """Return a problem as the whole answer, with Retry-After where waiting helps."""
+    """Encode a problem as a response, with a Retry-After header if it has `retry_after_s`."""
     if problem.retry_after_s is not None:
         headers = (*headers, (b"retry-after", b"%d" % problem.retry_after_s))
     return Reply(problem.status, encode_json(problem), PROBLEM_JSON, headers)
@@ -114,22 +111,22 @@ Handled: TypeAlias = (
 
 
 def error_reply(error: Handled) -> Reply:
-    """Return the answer to an error that a handler may raise."""
+    """Build the error response for an exception raised by a handler."""
     return problem_reply(error_problem(error))
 
 
 def error_problem(error: Handled) -> Problem:
-    """Return the problem that an error stands for."""
+    """Map an exception raised by a handler to problem details."""
     match error:
         case ProblemError():
             return error.problem
         case NoLeaderError():
-            detail = f"{error}; ask again, or read with consistency=local"
+            detail = f"{error}; retry, or read with consistency=local"
             return passing_problem(ProblemKind.NO_LEADER, detail)
         case BehindError():
-            return passing_problem(ProblemKind.UNAVAILABLE, f"{error}; ask another node")
+            return passing_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case UnknownChangeError():
-            detail = f"unknown: {error}; list the members to find out"
+            detail = f"unknown: {error}; list the members to check whether the change was applied"
             return make_problem(ProblemKind.UNKNOWN, detail)
         case ChangeError():
             return change_problem(error)
@@ -138,7 +135,7 @@ def error_problem(error: Handled) -> Problem:
         case BlockNotFoundError():
             return make_problem(ProblemKind.NOT_FOUND, str(error))
         case DamagedBlockError():
-            return passing_problem(ProblemKind.UNAVAILABLE, f"{error}; ask another node")
+            return passing_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case _:
             assert_never(error)
 
@@ -150,9 +147,9 @@ HANDLED_ERRORS: Final = (
     BlockNotFoundError,
     DamagedBlockError,
 )
-"""`Handled`, to be caught. Anything else that a handler raises is the node's own fault."""
+"""The exceptions that map to a problem type. Any other exception in a handler is a bug."""
 
 
 def passing_problem(kind: ProblemKind, detail: str) -> Problem:
-    """Return a problem after which to ask again soon."""
+    """Build the problem details for a temporary failure, with the default Retry-After."""
     return make_problem(kind, detail, retry_after_s=_RETRY_AFTER_S)

@@ -1,8 +1,7 @@
-"""The parameters of a query string: what each may be, and a strict reader for them.
+"""Declares query parameters and parses query strings strictly.
 
-A parameter is described once; the reader, its errors and the OpenAPI document all come from that
-description. A name that is unknown or given twice is refused, so that a misspelt parameter never
-goes unnoticed. Relies on nothing but the standard library.
+One declaration drives the parser, its errors and the OpenAPI document. Unknown and repeated
+parameters are rejected, so that a typo is never silently ignored.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _MAX_SHOWN: Final = 40
 
 @dataclass(frozen=True, slots=True)
 class IntParam:
-    """A whole number within bounds, both included. `default` None means it may be left out."""
+    """An integer parameter with inclusive bounds. If omitted, its value is `default`."""
 
     name: str
     low: int
@@ -33,12 +32,12 @@ class IntParam:
     default: int | None
     description: str
     is_required: bool = False
-    """For the documents: whoever reads it refuses a call without."""
+    """Used only in the OpenAPI document. The handler must enforce it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChoiceParam:
-    """One word of a few; the first is the default."""
+    """A parameter with a fixed set of values. The first value is the default."""
 
     name: str
     options: tuple[str, ...]
@@ -47,7 +46,7 @@ class ChoiceParam:
 
 @dataclass(frozen=True, slots=True)
 class TextParam:
-    """Any text, which the handler reads and validates."""
+    """A string parameter that the handler validates."""
 
     name: str
     description: str
@@ -58,7 +57,7 @@ Parameter: TypeAlias = IntParam | ChoiceParam | TextParam
 
 
 class Query:
-    """The values of a query string, each of the type its parameter says."""
+    """The parsed and validated parameters of a query string."""
 
     __slots__ = ("_values",)
 
@@ -66,13 +65,13 @@ class Query:
         self._values = values
 
     def whole(self, name: str) -> int:
-        """Return the value of a `IntParam` that has a default."""
+        """Return the value of an `IntParam` that has a default."""
         value = self._values[name]
         assert isinstance(value, int)
         return value
 
     def optional_whole(self, name: str) -> int | None:
-        """Return the value of a `IntParam`, None where it was left out."""
+        """Return the value of an `IntParam`, or None if it was omitted."""
         value = self._values[name]
         assert not isinstance(value, str)
         return value
@@ -84,24 +83,24 @@ class Query:
         return value
 
     def text(self, name: str) -> str | None:
-        """Return the value of a `TextParam`, None where it was left out."""
+        """Return the value of a `TextParam`, or None if it was omitted."""
         value = self._values[name]
         assert not isinstance(value, int)
         return value
 
 
 def parse_query(raw: bytes, parameters: tuple[Parameter, ...]) -> Query:
-    """Read a query string; raises ProblemError naming the parameter that is not as described."""
+    """Parse a query string. Raises ProblemError for an unknown, repeated or invalid parameter."""
     given = _pairs(raw)
     known = {parameter.name for parameter in parameters}
     for name in given:
         if name not in known:
-            raise _fault(name, "is not a parameter of this call")
+            raise _fault(name, "is not a parameter of this endpoint")
     return Query({parameter.name: _read(parameter, given) for parameter in parameters})
 
 
 def decode_percent(raw: str) -> str:
-    """Decode percent-encoded UTF-8 exactly: `+` stands for itself. Raises ValueError."""
+    """Decode percent-encoded UTF-8 strictly, leaving `+` unchanged. Raises ValueError."""
     if not raw.isascii() or _PERCENT.fullmatch(raw) is None:
         raise ValueError("is not percent-encoded")
     # A UnicodeDecodeError is a ValueError too.
@@ -113,14 +112,14 @@ def _pairs(raw: bytes) -> dict[str, str]:
         detail = f"must be ASCII and have at most {_MAX_QUERY_BYTES} bytes"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query", detail)
     given: dict[str, str] = {}
-    for part in filter(None, raw.decode("ascii").split("&")):  # many clients end with one
+    for part in filter(None, raw.decode("ascii").split("&")):  # Many clients send a trailing "&".
         encoded_name, _, encoded_value = part.partition("=")
         try:
             name, value = decode_percent(encoded_name), decode_percent(encoded_value)
         except ValueError:
             raise _fault(encoded_name, "is not percent-encoded UTF-8") from None
         if not name:
-            raise fault_error(ProblemKind.INVALID_REQUEST, "query", "has a parameter without name")
+            raise fault_error(ProblemKind.INVALID_REQUEST, "query", "has an unnamed parameter")
         if name in given:
             raise _fault(name, "is given twice")
         given[name] = value
@@ -145,7 +144,7 @@ def _read(parameter: Parameter, given: dict[str, str]) -> int | str | None:
 def _read_whole(parameter: IntParam, value: str) -> int:
     is_number = value.isascii() and value.isdigit() and len(value) <= _MAX_DIGITS
     if not is_number or not parameter.low <= int(value) <= parameter.high:
-        detail = f"must be a whole number from {parameter.low} to {parameter.high}"
+        detail = f"must be an integer from {parameter.low} to {parameter.high}"
         raise _fault(parameter.name, detail)
     return int(value)
 

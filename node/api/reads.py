@@ -1,10 +1,10 @@
-"""The handlers of the calls that read the ledger: histories, sums, users, receipts and blocks.
+"""Handlers that read the ledger: histories, totals, users, receipts, blocks and proofs.
 
-Reads are linearizable unless `consistency=local` is asked for: the node first has its leader
-confirm an index and waits until it has applied that. A `min_index` is waited for in any case.
+Reads are linearizable unless the request sets `consistency=local`: the leader confirms an index,
+and the node waits until it has applied that index. The node always waits for `min_index`.
 
-A proof or a signed head is of a size, which is how many blocks it covers. One that this node has
-not applied yet was learned from another, so it is waited for.
+The size of a proof or signed head is the number of blocks that it covers. If the requested size is
+not applied yet, the node waits, because the client may have learned the size from another node.
 """
 
 from __future__ import annotations
@@ -63,15 +63,15 @@ if TYPE_CHECKING:
 
 MAX_PAGE_ROWS: Final = 1000
 MAX_PAGE_BYTES: Final = 4 << 20
-"""Where a page ends however few rows it has: 1,000 rows could be 64 MiB."""
+"""A page ends at this size even if it has few rows, because 1,000 rows can take 64 MiB."""
 MAX_BLOCK_PAGE: Final = 100
 
 PIECE_ROWS: Final = 100
-"""Rows that are looked up, or made to JSON, in one turn of the loop: a millisecond or so."""
+"""Rows to look up or encode per event-loop iteration, which takes about a millisecond."""
 MAX_PIECES: Final = 50
-"""In which a page is looked for: that is 200,000 transactions, where it is for those of a kind."""
+"""The most look-ups per page. With a `kind` filter, they scan 200,000 transactions."""
 _SLICE_BYTES: Final = MAX_TRANSACTION_BYTES
-"""Of transactions that are made to JSON in one turn of the loop: some 6 ms at worst."""
+"""Transaction bytes to encode per event-loop iteration, which takes at most about 6 ms."""
 _OK: Final = 200
 _MAX_INDEX_DIGITS: Final = 19
 _HASH: Final = re.compile("[0-9a-fA-F]{64}")
@@ -81,17 +81,18 @@ Source = TypeVar("Source")
 _CONSISTENCY: Final = ChoiceParam(
     "consistency",
     ("linearizable", "local"),
-    "linearizable sees everything acknowledged before the call; local sees what this node has",
+    "`linearizable` includes every write acknowledged before the request. `local` reads this node's"
+    " applied state, which may be stale",
 )
 _MIN_INDEX: Final = IntParam(
     "min_index",
     0,
     (1 << 63) - 1,
     None,
-    "The answer is at least as new as this block, as a receipt or a read_index told it: with"
-    " consistency=local, a session at any nodes sees its own writes and never goes back",
+    "Wait until this block is applied. Pass the index of a receipt or an earlier `read_index` to get"
+    " read-your-writes and monotonic reads across nodes with consistency=local",
 )
-AFTER: Final = TextParam("after", "The `next` of the page before")
+AFTER: Final = TextParam("after", "The `next` cursor of the previous page")
 KIND: Final = TextParam("kind", "Only transactions of exactly this kind")
 READ_PARAMETERS: Final[tuple[Parameter, ...]] = (_CONSISTENCY, _MIN_INDEX, TIMEOUT)
 KEY_PARAMETERS: Final[tuple[Parameter, ...]] = (
@@ -103,9 +104,9 @@ KEY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     *READ_PARAMETERS,
 )
 HISTORY_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The most transactions in the answer"),
+    IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The maximum number of transactions"),
     AFTER,
-    ChoiceParam("order", ("desc", "asc"), "desc is newest first"),
+    ChoiceParam("order", ("desc", "asc"), "`desc` returns the newest first"),
     FROM,
     TO,
     KIND,
@@ -113,21 +114,21 @@ HISTORY_PARAMETERS: Final[tuple[Parameter, ...]] = (
 )
 BLOCKS_PARAMETERS: Final[tuple[Parameter, ...]] = (
     IntParam(
-        "first", 0, (1 << 63) - 1, None, "The first index; without it the last blocks are given"
+        "first", 0, (1 << 63) - 1, None, "The first index. By default, list the latest blocks"
     ),
-    IntParam("limit", 1, MAX_BLOCK_PAGE, 20, "The most blocks in the answer"),
+    IntParam("limit", 1, MAX_BLOCK_PAGE, 20, "The maximum number of blocks"),
 )
 MAX_PAGE_USERS: Final = 1000
 USERS_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    TextParam("prefix", "Only users whose names begin so, upper and lower case being two"),
+    TextParam("prefix", "Only users whose id starts with this prefix (case-sensitive)"),
     AFTER,
-    IntParam("limit", 1, MAX_PAGE_USERS, 100, "The most users in the answer"),
+    IntParam("limit", 1, MAX_PAGE_USERS, 100, "The maximum number of users"),
     *READ_PARAMETERS,
 )
 MAX_ADDED: Final = 50_000
-"""Transactions in one answer: two seconds or so, in small pieces."""
+"""The most transactions to sum per response, which takes about two seconds in small steps."""
 MAX_SUMS: Final = 1_000
-"""Kinds and currencies in one answer, or few more."""
+"""The limit on combinations of kind and currency per response. The last step may exceed it."""
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder()
 TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
     FROM,
@@ -138,7 +139,7 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
         1,
         MAX_ADDED,
         None,
-        "The most transactions that are added up; where there are more, `next` leads to the rest."
+        "The maximum number of transactions to sum. If there are more, follow `next`."
         f" Without it, a range of more than {MAX_ADDED:,} transactions or {MAX_SUMS:,} sums is"
         " rejected",
     ),
@@ -147,19 +148,19 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
 )
 HEAD_TYPE: Final = "text/plain; charset=utf-8"
 _MAX_SIZE: Final = (1 << 63) - 1
-_HOW: Final = "is waited for where this node has not come so far; without it all that is applied"
-_SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"How many blocks the head covers: {_HOW}")
+_HOW: Final = "Defaults to all applied blocks. The node waits if it has applied fewer"
+_SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"The number of blocks in the head. {_HOW}")
 HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, TIMEOUT)
 PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, *READ_PARAMETERS)
 CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     IntParam("from", 1, _MAX_SIZE, None, "The size of the older head", is_required=True),
-    IntParam("to", 1, _MAX_SIZE, None, f"The size of the newer head: {_HOW}"),
+    IntParam("to", 1, _MAX_SIZE, None, f"The size of the newer head. {_HOW}"),
     TIMEOUT,
 )
 
 
 async def read_history(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with a page of a user's transactions."""
+    """Respond with a page of a user's transactions."""
     query = asked.query
     question = parse_history_query(asked, newest_first=query.choice("order") == "desc")
     timeout_ms = query.whole("timeout_ms")
@@ -185,7 +186,7 @@ async def read_history(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def read_receipt(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with what is known of an id."""
+    """Respond with the status of a transaction, and its receipt if it is committed."""
     identifier = read_id(asked.path)
     await barrier(api.node, asked.query)
     status = await api.node.receipt_status(identifier)
@@ -223,17 +224,17 @@ async def _transaction_reply(
 
 
 async def answer_receipt(node: Node, transaction_id: bytes) -> Reply:
-    """Answer with what this node knows of an id now."""
+    """Respond with a transaction's status on this node, without a read barrier."""
     return receipt_reply(await node.receipt_status(transaction_id))
 
 
 def receipt_reply(status: ReceiptStatus) -> Reply:
-    """Return what is known of an id as an answer."""
+    """Encode a transaction's status as a response."""
     return json_reply(_OK, lookup_answer(status))
 
 
 async def read_block(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with one block and its transactions."""
+    """Respond with one block and its transactions."""
     async with slot(api.pages, asked):
         block = await _find_block(api.node, asked.path["index"])
         raws = block.transactions
@@ -242,23 +243,23 @@ async def read_block(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def _find_block(node: Node, text: str) -> Block:
-    """Return the block that a path names; raises ProblemError, or as the node does."""
+    """Return the block for an index, a hash or "latest". Raises ProblemError or a node error."""
     if text == "latest":
         return await node.block(node.applied_index)
     if text.isascii() and text.isdigit() and len(text) <= _MAX_INDEX_DIGITS:
         return await node.block(int(text))
     if _HASH.fullmatch(text) is None:
-        detail = "must be a whole number, the hash of a block in hex, or latest"
+        detail = "must be a block index, a block hash in hex, or `latest`"
         raise fault_error(ProblemKind.INVALID_REQUEST, "path.index", detail)
     block = await node.find_block(bytes.fromhex(text))
     if block is None:
-        detail = "no block that this node has applied has this hash"
+        detail = "this node has not applied a block with this hash"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     return block
 
 
 async def read_blocks(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with a run of blocks without their transactions, in ascending order."""
+    """Respond with consecutive blocks in ascending order, without their transactions."""
     last_index = api.node.applied_index
     limit = asked.query.whole("limit")
     first = asked.query.optional_whole("first")
@@ -271,17 +272,20 @@ async def read_blocks(api: ApiContext, asked: Asked) -> Reply:
 
 
 def read_cluster(api: ApiContext, _asked: Asked) -> Reply:
-    """Answer with the cluster as this node sees it."""
+    """Respond with this node's view of the cluster status."""
     return json_reply(_OK, cluster_answer(api.node.status()))
 
 
 def read_members(api: ApiContext, _asked: Asked) -> Reply:
-    """Answer with the members alone, as this node sees them."""
+    """Respond with this node's view of the members."""
     return json_reply(_OK, members_answer(api.node.status()))
 
 
 async def barrier(node: Node, query: Query) -> int:
-    """Return the index a read is at least as new as; raises NoLeaderError or BehindError."""
+    """Wait until the read meets the query's `consistency` and `min_index`. Return its index.
+
+    Raises NoLeaderError or BehindError on timeout.
+    """
     timeout_s = query.whole("timeout_ms") / 1000
     began_s = time.monotonic()
     index = node.applied_index
@@ -295,16 +299,16 @@ async def barrier(node: Node, query: Query) -> int:
 
 
 def read_id(path: Mapping[str, str]) -> bytes:
-    """Return the id of a transaction that the path names; raises ProblemError."""
+    """Parse the transaction id in a request path. Raises ProblemError if it is not a UUID."""
     try:
-        # As strict as in a submit: UUID() by itself takes braces, signs and digits of any script.
+        # As strict as a submit. UUID() would accept braces, signs and non-ASCII digits.
         return msgspec.convert(path["id"], UUID).bytes
     except msgspec.ValidationError:
         raise fault_error(ProblemKind.INVALID_REQUEST, "path.id", "is not a UUID") from None
 
 
 async def refuse_other_spelling(node: Node, user_id: str) -> None:
-    """Refuse a name that has no history and is recorded in another spelling, if at all."""
+    """Raise ProblemError if a user id breaks the spelling rules and has no transactions."""
     fault = spelling_fault(user_id)
     if fault is None:
         return
@@ -316,12 +320,12 @@ async def refuse_other_spelling(node: Node, user_id: str) -> None:
 async def slot(
     slots: FairSemaphore, asked: Asked, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> AsyncIterator[None]:
-    """Work on a large answer within the block, few at a time; raises ProblemError for too many."""
+    """Hold one of `slots` while building a large response. Raises ProblemError on timeout."""
     try:
         async with slots.take(asked.source, timeout_s=timeout_ms / 1000):
             yield
     except NoSlotError as error:
-        detail = f"too many large answers are asked for: {error}; ask again, or another node"
+        detail = f"too many concurrent large reads: {error}; retry, or try another node"
         problem = make_problem(ProblemKind.UNAVAILABLE, detail, retry_after_s=back_off_s())
         raise ProblemError(problem) from None
 
@@ -329,11 +333,11 @@ async def slot(
 async def _read_rows(
     api: ApiContext, source: str, wanted: Selection, *, limit: int
 ) -> tuple[list[HistoryRow], Place | None]:
-    """Return up to one row more than the limit, so that the end of the history shows.
+    """Read up to `limit + 1` rows. The extra row shows whether another page follows.
 
-    Read in pieces, so that neither the loop nor memory is taken by a page that will be cut; but
-    beyond the row that fills the page, or it would be taken for the last one. After `MAX_PIECES` it
-    returns what it has found, and where to go on.
+    Rows are read in small steps, to avoid blocking the event loop or loading rows that exceed the
+    page size. After `MAX_PIECES` steps, return the rows found so far and the position at which to
+    resume.
     """
     rows: list[HistoryRow] = []
     size_bytes = bytes_before_last = pieces = 0
@@ -353,7 +357,7 @@ async def _read_rows(
 
 
 def _count_in_page(raws: list[bytes]) -> int:
-    """Return how many of these rows a page has: it ends after the one that fills it."""
+    """Return how many rows fit in a page, including the row that crosses `MAX_PAGE_BYTES`."""
     count, size_bytes = len(raws), sum(map(len, raws))
     while count and size_bytes - len(raws[count - 1]) > MAX_PAGE_BYTES:
         count -= 1
@@ -368,9 +372,9 @@ async def _make_each(
     sources: Sequence[Source],
     raws: Sequence[bytes],
 ) -> list[Any]:
-    """Make what an answer lists; where that is much, a slice in each turn of the loop.
+    """Convert each source to a list item, yielding to the event loop if there are many.
 
-    Then each is kept as JSON, since 64 kB of empty lists are 4.5 MB of objects.
+    The items of a large list are encoded at once, because 64 kB of JSON can take 4.5 MB as objects.
     """
     if len(raws) <= PIECE_ROWS and sum(map(len, raws)) <= _SLICE_BYTES:
         return [make(source) for source in sources]
@@ -386,14 +390,14 @@ async def _make_each(
 
 
 class _UserRange(NamedTuple):
-    """Names to look for: all that begin so, or this one."""
+    """A user id prefix to search for, or an exact id if `is_whole` is true."""
 
     text: str
     is_whole: bool
 
 
 async def read_users(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with a page of users; a client that is held to some costs no search among others."""
+    """Respond with a page of users. For a scoped token, search only within its scope."""
     query = asked.query
     prefix, after = _read_name(asked, "prefix"), _read_name(asked, "after")
     timeout_ms, limit = query.whole("timeout_ms"), query.whole("limit")
@@ -419,7 +423,7 @@ def _read_name(asked: Asked, parameter: str) -> str:
 
 
 def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
-    """Return where names with a prefix are that a client may see, in order and apart."""
+    """Intersect `prefix` with a token's scope. Return sorted ranges that do not overlap."""
     if users is None or prefix.startswith(users.prefixes):
         return [_UserRange(prefix, is_whole=False)]
     longer = {one for one in users.prefixes if one.startswith(prefix)}
@@ -438,7 +442,7 @@ def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
 async def _find_users(
     api: ApiContext, source: str, wanted: _UserRange, after: str, limit: int
 ) -> list[str]:
-    """Return names within a range, some in each turn of the loop."""
+    """Return up to `limit` user ids in a range, yielding to the event loop between steps."""
     names: list[str] = []
     while len(names) < limit:
         await api.fair.take(source)
@@ -454,7 +458,7 @@ async def _find_users(
 
 
 async def read_totals(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with sums by kind and currency, of what is recorded through `read_index`."""
+    """Respond with a user's totals by kind and currency, up to and including `read_index`."""
     question = parse_history_query(asked, newest_first=False)
     query, user_id = asked.query, question.user_id
     timeout_ms, limit = query.whole("timeout_ms"), query.optional_whole("limit")
@@ -494,13 +498,13 @@ def _describe_exceeded_limit(totals: Totals) -> str:
 async def _add_up(
     api: ApiContext, source: str, wanted: Selection, limit: int
 ) -> tuple[Totals, Place | None]:
-    """Add up at most `limit` transactions; return where to go on, None where that is all."""
+    """Sum up to `limit` transactions. Also return the position to resume at, or None if done."""
     totals = Totals()
     left = limit
     for _ in range(MAX_ADDED // PIECE_ROWS):
         await api.fair.take(source)
         part = await api.node.select(wanted, limit=min(PIECE_ROWS, left))
-        # Payloads may be large, and heartbeats share the loop.
+        # Use a thread, because large payloads would delay heartbeats on the event loop.
         await asyncio.to_thread(_add_rows, totals, part.rows)
         if part.after is None:
             return totals, None
@@ -519,14 +523,14 @@ def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
 
 
 async def read_head(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with the signed head of so many blocks."""
+    """Respond with a signed head for the requested number of blocks."""
     size = await _size(api, asked, "size", began_s=time.monotonic())
     note = await api.node.proving.head(size)
     return Reply(_OK, note.encode(), HEAD_TYPE.encode("ascii"))
 
 
 async def read_proof(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with the proof of a committed transaction."""
+    """Respond with the inclusion proof of a committed transaction."""
     began_s = time.monotonic()
     identifier = read_id(asked.path)
     await barrier(api.node, asked.query)
@@ -534,38 +538,38 @@ async def read_proof(api: ApiContext, asked: Asked) -> Reply:
     status = await api.node.receipt_status(identifier)
     status = await own_status(asked.client, api.node, status)
     if status.receipt is None:
-        refuse_held(asked.client, "no committed transaction of these has the id")
-        detail = f"the transaction is not committed: it is {status.state}"
+        refuse_held(asked.client, "none of them has a committed transaction with this id")
+        detail = f"the transaction is not committed: its status is {status.state}"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     index = status.receipt.index
-    # What is applied while this call looks may be above the size that was the latest.
+    # The transaction may have been applied after the latest size was read above.
     if asked.query.optional_whole("size") is None:
         size = max(size, index + 1)
     if size <= index:
-        detail = f"must be above {index}, the block that the transaction is in"
+        detail = f"must be greater than {index}, the index of the transaction's block"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
     async with slot(api.pages, asked, asked.query.whole("timeout_ms")):
         return json_reply(_OK, await api.node.proving.transaction(status.receipt, size))
 
 
 async def read_consistency(api: ApiContext, asked: Asked) -> Reply:
-    """Answer with the proof that one chain is the beginning of another."""
+    """Respond with a proof that the chain at size `from` is a prefix of the chain at size `to`."""
     old_size = asked.query.optional_whole("from")
     if old_size is None:
-        raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "must be given")
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "is required")
     began_s = time.monotonic()
     new_size = await _size(api, asked, "to", began_s=began_s)
     if new_size < old_size and asked.query.optional_whole("to") is None:
-        # The older head is another node's, which is ahead of this one.
+        # The client got the older head from a node that is ahead of this node.
         new_size = await _wait_applied(api, asked, old_size, began_s=began_s)
     if new_size < old_size:
-        detail = f"must not be above the newer size, {new_size}"
+        detail = f"must not be greater than the newer size, {new_size}"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", detail)
     return json_reply(_OK, await api.node.proving.consistency(old_size, new_size))
 
 
 async def _size(api: ApiContext, asked: Asked, name: str, *, began_s: float) -> int:
-    """Return the size asked for, once it is applied here, or the latest; raises BehindError."""
+    """Wait until the size in parameter `name` is applied and return it. Default to the latest."""
     size = asked.query.optional_whole(name)
     latest = api.node.applied_index + 1
     if size is None:
@@ -576,7 +580,7 @@ async def _size(api: ApiContext, asked: Asked, name: str, *, began_s: float) -> 
 
 
 async def _wait_applied(api: ApiContext, asked: Asked, size: int, *, began_s: float) -> int:
-    """Wait until so many blocks are applied; return how many. Raises BehindError."""
+    """Wait until `size` blocks are applied and return the applied size. Raises BehindError."""
     ends_s = began_s + asked.query.whole("timeout_ms") / 1000
     left_s = max(0.0, ends_s - time.monotonic())
     return await api.node.wait_applied(size - 1, timeout_s=left_s) + 1

@@ -1,4 +1,4 @@
-"""Answers as handlers make them: a status, a body and its type. Relies on msgspec for JSON."""
+"""The response objects that handlers return."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _JSON_ENCODER: Final = msgspec.json.Encoder()
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """A complete answer. `headers` are those beside Content-Type and Content-Length."""
+    """A complete response. `headers` excludes Content-Type and Content-Length."""
 
     status: int
     body: bytes
@@ -29,7 +29,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class StreamReply:
-    """An answer that is sent as it is made. `run` writes it, and returns at its end."""
+    """A streaming response. `run` writes the body and returns when the stream ends."""
 
     headers: tuple[tuple[bytes, bytes], ...]
     run: Callable[[Write], Awaitable[None]] | None
@@ -39,10 +39,10 @@ class StreamReply:
 
 
 def encode_json(value: msgspec.Struct) -> bytes:
-    """Encode a shape."""
+    """Encode a struct as JSON."""
     return _JSON_ENCODER.encode(value)
 
 
 def json_reply(status: int, value: msgspec.Struct) -> Reply:
-    """Return a shape as an answer."""
+    """Build a response with a struct as its JSON body."""
     return Reply(status, _JSON_ENCODER.encode(value))

@@ -1,4 +1,4 @@
-"""Holds a request as its handler sees it. Relies on `node.access` for who asks."""
+"""The request object that handlers receive."""
 
 from collections.abc import Callable, Mapping
 
@@ -9,26 +9,23 @@ from bitnexus.node.api.query import Query
 
 
 def _keep() -> None:
-    """Close no connection: there is none."""
+    """Do nothing. The default for a request without a connection."""
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """What was asked: the parts of the path by name, decoded, the query, and the body of a change.
-
-    The rest says who asked, and how: a handler may need it for the answer.
-    """
+    """A routed and authenticated request, with decoded path parameters and a parsed query."""
 
     path: Mapping[str, str]
     query: Query
     body: bytes = b""
     client: Client = ANYBODY
     source: str = ""
-    """What counts as one client where there is less room than is asked for."""
+    """The client name or address under which fair scheduling and limits count this request."""
     method: str = "GET"
     target: bytes = b"/"
-    """Path and query as they were sent."""
+    """The raw path and query."""
     headers: tuple[tuple[bytes, bytes], ...] = ()
-    """By names in lower case."""
+    """The header fields, with lower-case names."""
     scheme: str = "http"
     cut: Callable[[], None] = _keep
     """Closes the connection at once."""

@@ -1,4 +1,4 @@
-"""The one table of calls: what is answered, what OpenAPI documents and what the tests walk."""
+"""The route table, which drives request dispatch, the OpenAPI document and the API tests."""
 
 from __future__ import annotations
 
@@ -65,12 +65,12 @@ TO_RECORD: Final = frozenset({Right.RECORD})
 TO_ADMINISTER: Final = frozenset({Right.ADMINISTER})
 TO_LOOK_UP: Final = TO_RECORD | TO_READ
 TO_KNOW: Final = frozenset(Right)
-"""Any client may."""
+"""Any authenticated client has one of these rights."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One status a call may answer with; `shapes` are the JSON it may hold, if it is JSON."""
+    """One documented response of a route. `shapes` are the possible types of a JSON body."""
 
     status: int
     description: str
@@ -80,9 +80,9 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One call. `path_parameters` describes each `{name}` of the path.
+    """One endpoint. `path_parameters` describes each `{name}` in the path.
 
-    Whoever calls must have one of the rights in `needs`; where these are none, everybody may.
+    The client must have one of the rights in `needs`. If `needs` is empty, the route is public.
     """
 
     path: str
@@ -98,62 +98,57 @@ class Route:
     is_body_required: bool = True
     needs: frozenset[Right] = TO_READ
     for_users: bool = False
-    """Whether a client that is held to some users may call: it then hears of these, or of none."""
+    """True if tokens that are scoped to specific users may call this route."""
 
 
 def refusal(status: int, description: str, *more_shapes: type) -> Answer:
-    """Return an answer of problem details."""
+    """Describe an error response whose body is problem details."""
     return Answer(status, description, (shapes.Problem, *more_shapes), _PROBLEM)
 
 
 _open_route: Final = partial(Route, needs=frozenset())
-"""Everybody may call it."""
+"""Builds a route that needs no token."""
 _change_route: Final = partial(Route, parameters=CHANGE_PARAMETERS, needs=TO_ADMINISTER)
 
 
 def _changed(*own: Answer) -> tuple[Answer, ...]:
-    """Return the answers of a call that changes the cluster, in the order of their statuses."""
+    """Return `own` plus the error responses of every cluster change, sorted by status."""
     return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda answer: answer.status))
 
 
-_USER: Final = (("user_id", "The user, percent-encoded (a slash too); + is itself"),)
+_USER: Final = (("The user id, percent-encoded. Encode a slash as %2F; + is literal"),)
 _ID: Final = (("id", "The transaction's id, a UUID"),)
 _NAME: Final = (("name", "The member's name"),)
 
-_BAD_REQUEST: Final = refusal(400, "A parameter is unknown, given twice or not as described")
-_NOT_FOUND: Final = refusal(404, "There is no such thing")
-_NO_LEADER: Final = refusal(503, "No leader confirmed the read in time; Retry-After says when")
-_NOT_NOW: Final = refusal(503, "This node cannot answer now; the detail says why")
-_UNABLE: Final = (
-    "This node has not come so far, no leader confirmed the read, or its disk is damaged there"
-)
+_BAD_REQUEST: Final = refusal(400, "A parameter is unknown, repeated or invalid")
+_NOT_FOUND: Final = refusal(404, "The resource does not exist")
+_NO_LEADER: Final = refusal(503, "No leader confirmed the read in time. See Retry-After")
+_NOT_NOW: Final = refusal(503, "The node is temporarily unavailable. `detail` has the cause")
+_UNABLE: Final = "This node is behind, no leader confirmed the read, or a required block is damaged"
 _ONE_TRANSACTION: Final = (
     Answer(200, "The transaction", (shapes.HistoryItem,)),
     _BAD_REQUEST,
     refusal(404, "No such transaction is committed, or it is outside the token's scope"),
     _NO_LEADER,
 )
-_BAD_BODY: Final = refusal(400, "The body is not JSON, or a parameter is wrong")
+_BAD_BODY: Final = refusal(400, "The body is not valid JSON, or a parameter is invalid")
 _LATE_BODY: Final = refusal(408, "The body did not arrive in time")
-_NO_JSON: Final = refusal(415, "The body is not said to be application/json")
-_NEEDLESS_BODY: Final = refusal(400, "A parameter is wrong, or there is a body, which is not taken")
+_NO_JSON: Final = refusal(415, "Content-Type is not application/json")
+_NEEDLESS_BODY: Final = refusal(400, "A parameter is invalid, or the request has a body")
 _NO_MEMBER: Final = refusal(404, "There is no such member")
 _MADE: Final = Answer(200, "The change is committed", (shapes.MembersChanged,))
 _OF_ALL_CHANGES: Final = (
-    refusal(307, "Another node leads: Location says where to make the same call"),
-    refusal(403, "A web page of another origin, or a client without the right, asked"),
+    refusal(307, "This node is not the leader. Repeat the request at the URL in Location"),
+    refusal(403, "The request is cross-origin, or the token lacks the `administer` right"),
     _LATE_BODY,
-    refusal(
-        409,
-        "Nothing is changed; `reason` says why, and Retry-After, where it is given, that it passes",
-    ),
+    refusal(409, "Rejected. `reason` has the cause. Retry-After is set if the cause is temporary"),
     refusal(413, "The body is too large"),
     _NO_JSON,
-    refusal(422, "The change makes no sense; `reason` or `errors` says why"),
+    refusal(422, "The change is invalid. `reason` or `errors` has the cause"),
     refusal(
         503,
-        "Unknown: the change may be made, list the members to find out; or no leader is known, or "
-        "this node cannot do it now",
+        "The outcome is unknown (list the members to check), the cluster has no leader, or this "
+        "node is unavailable",
     ),
 )
 
@@ -163,29 +158,27 @@ def _read_openapi(api: ApiContext, _asked: Asked) -> Reply:
 
 
 def _submit_answers(problem: type, *successes: Answer) -> tuple[Answer, ...]:
-    """Return the responses of a route that records. `problem` is the shape of a failed outcome."""
+    """Return the responses of a submit route. `problem` is the shape of a failed outcome."""
     return (
         *successes,
         _BAD_BODY,
         _LATE_BODY,
-        refusal(409, "The id is in the chain, or on its way there, with other content", problem),
+        refusal(409, "A different transaction with this id is committed or pending", problem),
         refusal(413, "The body, the batch or a transaction is too large"),
         _NO_JSON,
-        refusal(422, "The body is JSON that cannot be recorded; `errors` names the place"),
+        refusal(422, "The body is valid JSON but has an invalid field. `errors` has its path"),
         refusal(
             429,
-            "The queue is full, or would take too long: nothing was taken by this call, whatever "
-            "became of an earlier one with the same id; Retry-After says when to retry",
+            "The queue is full or too slow. This request recorded nothing, but an earlier request "
+            "with the same id may have succeeded. See Retry-After",
             problem,
         ),
         refusal(
             503,
-            "Unknown: it may be recorded, retry with the same id; or this node cannot record now",
+            "The outcome is unknown, or this node is unavailable. Retry with the same id",
             problem,
         ),
-        refusal(
-            507, "Disks are full and nothing was recorded; another node may have room", problem
-        ),
+        refusal(507, "The disk is full and nothing was recorded. Try another node", problem),
     )
 
 
@@ -199,7 +192,10 @@ SUBMIT_ROUTE: Final = Route(
     method="POST",
     parameters=SUBMIT_PARAMETERS,
     header_parameters=(
-        ("Idempotency-Key", "Of a transaction without an id: the id follows from user and key"),
+        (
+            "Idempotency-Key",
+            "If the body has no `id`, the id is derived from the user and this key",
+        ),
     ),
     body=(shapes.NewTransaction,),
     needs=TO_RECORD,
@@ -250,10 +246,10 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "transactions/{user_id}",
         "listTransactions",
-        "A user's transactions, newest first, in pages",
+        "List a user's transactions in pages, newest first by default",
         read_history,
         (
-            Answer(200, "A page; a user without transactions has none", (shapes.HistoryPage,)),
+            Answer(200, "One page, empty if the user has no transactions", (shapes.HistoryPage,)),
             _BAD_REQUEST,
             _NOT_FOUND,
             _NO_LEADER,
@@ -265,7 +261,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "transactions-by-id/{id}",
         "readTransaction",
-        "One committed transaction, by its id",
+        "Get a committed transaction by its id",
         read_transaction_by_id,
         _ONE_TRANSACTION,
         path_parameters=_ID,
@@ -275,7 +271,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "transactions-by-key/{user_id}",
         "readTransactionByKey",
-        "One committed transaction, by its user and idempotency key",
+        "Get a committed transaction by its user and idempotency key",
         read_transaction_by_key,
         _ONE_TRANSACTION,
         path_parameters=_USER,
@@ -285,10 +281,10 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "totals/{user_id}",
         "addUpAmounts",
-        "The sums of a user's amounts by kind and currency, exact",
+        "Get the exact totals of a user's amounts by kind and currency",
         read_totals,
         (
-            Answer(200, "The sums; a user without amounts has none", (shapes.TotalsPage,)),
+            Answer(200, "The totals, empty if the user has no amounts", (shapes.TotalsPage,)),
             _BAD_REQUEST,
             _NOT_FOUND,
             _NO_LEADER,
@@ -300,16 +296,12 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "users",
         "listUsers",
-        "The users there are, by the beginning of their names, in pages",
+        "List users in pages, optionally filtered by prefix",
         read_users,
         (
-            Answer(
-                200, "A page; a client that is held to some users sees those", (shapes.UserPage,)
-            ),
+            Answer(200, "One page. A scoped token gets only its own users", (shapes.UserPage,)),
             _BAD_REQUEST,
-            refusal(
-                503, "The list is not ready yet, or no leader confirmed; Retry-After says when"
-            ),
+            refusal(503, "The user index is not ready, or no leader confirmed the read in time"),
         ),
         parameters=USERS_PARAMETERS,
         for_users=True,
@@ -317,9 +309,9 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "receipts/{id}",
         "findReceipt",
-        "Whether a transaction is committed; unknown is no promise that it never will be",
+        "Get a transaction's status. A transaction reported as unknown may still commit later",
         read_receipt,
-        (Answer(200, "What is known", (shapes.ReceiptLookup,)), _BAD_REQUEST, _NO_LEADER),
+        (Answer(200, "The status", (shapes.ReceiptLookup,)), _BAD_REQUEST, _NO_LEADER),
         path_parameters=_ID,
         parameters=READ_PARAMETERS,
         needs=TO_LOOK_UP,
@@ -328,7 +320,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "blocks",
         "listBlocks",
-        "A run of blocks without their transactions, in ascending order",
+        "List consecutive blocks in ascending order, without their transactions",
         read_blocks,
         (Answer(200, "The blocks", (shapes.BlockPage,)), _BAD_REQUEST, _NOT_NOW),
         parameters=BLOCKS_PARAMETERS,
@@ -336,15 +328,15 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "blocks/{index}",
         "readBlock",
-        "One committed block with its transactions",
+        "Get a committed block with its transactions",
         read_block,
         (Answer(200, "The block", (shapes.BlockDetail,)), _BAD_REQUEST, _NOT_FOUND, _NOT_NOW),
-        path_parameters=(("index", "The block's index, its hash in hex, or latest"),),
+        path_parameters=(("index", "The block's index, its hash in hex, or `latest`"),),
     ),
     Route(
         _LEDGER + "events",
         "followBlocks",
-        "The committed blocks as server-sent events, each once and in order, for ever",
+        "Stream committed blocks as server-sent events, in order and without duplicates",
         follow_blocks,
         (
             Answer(
@@ -358,23 +350,21 @@ ROUTES: Final[tuple[Route, ...]] = (
                 (),
                 EVENT_STREAM.decode("ascii"),
             ),
-            refusal(400, "A parameter or the header is not as described"),
-            refusal(403, "The token may not read, or it is scoped to users and there is no filter"),
+            refusal(400, "A parameter or the Last-Event-ID header is invalid"),
+            refusal(403, "The token lacks the `read` right, or is scoped and has no filter"),
             refusal(410, "The position is past the end of the chain, or `previous_hash` differs"),
-            refusal(
-                503, "This node has as many streams as it may, or stops; Retry-After says when"
-            ),
+            refusal(503, "The node has reached its stream limit or is shutting down"),
         ),
         parameters=EVENT_PARAMETERS,
         header_parameters=(
-            (LAST_EVENT_ID, "The index of the last block that was received; it outdoes `from`"),
+            (LAST_EVENT_ID, "The index of the last block received. Overrides `from`"),
         ),
         for_users=True,
     ),
     Route(
         _LEDGER + "head",
         "readHead",
-        "The signed head of the chain: C2SP tlog-checkpoint text, signed by this node",
+        "Get the head of the chain as a C2SP tlog-checkpoint, signed by this node",
         read_head,
         (Answer(200, "The head", (), HEAD_TYPE), _BAD_REQUEST, refusal(503, _UNABLE)),
         parameters=HEAD_PARAMETERS,
@@ -383,13 +373,13 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "proofs/{id}",
         "proveTransaction",
-        "All that is needed to verify, offline, that a transaction is in the chain",
+        "Get an inclusion proof for a transaction, which can be verified offline",
         read_proof,
         (
             Answer(200, "The proof", (Proof,)),
             _BAD_REQUEST,
             refusal(404, "There is no such transaction, or it is not committed"),
-            refusal(503, f"{_UNABLE}, or it was no member yet at that size"),
+            refusal(503, f"{_UNABLE}. Also returned if this node was not a member at that size"),
         ),
         path_parameters=_ID,
         parameters=PROOF_PARAMETERS,
@@ -398,7 +388,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "consistency",
         "proveConsistency",
-        "That the chain of one size is the beginning of the chain of another",
+        "Get a consistency proof, which shows that an older chain is a prefix of a newer one",
         read_consistency,
         (Answer(200, "The proof", (Consistency,)), _BAD_REQUEST, refusal(503, _UNABLE)),
         parameters=CONSISTENCY_PARAMETERS,
@@ -407,25 +397,25 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "/api/v1/access",
         "readAccess",
-        "Who asks, and what they may do here",
+        "Get the name, rights and scope of the request's token",
         read_access,
-        (Answer(200, "Who it is", (Access,)), refusal(400, "A parameter is unknown")),
+        (Answer(200, "The client's rights", (Access,)), refusal(400, "A parameter is unknown")),
         needs=TO_KNOW,
         for_users=True,
     ),
     Route(
         "/api/v1/cluster",
         "readCluster",
-        "The cluster as this node sees it",
+        "Get the cluster status as reported by this node",
         read_cluster,
-        (Answer(200, "The cluster", (shapes.Cluster,)), _BAD_REQUEST),
+        (Answer(200, "The cluster status", (shapes.Cluster,)), _BAD_REQUEST),
         needs=TO_KNOW,
         for_users=True,
     ),
     Route(
         _MEMBERS,
         "listMembers",
-        "The members as this node sees them, and who leads",
+        "List the members and the leader as reported by this node",
         read_members,
         (Answer(200, "The members", (shapes.MemberList,)), _BAD_REQUEST),
         needs=TO_KNOW,
@@ -434,7 +424,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     _change_route(
         _MEMBERS,
         "addMember",
-        "Add a member: it learns first, and votes once it has caught up",
+        "Add a member as a learner. It is promoted to voter once it has caught up",
         add_member,
         _changed(Answer(201, _MADE.description, _MADE.shapes), _BAD_BODY),
         method="POST",
@@ -443,7 +433,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     _change_route(
         _MEMBERS + "/{name}",
         "removeMember",
-        "Remove a member for good: its key never comes back",
+        "Remove a member permanently. Its key can never rejoin the cluster",
         remove_member,
         _changed(_MADE, _NEEDLESS_BODY, _NO_MEMBER),
         method="DELETE",
@@ -452,7 +442,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     _change_route(
         _MEMBERS + "/{name}",
         "moveMember",
-        "Give a member other addresses; those that are left out stay",
+        "Change a member's addresses. An omitted address stays unchanged",
         move_member,
         _changed(_MADE, _BAD_BODY, _NO_MEMBER),
         method="PATCH",
@@ -462,7 +452,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     _change_route(
         _MEMBERS + "/{name}/promote",
         "promoteMember",
-        "Make a learner that has caught up a voter now, which it becomes by itself too",
+        "Promote a caught-up learner to voter without waiting for automatic promotion",
         promote_member,
         _changed(_MADE, _NEEDLESS_BODY, _NO_MEMBER),
         method="POST",
@@ -471,9 +461,9 @@ ROUTES: Final[tuple[Route, ...]] = (
     _change_route(
         "/api/v1/cluster/transfer-leadership",
         "transferLeadership",
-        "Hand the leadership to a voter, or to whoever is closest",
+        "Transfer leadership to the given voter, or to the most up-to-date voter",
         transfer_leadership,
-        _changed(Answer(200, "Another member leads", (shapes.NewLeader,)), _BAD_BODY, _NO_MEMBER),
+        _changed(Answer(200, "The new leader", (shapes.NewLeader,)), _BAD_BODY, _NO_MEMBER),
         method="POST",
         body=(shapes.Handover,),
         is_body_required=False,
@@ -481,51 +471,51 @@ ROUTES: Final[tuple[Route, ...]] = (
     _open_route(
         "/livez",
         "readLive",
-        "Whether the node runs",
+        "Check that the node is running",
         read_live,
-        (Answer(200, "It does", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
+        (Answer(200, "The node is running", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
     ),
     _open_route(
         "/readyz",
         "readReady",
-        "Whether this node has a leader, is up to date and has no stalled dependency",
+        "Check that the node has a leader, is up to date and has no stalled dependency",
         read_ready,
-        (Answer(200, "It is ready", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
+        (Answer(200, "The node is ready", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
     ),
     Route(
         "/metrics",
         "readMetrics",
-        "The node's numbers for Prometheus",
+        "Get the node's metrics in Prometheus text format",
         read_metrics,
-        (Answer(200, "The numbers", (), CONTENT_TYPE_LATEST), _BAD_REQUEST),
+        (Answer(200, "The metrics", (), CONTENT_TYPE_LATEST), _BAD_REQUEST),
     ),
     _open_route(
         "/openapi.json",
         "readOpenApi",
-        "This document",
+        "Get this OpenAPI document",
         _read_openapi,
         (Answer(200, "An OpenAPI 3.1 document"), _BAD_REQUEST),
     ),
     _open_route(
         "/",
         "readExplorer",
-        "The explorer, a page for people; it asks for a token where the calls need one",
+        "Get the explorer web page, which prompts for a token if the API requires one",
         read_page,
         (Answer(200, "The page", (), HTML), _BAD_REQUEST),
     ),
     _open_route(
         "/checker.html",
         "readChecker",
-        "A page to keep, which checks proofs without any network",
+        "Get a self-contained web page that verifies proofs offline",
         read_checker,
         (Answer(200, "The page", (), HTML), _BAD_REQUEST),
     ),
     _open_route(
         "/web/{name}",
         "readExplorerFile",
-        "A file of the explorer",
+        "Get a static file of the explorer",
         read_file,
         (Answer(200, "The file", (), "*/*"), _BAD_REQUEST, _NOT_FOUND),
-        path_parameters=(("name", "As the page names it"),),
+        path_parameters=(("name", "The versioned file name, as linked from the explorer page"),),
     ),
 )

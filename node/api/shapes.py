@@ -1,8 +1,7 @@
-"""Every JSON shape of the HTTP API, one frozen struct each: what is sent, read and documented.
+"""The JSON schemas of the HTTP API, as frozen structs shared by server, client and OpenAPI.
 
-The server encodes them, the client decodes them, and OpenAPI is made from them. Hashes, keys and
-signatures are lower-case hex, ids are UUID text, times are RFC 3339 in UTC with microseconds.
-Relies on msgspec, and on the core's limits for what the documents promise.
+Hashes, keys and signatures are lower-case hex. Ids are UUID strings. Times are RFC 3339 in UTC with
+microseconds.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
 
 MAX_TIMEOUT_MS: Final = 60_000
-"""The longest a call may ask a node to wait."""
+"""The largest `timeout_ms` that a request may specify."""
 
 _TIME = Meta(
     description="RFC 3339, in UTC, with microseconds", extra_json_schema={"format": "date-time"}
@@ -30,31 +29,33 @@ _KEY = Meta(
 
 Time = Annotated[str, _TIME]
 UserId = Annotated[
-    str, Meta(min_length=1, description=f"Whose it is: 1 to {MAX_USER_ID_BYTES} bytes of UTF-8")
+    str, Meta(min_length=1, description=f"The user id: 1 to {MAX_USER_ID_BYTES} bytes of UTF-8")
 ]
 Kind = Annotated[
-    str, Meta(min_length=1, description=f"What it is: 1 to {MAX_KIND_BYTES} bytes of UTF-8")
+    str,
+    Meta(min_length=1, description=f"The transaction type: 1 to {MAX_KIND_BYTES} bytes of UTF-8"),
 ]
 Payload = Annotated[
     Any,
     Meta(
-        description="Any JSON value, nested at most 32 deep: integers of 64 bits, finite numbers,"
-        " text without NUL, no key twice"
+        description="Any JSON value, nested at most 32 levels deep. Integers must fit in 64 bits"
+        " and numbers must be finite. NUL characters and duplicate keys are rejected"
     ),
 ]
 
 
 MemberName = Annotated[str, Meta(pattern="^[a-z0-9-]{1,63}$", description="The member's name")]
 Address = Annotated[
-    str, Meta(max_length=MAX_ADDRESS_BYTES, description="host:port; an IPv6 host in brackets")
+    str,
+    Meta(max_length=MAX_ADDRESS_BYTES, description="host:port; put an IPv6 address in brackets"),
 ]
 ChangeReason = Annotated[
-    str, Meta(description=f"Why a change is not made: {', '.join(ChangeRefusal)}")
+    str, Meta(description=f"Why the change was rejected: {', '.join(ChangeRefusal)}")
 ]
 
 
 class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A transaction to record. Its id makes a retry safe; the node makes a UUIDv7 without one."""
+    """A transaction to record. Set `id` or `key` for safe retries. The default id is a UUIDv7."""
 
     user_id: UserId
     kind: Kind
@@ -64,20 +65,20 @@ class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class NewBatch(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Transactions to record in one request, at most 10,000 or 8 MiB of them."""
+    """Transactions to record in one request: at most 10,000 transactions and 8 MiB."""
 
     transactions: Annotated[list[NewTransaction], Meta(min_length=1, max_length=10_000)]
 
 
 class Fault(Shape, frozen=True, kw_only=True):
-    """One thing that is wrong: where, as `$.transactions[3].payload.memo`, and what."""
+    """One validation error. `path` locates the field, as in `$.transactions[3].payload.memo`."""
 
     path: str
     detail: str
 
 
 class Problem(Shape, frozen=True, kw_only=True, omit_defaults=True):
-    """Problem details (RFC 9457): why a request, or one transaction of it, was refused."""
+    """Problem details (RFC 9457) for a failed request or a failed transaction of a batch."""
 
     type: str
     title: str
@@ -90,7 +91,7 @@ class Problem(Shape, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Receipt(Shape, frozen=True, kw_only=True):
-    """Proof of commit: where a transaction stands in the chain."""
+    """Confirms that a transaction is committed, and gives its block and position."""
 
     id: TransactionId
     index: Index
@@ -100,7 +101,7 @@ class Receipt(Shape, frozen=True, kw_only=True):
 
 
 class Pending(Shape, frozen=True, kw_only=True):
-    """A transaction that was queued and not waited for."""
+    """A transaction that is queued but not yet known to be committed."""
 
     id: TransactionId
     status: Literal["pending"]
@@ -129,14 +130,14 @@ _OUTCOME = Meta(extra_json_schema={"$ref": "#/components/schemas/BatchEntry"})
 
 
 class BatchAnswer(Shape, frozen=True, kw_only=True):
-    """What became of each transaction of a batch, in the order sent."""
+    """The outcome of each transaction of a batch, in request order."""
 
-    # msgspec tells structs of a union apart by a tag, and these have none: see `read_outcome`.
+    # msgspec needs a tag to decode a union of structs, and these have none. See `read_outcome`.
     receipts: list[Annotated[Any, _OUTCOME]]
 
 
 class BatchRefusal(Problem, frozen=True, kw_only=True, omit_defaults=True):
-    """A problem that every transaction of a batch has, with the problem of each."""
+    """The response if all transactions of a batch failed for the same reason."""
 
     receipts: list[Problem] = []  # noqa: RUF012 - msgspec copies it
 
@@ -159,7 +160,7 @@ class HistoryItem(RecordedTransaction, frozen=True, kw_only=True):
 
 
 class HistoryPage(Shape, frozen=True, kw_only=True):
-    """A page of a user's transactions. `next` is what `after` takes to read on, null at the end."""
+    """A page of a user's transactions. Pass `next` as `after`. It is null on the last page."""
 
     transactions: list[HistoryItem]
     next: str | None
@@ -170,18 +171,18 @@ class Total(Shape, frozen=True, kw_only=True):
     """The sum of a user's amounts of one kind and currency."""
 
     kind: str
-    currency: Annotated[str, Meta(description="null for amounts that name none")] | None
+    currency: Annotated[str, Meta(description="null for amounts without a currency")] | None
     amount: Annotated[
-        str, Meta(pattern=r"^-?[0-9]+(\.[0-9]+)?$", description="Exact, with all its digits")
+        str, Meta(pattern=r"^-?[0-9]+(\.[0-9]+)?$", description="The exact sum as a decimal string")
     ]
-    transactions: Annotated[int, Meta(ge=1, description="How many are in the sum")]
+    transactions: Annotated[int, Meta(ge=1, description="The number of transactions summed")]
 
 
 class TotalsPage(Shape, frozen=True, kw_only=True):
-    """A user's sums, of transactions through block `read_index`.
+    """A user's totals over the transactions up to and including block `read_index`.
 
-    `without_amount` counts transactions that are in no sum: they have no amount, or one that is not
-    exact. `next` is null unless a `limit` was asked for, and more transactions follow.
+    `without_amount` counts the transactions that have no exact amount and are not in any total.
+    `next` is null unless the request set `limit` and more transactions follow.
     """
 
     user_id: str
@@ -192,13 +193,13 @@ class TotalsPage(Shape, frozen=True, kw_only=True):
 
 
 class User(Shape, frozen=True, kw_only=True):
-    """Somebody of whom a transaction is recorded."""
+    """A user who has at least one committed transaction."""
 
     user_id: str
 
 
 class UserPage(Shape, frozen=True, kw_only=True):
-    """A page of users in the order of their names. `next` is what `after` takes to read on."""
+    """A page of users, sorted by id. Pass `next` as `after` to get the next page."""
 
     users: list[User]
     next: str | None
@@ -206,14 +207,14 @@ class UserPage(Shape, frozen=True, kw_only=True):
 
 
 class ReceiptLookup(Shape, frozen=True, kw_only=True, omit_defaults=True):
-    """What is known of an id; `receipt` is there exactly when it is committed."""
+    """The status of a transaction. `receipt` is present only if it is committed."""
 
     status: Literal["committed", "pending", "unknown"]
     receipt: Receipt | UnsetType = UNSET
 
 
 class BlockSummary(Shape, frozen=True, kw_only=True):
-    """A block without its transactions: the header's fields by name, and what is beside it."""
+    """A block's header fields, hash, signature and size, without its transactions."""
 
     version: int
     cluster_id: Hash
@@ -230,7 +231,7 @@ class BlockSummary(Shape, frozen=True, kw_only=True):
         int,
         Meta(
             ge=0,
-            description="64 bits without a sign: `nonce_text` has it where numbers lose digits",
+            description="Unsigned 64-bit integer. Use `nonce_text` if your parser rounds it",
             extra_json_schema={"format": "uint64"},
         ),
     ]
@@ -256,40 +257,40 @@ class FilteredBlock(Shape, frozen=True, kw_only=True):
 
 
 class BlockPage(Shape, frozen=True, kw_only=True):
-    """Blocks in ascending order. `last_index` is the last that is committed on this node."""
+    """Blocks in ascending order. `last_index` is the last committed block on this node."""
 
     blocks: list[BlockSummary]
     last_index: Index
 
 
 class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
-    """A member as the node sees it; only the leader knows `match_index`."""
+    """A member's state as reported by this node. Only the leader reports `match_index`."""
 
     name: str
     public_key: Hash
     role: Annotated[
-        str, Meta(description="leader, follower, or learner for one that does not vote yet")
+        str, Meta(description="leader, follower, or learner (a member that does not vote yet)")
     ]
     peer: str
     http: str
     match_index: int | UnsetType = UNSET
     state: (
-        Annotated[str, Meta(description="in step, behind, silent, or unknown: it has told nothing")]
+        Annotated[str, Meta(description="in step, behind, silent, or unknown (no report received)")]
         | None
     ) = None
-    silent_s: Annotated[int, Meta(ge=0, description="Seconds since it was heard")] | None = None
-    applied_index: Annotated[int, Meta(ge=0, description="As it last told")] | None = None
+    silent_s: Annotated[int, Meta(ge=0, description="Seconds since last contact")] | None = None
+    applied_index: Annotated[int, Meta(ge=0, description="Last reported value")] | None = None
     behind_blocks: (
-        Annotated[int, Meta(ge=0, description="What it lacks of all that is a second old")] | None
+        Annotated[int, Meta(ge=0, description="Missing blocks that are over a second old")] | None
     ) = None
     disk_free_bytes: Annotated[int, Meta(ge=0)] | None = None
     disk_total_bytes: Annotated[int, Meta(ge=0)] | None = None
-    alarms: Annotated[list[str], Meta(description="Its own, as it last told")] | None = None
+    alarms: Annotated[list[str], Meta(description="Its last reported alarms")] | None = None
     version: str | None = None
 
 
 class MemberList(Shape, frozen=True, kw_only=True):
-    """The members as the node sees them, by name in ascending order."""
+    """The members as reported by this node, sorted by name."""
 
     node: str
     leader: str | None
@@ -297,7 +298,7 @@ class MemberList(Shape, frozen=True, kw_only=True):
 
 
 class NewMember(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A member to add: what `bitnexus node init` writes into `member.json`."""
+    """A member to add. `bitnexus node init` writes this object to `member.json`."""
 
     name: MemberName
     public_key: Hash
@@ -308,14 +309,14 @@ class NewMember(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class NewAddresses(
     Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
-    """Where a member is from now on; what is left out stays, and one of them must be there."""
+    """A member's new addresses. At least one is required. An omitted address stays unchanged."""
 
     peer: Address | UnsetType = UNSET
     http: Address | UnsetType = UNSET
 
 
 class MembersChanged(Shape, frozen=True, kw_only=True):
-    """A change of the members that is committed: the block that records it, and all members."""
+    """A committed membership change: the block that records it, and the resulting members."""
 
     index: Index
     block_hash: Hash
@@ -323,40 +324,40 @@ class MembersChanged(Shape, frozen=True, kw_only=True):
 
 
 class Handover(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Who is to lead: the voter `to`, or whoever is closest."""
+    """A leadership transfer to the voter `to`, by default to the most up-to-date voter."""
 
     to: MemberName | UnsetType = UNSET
 
 
 class NewLeader(Shape, frozen=True, kw_only=True):
-    """Who leads after a transfer of leadership."""
+    """The leader after a leadership transfer."""
 
     leader: str
 
 
 class Checkpoint(Shape, frozen=True, kw_only=True):
-    """How far PostgreSQL has come, as the node knows."""
+    """The progress of the PostgreSQL copy, as reported by this node."""
 
-    index: Annotated[int, Meta(ge=-1, description="The last block there; -1 for none")]
-    lag_blocks: Annotated[int, Meta(ge=0, description="Blocks applied here and not known there")]
+    index: Annotated[int, Meta(ge=-1, description="The last block copied, or -1")]
+    lag_blocks: Annotated[int, Meta(ge=0, description="Applied blocks not yet known to be copied")]
     rows_per_second: Annotated[
-        int, Meta(ge=0, description="Transactions that this node copies; 0 where another does")
+        int, Meta(ge=0, description="Transactions copied per second; 0 if another node copies")
     ]
-    last_error: Annotated[str, Meta(description="Until something goes well again")] | None
+    last_error: Annotated[str, Meta(description="Cleared by the next success")] | None
 
 
 class Verdict(Shape, frozen=True, kw_only=True):
-    """The cluster in a few words, as the node sees it."""
+    """A summary of the cluster's health, as reported by this node."""
 
     state: Annotated[
         str,
-        Meta(description="healthy; degraded: look at it; down: nothing can be recorded now"),
+        Meta(description="healthy, degraded (needs attention), or down (cannot record)"),
     ]
     text: str
 
 
 class Cluster(Shape, frozen=True, kw_only=True):
-    """The cluster as the node sees it."""
+    """The cluster status as reported by this node."""
 
     cluster_id: Hash
     incarnation: Hash
@@ -369,25 +370,24 @@ class Cluster(Shape, frozen=True, kw_only=True):
     commit_index: Index
     applied_index: Index
     catching_up_to: (
-        Annotated[int, Meta(description="How far others have committed, while it fetches blocks")]
-        | None
+        Annotated[int, Meta(description="The target index while this node is catching up")] | None
     ) = None
     members: list[MemberState]
     alarms: list[str]
     checkpoint: Checkpoint | None = None
-    version: Annotated[str, Meta(description="What the node runs; 0.1 did not tell")] | None = None
+    version: Annotated[str, Meta(description="The node's version; null for 0.1")] | None = None
     verdict: Verdict | None = None
     transactions_per_second: Annotated[
         list[Annotated[float, Meta(extra_json_schema={"format": "double"})]],
         Meta(
             max_length=60,
-            description="Means of 10 s each, of the last 10 minutes, as the node applied them",
+            description="The apply rate over the last 10 minutes, in 10-second averages",
         ),
     ] = msgspec.field(default_factory=list)
 
 
 def read_outcome(document: object) -> Receipt | Pending | Problem:
-    """Return the shape of one entry of a batch's `receipts`; raises msgspec.ValidationError."""
+    """Convert one entry of a batch's `receipts` to its struct. Raises msgspec.ValidationError."""
     members = document if isinstance(document, dict) else {}
     if "block_hash" in members:
         return msgspec.convert(document, Receipt)
@@ -397,6 +397,6 @@ def read_outcome(document: object) -> Receipt | Pending | Problem:
 
 
 class Health(Shape, frozen=True, kw_only=True):
-    """Whether a node lives, or is ready to serve."""
+    """The result of a successful liveness or readiness check."""
 
     status: Literal["live", "ready"]

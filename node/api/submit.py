@@ -1,7 +1,4 @@
-"""`POST /transactions` and `POST /transaction-batches`: record a body and report the outcomes.
-
-`transaction_decoder` makes canonical transactions of it, and the node takes them in one call.
-"""
+"""Handlers for `POST /transactions` and `POST /transaction-batches`."""
 
 from __future__ import annotations
 
@@ -46,13 +43,13 @@ if TYPE_CHECKING:
 DEFAULT_TIMEOUT_MS: Final = 10_000
 
 TIMEOUT: Final = IntParam(
-    "timeout_ms", 1, MAX_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, "How long to wait at most"
+    "timeout_ms", 1, MAX_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, "The maximum wait in milliseconds"
 )
 SUBMIT_PARAMETERS: Final = (
     ChoiceParam(
         "wait",
         tuple(wait.value for wait in Wait),
-        "Until what to wait: until the transaction is committed, or only until it is queued",
+        "Respond when the transaction is committed, or as soon as it is queued",
     ),
     TIMEOUT,
 )
@@ -64,19 +61,19 @@ _OBJECT_OTHER_THAN_BATCH: Final = re.compile(rb'\s*+\{\s*+(?:\}|"(?!transactions
 
 
 async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
-    """Record what a body holds, and say what became of it.
+    """Record the transactions in a request body and respond with their outcomes.
 
-    Raises ProblemError where the request as a whole is refused: nothing is recorded then.
+    Raises ProblemError if the whole request is rejected, in which case nothing is recorded.
     """
     node = api.node
     wait, timeout_s = options_of(asked.query)
     key = read_key(asked.headers)
     if node.is_full:
-        # Not for all at once: who does not wait would send its next body as soon as it is refused.
+        # Pace the rejections, because a client that ignores Retry-After resends immediately.
         await api.refusals.take()
         raise ProblemError(full_problem())
     async with api.bodies.to_read(node, len(asked.body), asked.source):
-        await api.fair.take(asked.source)  # to find a fault takes milliseconds
+        await api.fair.take(asked.source)  # Locating an error can take milliseconds.
         if key is None:
             submission = await read_submission(asked.body, new_transaction_ids)
         else:
@@ -96,7 +93,7 @@ async def record_batch(api: ApiContext, asked: Asked) -> Reply:
     """Record a batch. Unlike `record_transactions`, reject a single transaction."""
     if _OBJECT_OTHER_THAN_BATCH.match(asked.body):
         detail = (
-            'must be the only member of the body. Send {"transactions": [...]}, or send a single'
+            'must be the only field of the body. Send {"transactions": [...]}, or send a single'
             " transaction to /api/v1/ledger/transactions"
         )
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", detail)
@@ -104,13 +101,13 @@ async def record_batch(api: ApiContext, asked: Asked) -> Reply:
 
 
 def refuse_while_full(node: Node) -> None:
-    """Raise ProblemError where nothing could be taken: reading it would only cost the others."""
+    """Raise ProblemError if the queue is full, so that no time is spent reading the body."""
     if node.is_full:
         raise ProblemError(full_problem())
 
 
 def submit_reply(submission: Submission, outcomes: Sequence[Outcome]) -> Reply:
-    """Return the answer to a submission of which everything has its outcome."""
+    """Build the response to a submit request from the outcome of each transaction."""
     assert len(outcomes) == len(submission.transactions)
     if not submission.is_batch:
         return single_replies(outcomes)[0]
@@ -120,12 +117,12 @@ def submit_reply(submission: Submission, outcomes: Sequence[Outcome]) -> Reply:
 
 
 def options_of(query: Query) -> tuple[Wait, float]:
-    """Return until what to wait, and for how many seconds at most."""
+    """Return the wait mode and the timeout in seconds of a submit request."""
     return Wait(query.choice("wait")), query.whole("timeout_ms") / 1000
 
 
 def single_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
-    """Return the answer to each of some submits of one transaction."""
+    """Build one response per outcome, for requests that each submitted one transaction."""
     if _are_receipts(outcomes):
         return [Reply(_CREATED, body) for body in receipt_bodies(outcomes)]
     return [_single_reply(outcome) for outcome in outcomes]
@@ -143,9 +140,10 @@ def _single_reply(outcome: Outcome) -> Reply:
 
 
 def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
-    """Return one answer for all: 201 or 202 where none is refused, 207 where some are.
+    """Build a batch's response: 201 or 202 if no transaction failed, otherwise 207.
 
-    Where all are refused for one reason the answer is that problem, with the problem of each.
+    If all failed for the same reason, respond with that problem and list each transaction's
+    problem.
     """
     if _are_receipts(outcomes):
         return Reply(_CREATED, receipts_body(outcomes))
@@ -162,7 +160,7 @@ def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
 
 def _refused_batch(problems: list[Problem]) -> Reply:
     first = problems[0]
-    detail = f"each of the {len(problems)} transactions is refused; the first: {first.detail}"
+    detail = f"all {len(problems)} transactions failed; the first error: {first.detail}"
     return problem_reply(
         BatchRefusal(
             type=first.type,

@@ -1,7 +1,6 @@
-"""Adds up amounts by kind and currency, and never rounds.
+"""Sums amounts by kind and currency without rounding.
 
-A node adds up a user's transactions, a client the pages of a long history. Relies on `node.amounts`
-for what an amount is.
+The node sums a user's transactions, and the client merges the pages of a long history.
 """
 
 from __future__ import annotations
@@ -19,19 +18,19 @@ _NOTHING: Final = Decimal(0)
 
 
 class Totals:
-    """Sums, and how many transactions are in them."""
+    """Running totals and transaction counts by kind and currency."""
 
     def __init__(self) -> None:
         self.without_amount = 0
-        """Transactions that are in no sum."""
+        """The number of transactions without an exact amount."""
         self._sums: dict[tuple[str, str | None], tuple[Decimal, int]] = {}
 
     def __len__(self) -> int:
-        """How many sums there are."""
+        """Return the number of combinations of kind and currency."""
         return len(self._sums)
 
     def add(self, kind: str, payload: object) -> None:
-        """Take one transaction."""
+        """Add one transaction's amount."""
         amount = amount_of(payload)
         if amount is None:
             self.without_amount += 1
@@ -39,13 +38,13 @@ class Totals:
             self._add(kind, amount.currency, amount.value, 1)
 
     def merge(self, totals: Iterable[Total], without_amount: int) -> None:
-        """Take what was added up elsewhere."""
+        """Add the totals of another page."""
         self.without_amount += without_amount
         for one in totals:
             self._add(one.kind, one.currency, Decimal(one.amount), one.transactions)
 
     def listed(self) -> list[Total]:
-        """Return all sums, by kind and then by currency."""
+        """Return the totals, sorted by kind and then by currency."""
         keys = sorted(self._sums, key=lambda key: (key[0], key[1] or ""))
         return [
             Total(kind=kind, currency=currency, amount=f"{value:f}", transactions=count)

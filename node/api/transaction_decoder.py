@@ -46,19 +46,19 @@ if TYPE_CHECKING:
 MAX_BODY_BYTES: Final = 8 << 20
 MAX_BATCH_TRANSACTIONS: Final = 10_000
 MAX_TEXT_BYTES: Final = 8 * MAX_TRANSACTION_BYTES
-"""The longest JSON text of one transaction: escapes make a text at most six times as long."""
+"""The size limit for one transaction's JSON. Escapes expand a string at most sixfold."""
 
 MAX_AT_ONCE_BYTES: Final = 16 * 1024
-"""The longest body that is read without a pause, in some two milliseconds at most."""
+"""The largest body that is decoded without yielding, which takes at most about 2 ms."""
 
 _SUSPICIOUS_COMMAS: Final = 8 * MAX_BATCH_TRANSACTIONS
-"""Twice what the largest batch has around its payloads."""
+"""Twice the number of commas that the largest batch has outside its payloads."""
 
 _SLICE_TRANSACTIONS: Final = 256
 _SLICE_BYTES: Final = 256 * 1024
 _SINGLE_DEPTH: Final = 1
 _BATCH_DEPTH: Final = 3
-"""The containers around a payload: the transaction; or the batch, its list and the transaction."""
+"""Nesting levels around a payload in a batch: the body, its list and the transaction."""
 
 
 class _Incoming(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -70,7 +70,7 @@ class _Incoming(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """As `_Incoming`, for those that can be encoded without a closer look: see `encode_plain`."""
+    """A transaction that qualifies for the fast path, `encode_plain`."""
 
     user_id: PlainUserId
     kind: PlainKind
@@ -79,7 +79,7 @@ class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class _PlainSlice(NamedTuple):
-    """The canonical bytes of a slice, and the quotes that its text has without duplicate keys."""
+    """The canonical bytes of a slice, and its expected quote count if no key is duplicated."""
 
     transactions: list[bytes]
     quotes: int
@@ -92,7 +92,7 @@ class _RawBatch(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class _Outline(msgspec.Struct, gc=False):
-    """What every transaction has; anything else ends the decoding of an `_Outlines` at once."""
+    """The required fields of a transaction, used to reject a malformed batch early."""
 
     user_id: str
     kind: str
@@ -100,13 +100,13 @@ class _Outline(msgspec.Struct, gc=False):
 
 
 class _Outlines(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A batch, of which nothing is kept."""
+    """A batch that is decoded only to check its structure."""
 
     transactions: list[_Outline]
 
 
 class _Either(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A body that is one transaction or a batch: which, its members say."""
+    """A body that is either one transaction or a batch, depending on which fields are set."""
 
     user_id: str | UnsetType = UNSET
     kind: str | UnsetType = UNSET
@@ -128,7 +128,7 @@ _NUL_ESCAPE: Final = b"\\u0000"
 
 
 def _refuse_constant(name: str) -> None:
-    """Refuse NaN and Infinity, which Python's own decoder takes."""
+    """Reject NaN and Infinity, which the standard `json` module accepts."""
     raise ValueError(name)
 
 
@@ -146,11 +146,11 @@ _FIELD: Final = re.compile(
 
 
 class Submission(msgspec.Struct, frozen=True):
-    """What a body asks to record. `transactions` are canonical and hold each id once.
+    """A decoded submit request. `transactions` holds canonical bytes, with each id only once.
 
-    `order` says for each transaction sent where it is in `transactions`; None where the two lists
-    are the same, which is nearly always. `doubts` must be settled before anything is recorded: see
-    `node.input.rules`.
+    `order` maps each position in the request to an index in `transactions`. It is None if the
+    request repeated no transaction. Pass `deferred_errors` to `check_deferred_errors` before
+    recording.
     """
 
     is_batch: bool
@@ -162,7 +162,7 @@ class Submission(msgspec.Struct, frozen=True):
 
 
 class _Notes(NamedTuple):
-    """Collects `Submission.doubts` and `Submission.keyed_ids` while a body is decoded."""
+    """Collects deferred errors and key-derived ids while a body is decoded."""
 
     doubts: list[DeferredError]
     keyed_ids: set[bytes]
@@ -174,10 +174,10 @@ class _Notes(NamedTuple):
 
 
 async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Submission:
-    """Read a body: one transaction, or `{"transactions": [...]}`.
+    """Decode a body that is one transaction or `{"transactions": [...]}`.
 
-    `new_ids` makes so many 16-byte ids, for transactions that came without. Raises ProblemError
-    naming the first fault found; then nothing of the body may be recorded.
+    `new_ids(n)` generates n 16-byte ids for transactions without an id. Raises ProblemError for the
+    first error, in which case the caller must not record any part of the body.
     """
     if len(body) <= MAX_TEXT_BYTES:
         plain = read_plain_singles([body], new_ids)
@@ -187,7 +187,7 @@ async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) ->
     try:
         while True:
             next(steps)
-            # Let the loop serve others: a slice takes about a millisecond.
+            # Yield to the event loop. A slice takes about a millisecond.
             await asyncio.sleep(0)
     except StopIteration as end:
         submission: Submission = end.value
@@ -195,14 +195,14 @@ async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) ->
 
 
 def _steps(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, Submission]:
-    """Read a body, with a stop between the slices of a batch."""
+    """Decode a body, yielding between the slices of a batch."""
     if len(body) > MAX_BODY_BYTES:
         raise _too_large("$", f"has more than {MAX_BODY_BYTES} bytes")
     try:
         return (yield from _read(body, new_ids))
     except RecursionError as error:
-        # A text nested nearly as deep as the interpreter allows is decoded, and then some other
-        # step needs one frame more. Far beyond the depth allowed, whatever step it was.
+        # JSON nested close to the interpreter's recursion limit can decode successfully and then
+        # overflow in a later step. Either way it is far beyond the allowed depth.
         raise explain(body, error, "$", _depth_around(body)) from None
 
 
@@ -215,7 +215,7 @@ def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None,
         head = _decode_head(body)
     except DECODE_ERRORS as error:
         if len(body) > MAX_TEXT_BYTES and not _BEGINS_BATCH.match(body):
-            detail = f"has {len(body)} bytes of JSON; one transaction has at most {MAX_TEXT_BYTES}"
+            detail = f"has {len(body)} bytes of JSON; the limit is {MAX_TEXT_BYTES} per transaction"
             raise _too_large("$", detail) from None
         raise (yield from _explain_body(body, error)) from None
     if head.transactions is UNSET:
@@ -229,21 +229,21 @@ def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None,
 
 
 def _decode_head(body: bytes) -> _Either | _RawBatch:
-    """Decode all but the transactions of a batch; raises DECODE_ERRORS."""
+    """Decode a body but leave a batch's transactions as raw JSON. Raises DECODE_ERRORS."""
     if len(body) <= MAX_TEXT_BYTES:
         return _EITHER_DECODER.decode(body)
     if body.count(b",") > _SUSPICIOUS_COMMAS:
-        # Four million members that are no transactions would hold the loop for a quarter of a
-        # second, and 290 MiB, before they are counted.
+        # Without this check, a list of four million non-transactions would block the event loop for
+        # 250 ms and use 290 MiB before it is counted.
         _OUTLINES_DECODER.decode(body)
     return _BATCH_DECODER.decode(body)
 
 
 def count_quotes(text: bytes) -> int:
-    r"""Return how many quotes begin or end a string, or a key, in a valid JSON text.
+    r"""Count the quotes that delimit strings and keys in valid JSON.
 
-    Every string has two quotes that no backslash escapes. Backslashes stand in strings alone, so
-    once `\\` is gone each one left begins an escape, and a quote after it is no end of a string.
+    Backslashes occur only in strings. After `\\` is removed, each remaining backslash starts an
+    escape, so a quote that follows it is not a delimiter.
     """
     if b"\\" in text:
         text = text.replace(rb"\\", b"").replace(rb"\"", b"")
@@ -251,7 +251,7 @@ def count_quotes(text: bytes) -> int:
 
 
 def _may_have_nul(text: bytes) -> bool:
-    """Whether a JSON text has a NUL's escape; to look for one byte takes a tenth of the time."""
+    """Return whether JSON may contain an escaped NUL. The one-byte search is ten times faster."""
     return b"\\" in text and _NUL_ESCAPE in text
 
 
@@ -261,7 +261,8 @@ def _read_single(
     for name in ("user_id", "kind", "payload"):
         if getattr(head, name) is UNSET:
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", "is missing")
-    # A duplicate key is decoded to its last value alone: the text then holds more strings.
+    # Decoding keeps only the last value of a duplicate key, so the re-encoded JSON has fewer
+    # quotes.
     if count_quotes(_ENCODER.encode(head)) != count_quotes(body):
         raise _duplicate(body, "$", _SINGLE_DEPTH)
     assert isinstance(head.user_id, str)
@@ -273,7 +274,7 @@ def _read_single(
 def read_plain_singles(
     bodies: Sequence[bytes], new_ids: Callable[[int], list[bytes]]
 ) -> list[bytes] | None:
-    """Read bodies of one plain transaction each, in a third of the time; None where one is not."""
+    """Decode single-transaction bodies on the fast path. Return None if any does not qualify."""
     text = b"".join(bodies)
     if _may_have_nul(text):
         return None
@@ -282,7 +283,7 @@ def read_plain_singles(
     except DECODE_ERRORS:
         return None
     plain = _encode_plain(news, new_ids)
-    # A duplicate key only adds quotes, so where the sums are equal no body has one.
+    # A duplicate key can only add quotes, so equal totals prove that no body has a duplicate.
     if plain is None or plain.quotes != count_quotes(text):
         return None
     if may_change(text) and have_floats(plain.transactions):
@@ -291,10 +292,10 @@ def read_plain_singles(
 
 
 def _refuse_both(head: _Either) -> None:
-    """Refuse a body that is a batch and a transaction at once."""
+    """Reject a body that has both `transactions` and the fields of a single transaction."""
     for name in ("user_id", "kind", "payload", "id", "key"):
         if getattr(head, name) is not UNSET:
-            detail = "must not stand beside `transactions`"
+            detail = "must not be combined with `transactions`"
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", detail)
 
 
@@ -325,7 +326,7 @@ def _read_batch(
 
 
 def check_batch(count: int, size_bytes: int = 0) -> None:
-    """Refuse a batch that is empty or too large; raises ProblemError."""
+    """Raise ProblemError if a batch is empty or too large."""
     if not count:
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", "must not be empty")
     if count > MAX_BATCH_TRANSACTIONS:
@@ -338,7 +339,7 @@ def check_batch(count: int, size_bytes: int = 0) -> None:
 def _read_plain(
     texts: list[msgspec.Raw], new_ids: Callable[[int], list[bytes]]
 ) -> _PlainSlice | None:
-    """Decode and encode a slice in a few calls; None where one of it is not plain, or at fault."""
+    """Decode a slice on the fast path. Return None if any transaction does not qualify."""
     text = b"[" + b",".join(texts) + b"]"
     if _may_have_nul(text):
         return None
@@ -353,7 +354,7 @@ def _read_plain(
 
 
 def _encode_plain(news: list[_Plain], new_ids: Callable[[int], list[bytes]]) -> _PlainSlice | None:
-    """Encode what was decoded as plain; None where one is not plain after all."""
+    """Encode transactions on the fast path. Return None if any needs full validation."""
     if not RESERVED_KINDS.isdisjoint([new.kind for new in news]):
         return None
     if not are_taken([new.user_id for new in news]):
@@ -375,8 +376,8 @@ def _encode_plain(news: list[_Plain], new_ids: Callable[[int], list[bytes]]) -> 
 
 
 def _slices(texts: list[msgspec.Raw], body_bytes: int) -> Iterator[tuple[int, list[msgspec.Raw]]]:
-    """Cut a batch where a slice has enough transactions or bytes; raises on one too long."""
-    if body_bytes <= _SLICE_BYTES:  # most are so short that no text needs to be measured
+    """Split a batch into slices by count and size. Raises ProblemError for an oversized item."""
+    if body_bytes <= _SLICE_BYTES:  # A small body needs no per-transaction size check.
         for first in range(0, len(texts), _SLICE_TRANSACTIONS):
             yield first, texts[first : first + _SLICE_TRANSACTIONS]
         return
@@ -397,7 +398,7 @@ def _slices(texts: list[msgspec.Raw], body_bytes: int) -> Iterator[tuple[int, li
 
 
 def _decode_slice(first: int, texts: Sequence[msgspec.Raw]) -> list[_Incoming]:
-    """Decode a slice in one call, and on a fault each alone to find the one at fault."""
+    """Decode a slice in one call. On failure, decode each item to find the invalid transaction."""
     try:
         return _SLICE_DECODER.decode(b"[" + b",".join(texts) + b"]")
     except DECODE_ERRORS as error:
@@ -408,8 +409,8 @@ def _decode_slice(first: int, texts: Sequence[msgspec.Raw]) -> list[_Incoming]:
                 path = f"$.transactions[{position}]"
                 raise explain(bytes(text), own_error, path, _SINGLE_DEPTH) from None
         if isinstance(error, RecursionError):
-            raise  # one container deeper than the transaction alone
-        raise AssertionError("a slice is refused and each of its transactions is not") from error
+            raise  # The slice's list adds one level of nesting.
+        raise AssertionError("a slice failed to decode, but each of its items decoded") from error
 
 
 def _encode(
@@ -419,9 +420,9 @@ def _encode(
     new_ids: Callable[[int], list[bytes]],
     notes: _Notes,
 ) -> bytes:
-    """Return the canonical bytes of a transaction, whose text is `text`; may add to `notes`."""
+    """Validate a transaction and return its canonical bytes. `text` is its JSON."""
     if incoming.kind in RESERVED_KINDS:
-        detail = f"{incoming.kind} is recorded by the cluster itself alone"
+        detail = f"{incoming.kind} is reserved for the cluster's own transactions"
         raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.kind", detail)
     if isinstance(incoming.key, str):
         identifier = _id_from_key(incoming, incoming.key, path)
@@ -458,7 +459,7 @@ def _id_from_key(incoming: _Incoming, key: str, path: str) -> bytes:
 
 
 def _doubt(incoming: _Incoming, text: bytes, path: str, identifier: bytes) -> DeferredError | None:
-    """Say which rule for new transactions one breaks, if any."""
+    """Return a deferred error if the transaction breaks a rule for new transactions."""
     try:
         check_numbers(text)
     except ChangedNumberError as error:
@@ -473,7 +474,7 @@ def _doubt(incoming: _Incoming, text: bytes, path: str, identifier: bytes) -> De
 
 
 def _is_too_large(incoming: _Incoming) -> bool:
-    """Whether a refused transaction is so for its size, which has a status code of its own."""
+    """Return whether a transaction was rejected for its size, which is reported as 413."""
     try:
         fields = (bytes(TRANSACTION_ID_BYTES), incoming.user_id, incoming.kind, incoming.payload)
         return len(msgspec.msgpack.encode(fields)) > MAX_TRANSACTION_BYTES
@@ -482,7 +483,7 @@ def _is_too_large(incoming: _Incoming) -> bool:
 
 
 def without_repeats(transactions: list[bytes]) -> Submission:
-    """Fold transactions that were sent twice into one; refuse an id with two contents."""
+    """Deduplicate a batch. Raises ProblemError if two different transactions share an id."""
     ids = transaction_ids(transactions)
     if len(set(ids)) == len(ids):
         return Submission(is_batch=True, transactions=transactions)
@@ -494,7 +495,7 @@ def without_repeats(transactions: list[bytes]) -> Submission:
         if place == len(unique):
             unique.append(raw)
         elif unique[place] != raw:
-            detail = f"is also the id of $.transactions[{ids.index(identifier)}], of other content"
+            detail = f"is also the id of $.transactions[{ids.index(identifier)}], which differs"
             path = f"$.transactions[{position}].id"
             raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
         order.append(place)
@@ -502,17 +503,17 @@ def without_repeats(transactions: list[bytes]) -> Submission:
 
 
 def _find_duplicate(texts: list[msgspec.Raw]) -> ProblemError:
-    """Name the transaction of a batch that has a key twice, or else the batch itself."""
+    """Build the error for a duplicate key, in a transaction or else in the batch object."""
     for position, text in enumerate(texts):
         raw = bytes(text)
         if count_quotes(_ENCODER.encode(_ONE_DECODER.decode(raw))) != count_quotes(raw):
             return _duplicate(raw, f"$.transactions[{position}]", _SINGLE_DEPTH)
-    return fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", "is there twice")
+    return fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", "is a duplicate key")
 
 
 def _duplicate(text: bytes, path: str, depth_around: int) -> ProblemError:
     located = locate(text, path, depth_around)
-    return located or fault_error(ProblemKind.INVALID_CONTENT, path, "has a key twice")
+    return located or fault_error(ProblemKind.INVALID_CONTENT, path, "has a duplicate key")
 
 
 def _too_large(path: str, detail: str) -> ProblemError:
@@ -520,7 +521,7 @@ def _too_large(path: str, detail: str) -> ProblemError:
 
 
 def _explain_body(body: bytes, error: Exception) -> Generator[None, None, ProblemError]:
-    """As `explain`, for a whole body: of a batch, the transaction at fault is looked for."""
+    """Build the error for a body that failed to decode. In a batch, find the invalid item."""
     problem = explain(body, error, "$", _depth_around(body))
     begin = _BEGINS_LIST.match(body)
     if begin is None or [fault.path for fault in problem.problem.errors] != ["$"]:
@@ -537,7 +538,7 @@ def _explain_body(body: bytes, error: Exception) -> Generator[None, None, Proble
         if after is None:
             break
         if after[1] != ",":
-            return problem  # it is beyond the transactions
+            return problem  # The error is after the list of transactions.
         position, number = after.end(), number + 1
         if number % _SLICE_TRANSACTIONS == 0:
             yield
@@ -546,7 +547,7 @@ def _explain_body(body: bytes, error: Exception) -> Generator[None, None, Proble
 
 
 def locate(text: bytes, path: str, depth_around: int) -> ProblemError | None:
-    """Return the first fault in a text as a problem, if it is found."""
+    """Scan JSON and return its first violation as a ProblemError, or None if none is found."""
     found = find_violation(text, path=path, depth_around=depth_around)
     if found is None:
         return None
@@ -554,21 +555,21 @@ def locate(text: bytes, path: str, depth_around: int) -> ProblemError | None:
 
 
 def explain(text: bytes, error: Exception, path: str, depth_around: int) -> ProblemError:
-    """Return the problem for a text that msgspec refused, with the place of the fault."""
+    """Convert a msgspec decoding error to a ProblemError with the path of the invalid value."""
     is_typed = isinstance(error, msgspec.ValidationError)
     if not is_typed or "out of range" in str(error):
         located = locate(text, path, depth_around)
         if located is not None:
             return located
     if isinstance(error, RecursionError):
-        return fault_error(ProblemKind.INVALID_CONTENT, path, "is nested too deep")
+        return fault_error(ProblemKind.INVALID_CONTENT, path, "is nested too deeply")
     if not is_typed:
         return fault_error(ProblemKind.INVALID_JSON, path, str(error))
     return _explain_type(str(error), path)
 
 
 def _explain_type(message: str, path: str) -> ProblemError:
-    """Translate msgspec's message about a type into a place and what is wrong there."""
+    """Convert a msgspec validation message to a ProblemError with a path and a detail."""
     located = _LOCATED.match(message)
     assert located is not None
     path += located["path"] or ""
@@ -576,5 +577,5 @@ def _explain_type(message: str, path: str) -> ProblemError:
     field = _FIELD.match(detail)
     if field is None:
         return fault_error(ProblemKind.INVALID_CONTENT, path, detail.replace("`", ""))
-    what = "is missing" if field["what"].startswith("missing") else "is not a known member"
+    what = "is missing" if field["what"].startswith("missing") else "is not a known field"
     return fault_error(ProblemKind.INVALID_CONTENT, path + show_step(field[2]), what)

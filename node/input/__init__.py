@@ -1,1 +1,1 @@
-"""What is asked of a new transaction: its numbers, its user's name, its id."""
+"""Validation rules and id generation for new transactions."""

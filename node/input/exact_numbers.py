@@ -1,10 +1,8 @@
-"""Tells whether a JSON number is recorded with the value that was written.
+"""Checks that recording a JSON number does not change its value.
 
-A number with a point or an exponent becomes a 64-bit float, which keeps 15 decimal digits and often
-16, but not all: `99999999999999.99` becomes `99999999999999.98`. Such a number is refused, since a
-ledger must not change an amount. Whole numbers stay whole numbers, and have limits of their own.
-Relies on
-`consensus.block` for the place of a transaction's id.
+A number with a decimal point or an exponent becomes a 64-bit float, which preserves 15 or 16
+digits: `99999999999999.99` becomes `99999999999999.98`. Such a number is rejected, because a ledger
+must not change an amount. Integers are stored as integers and have their own limits.
 """
 
 from __future__ import annotations
@@ -20,25 +18,25 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _SHORT_DIGITS: Final = 15
-"""Any number of so many significant digits is its float's shortest form, unless it is tiny."""
+"""Numbers with at most this many significant digits round-trip through a float, unless tiny."""
 _KINDS_OF_BYTES: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 _LONG_NUMBER: Final = b"0" * (_SHORT_DIGITS + 1)
 _TINY_NUMBER: Final = b"e-000"
 _FLOAT_MARK: Final = b"\xcb"
-"""What a 64-bit float begins with in msgpack."""
+"""The msgpack type byte of a 64-bit float."""
 _AFTER_ID: Final = 3 + TRANSACTION_ID_BYTES
 _MAX_SHOWN: Final = 40
 
 
 class ChangedNumberError(ValueError):
-    """A number that would be recorded with another value; the message says what to do."""
+    """A number would lose precision as a 64-bit float."""
 
 
 def is_exact(number: str) -> bool:
-    """Whether the float that a JSON number becomes stands for the value that was written.
+    """Return whether a JSON number survives conversion to a 64-bit float.
 
-    It does where the text is the float's shortest or 17-digit form, which is how programs write a
-    float, or equals the float. The number must be in a float's range.
+    It does if it equals the float's exact value, shortest form or 17-digit form. Programs print
+    floats in the last two forms. The number must be within the range of a float.
     """
     value = float(number)
     if value == 0:
@@ -49,16 +47,16 @@ def is_exact(number: str) -> bool:
 
 
 def may_change(text: bytes) -> bool:
-    """Whether numbers in a JSON text may be changed: it has many digits together, or tiny numbers.
+    """Return whether JSON has a long run of digits or a tiny number, which may lose precision.
 
-    Nearly no text has, and to tell so takes a fraction of the time that decoding it takes.
+    This pre-check is much faster than decoding, and is false for almost all input.
     """
     kinds = text.translate(_KINDS_OF_BYTES)
     return _LONG_NUMBER in kinds or _TINY_NUMBER in kinds
 
 
 def have_floats(transactions: Sequence[bytes]) -> bool:
-    """Whether canonical transactions may hold a float; False is a proof."""
+    """Return whether canonical transactions may contain a float. False positives are possible."""
     for raw in transactions:  # noqa: SIM110 - any() takes twice as long, on the hot path
         if raw.find(_FLOAT_MARK, _AFTER_ID) >= 0:
             return True
@@ -66,7 +64,7 @@ def have_floats(transactions: Sequence[bytes]) -> bool:
 
 
 def are_exact(text: bytes) -> bool:
-    """Whether all numbers of a valid JSON text are recorded with the values that were written."""
+    """Return whether every number in valid JSON would be recorded with its written value."""
     try:
         check_numbers(text)
     except ChangedNumberError:
@@ -75,13 +73,13 @@ def are_exact(text: bytes) -> bool:
 
 
 def check_numbers(text: bytes) -> None:
-    """Raise ChangedNumberError for the first number that would be changed; `text` is valid JSON."""
+    """Raise ChangedNumberError for the first number in valid JSON that would lose precision."""
     if may_change(text):
         json.loads(text.decode(), parse_float=_check_number, parse_int=str)
 
 
 def advice(number: str) -> str:
-    """Say what becomes of a number that is not exact, and how to write it."""
+    """Return the error message for a number that would lose precision."""
     short = number if len(number) <= _MAX_SHOWN else number[:_MAX_SHOWN] + "..."
     return f"{short} would be recorded as {float(number)!r}: write it as text, in quotes"
 

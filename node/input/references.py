@@ -1,8 +1,7 @@
-"""Makes a transaction's id of a user and a reference of their own, so that it is recorded once.
+"""Derives a transaction id from a user id and a reference, such as an idempotency key.
 
-Imports take the references of a file this way, and HTTP the `Idempotency-Key` of a request: the
-same reference of the same user is the same transaction, and two users may both have a reference
-`1`. Relies on nothing.
+The same user and reference always give the same id, so the transaction is recorded only once.
+Different users can use the same reference. Imports and `Idempotency-Key` both use this scheme.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ _VARIANT: Final = 0x80
 
 
 def uuid8(digest: bytes) -> bytes:
-    """A UUID of the kind that an application makes as it likes (RFC 9562 §5.8), of a digest."""
+    """Convert a digest to a version 8 (custom) UUID, as defined in RFC 9562 §5.8."""
     raw = bytearray(digest[:16])
     raw[6] = raw[6] & 0x0F | _VERSION_8
     raw[8] = raw[8] & 0x3F | _VARIANT
@@ -30,6 +29,6 @@ def is_uuid8(identifier: bytes) -> bool:
 
 
 def id_of_reference(user_id: str, reference: str) -> bytes:
-    """The id that follows from a user and a reference of their own, wherever it comes from."""
+    """Derive the transaction id for a user's reference or idempotency key."""
     text = msgspec.msgpack.encode(("reference", user_id, reference))
     return uuid8(hashlib.sha256(text).digest())

@@ -1,8 +1,8 @@
-"""Applies the rules for new transactions, which a retry of a recorded one may break.
+"""Applies the rules for new transactions, from which retries are exempt.
 
-What an earlier release has recorded under a name or with a number that is refused today has its
-receipt, and whoever sends it again with the same id must get it. So such a transaction is refused
-only where its id is unknown to the whole cluster. Relies on a node's linearizable reads.
+An earlier release may have recorded a user id or a number that is invalid today. A retry with the
+same id must still get its receipt. Such a transaction is therefore rejected only if a linearizable
+read does not find its id.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 
 
 class ReceiptReader(Protocol):
-    """What the rules ask of a node."""
+    """The node methods that are needed to check whether a transaction is a retry."""
 
     async def receipt_status(self, transaction_id: bytes) -> ReceiptStatus:
-        """Return what the node knows of a transaction."""
+        """Return the status of a transaction on this node."""
 
     async def read_barrier(self, *, timeout_s: float) -> int:
-        """Wait until all that is committed now is applied."""
+        """Wait until every currently committed block is applied."""
 
 
 class DeferredError(NamedTuple):
-    """Why a transaction is refused, unless its id is recorded already: then it is a retry."""
+    """A validation error that applies only if the transaction is new and not a retry."""
 
     transaction_id: bytes
     error: Exception
@@ -37,14 +37,14 @@ class DeferredError(NamedTuple):
 async def check_deferred_errors(
     node: ReceiptReader, doubts: Iterable[DeferredError], *, timeout_s: float
 ) -> None:
-    """Raise the ProblemError of the first transaction that is new; all of them break a rule."""
+    """Raise the first deferred error whose transaction is new."""
     for doubt in doubts:
         if await is_new(node, doubt.transaction_id, timeout_s=timeout_s):
             raise doubt.error
 
 
 async def is_new(node: ReceiptReader, transaction_id: bytes, *, timeout_s: float) -> bool:
-    """Whether no transaction with this id is recorded or under way."""
+    """Return whether no transaction with this id is committed or pending."""
     status = await node.receipt_status(transaction_id)
     if status.state is TransactionState.UNKNOWN:
         # This node may be behind.

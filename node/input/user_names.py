@@ -1,10 +1,8 @@
-"""Which names of users are taken for new transactions, so that no two people are mixed up.
+"""Validates the user ids of new transactions, so that similar ids do not mix up users.
 
-A user's history is found by the exact bytes of the name. So a name that looks like another one, or
-that no browser can ask for, is refused with the spelling to use; nothing is changed in silence.
-These rules are no part of the chain's format: what older releases have recorded stays valid, can be
-read, and its retries get their receipts. Relies on `consensus.membership.members` for the cluster's
-name.
+A history is looked up by the exact bytes of the id. An id that looks like another id, or that a
+browser cannot put in a URL, is rejected and never silently normalized. These rules are not part of
+the chain format. Transactions from older releases stay readable, and their retries get receipts.
 """
 
 from __future__ import annotations
@@ -20,22 +18,22 @@ if TYPE_CHECKING:
 _DOTS: Final = frozenset({".", ".."})
 _SPECIAL: Final = _DOTS | {CLUSTER_USER_ID}
 _INVISIBLE: Final = "\u200b\u200e\u200f\u2060\ufeff"
-"""Characters without width that editors and exports leave at the ends: a byte-order mark, say."""
+"""Zero-width characters, such as a byte order mark, that editors and exports leave in text."""
 
 
 def name_fault(user_id: str) -> str | None:
-    """Say why a name is not taken for a new transaction, and what to do; None where it is."""
+    """Return why a user id is invalid for a new transaction, or None if it is valid."""
     if user_id == CLUSTER_USER_ID:
-        return "is the name that the cluster records its own changes under: use another one"
+        return "is reserved for the cluster's own transactions: use another user id"
     return spelling_fault(user_id)
 
 
 def spelling_fault(user_id: str) -> str | None:
-    """Say what is wrong with the spelling of a name, if anything is."""
+    """Return why the spelling of a user id is invalid, or None if it is valid."""
     if user_id in _DOTS:
-        return "must not be . or .., which browsers take for a folder: use another name"
+        return "must not be . or .., which browsers treat as a relative path: use another user id"
     if any(end.isspace() or end in _INVISIBLE for end in user_id[:1] + user_id[-1:]):
-        return "must not begin or end with a space or an invisible character: leave it out"
+        return "must not begin or end with a space or an invisible character: remove it"
     if not user_id.isascii() and not unicodedata.is_normalized("NFC", user_id):
         composed = unicodedata.normalize("NFC", user_id)
         return f"is not in Unicode's composed form (NFC): write it as {composed!a}"
@@ -43,7 +41,7 @@ def spelling_fault(user_id: str) -> str | None:
 
 
 def are_taken(user_ids: Sequence[str]) -> bool:
-    """Whether all of these names are taken for new transactions; quick for most."""
+    """Return whether all user ids are valid for new transactions. Has a fast path for ASCII."""
     text = "".join(user_ids)
     if text.isascii() and text.isprintable() and " " not in text:
         return _SPECIAL.isdisjoint(user_ids)

@@ -1,7 +1,7 @@
-"""UUIDv7, which Python 3.11 lacks: ids that sort in the order they were made (RFC 9562 §5.7).
+"""Generates time-ordered UUIDv7 ids (RFC 9562 §5.7), which Python 3.11 lacks.
 
-Time-ordered ids keep the index local: new keys land at its end. The clock and the entropy are
-handed in, so that a test is repeatable. Relies on the error for what is no transaction.
+Time-ordered ids improve index locality, because new keys sort last. Tests can inject the clock and
+the entropy source.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _RANDOM_MASK: Final = (1 << 62) - 1
 _HEAD_VERSION: Final = 0x7 << _COUNTER_BITS
 _VARIANT: Final = 0b10 << 62
 _WITH_VARIANT: Final = bytes(byte & 0x3F | 0x80 for byte in range(256))
-"""A table for `translate`: it sets the variant's two bits in a random byte."""
+"""A `bytes.translate` table that sets the two variant bits of a random byte."""
 _RANDOM_BYTES: Final = 10
 _POOL_BYTES: Final = 400 * _RANDOM_BYTES
-"""Entropy is fetched for many ids at once: a system call for each would cost more than all else."""
+"""Entropy is fetched in bulk, because one system call per id would dominate the cost."""
 _MANY: Final = 8
 _NANOS_PER_MILLI: Final = 1_000_000
 _pack_halves: Final = Struct(">QQ").pack
@@ -37,7 +37,7 @@ _pack_with_tail: Final = Struct(">Q8s").pack
 
 
 class Uuid7Source:
-    """Makes ids that strictly ascend, whatever the clock does. For one thread."""
+    """Generates strictly increasing ids, even if the clock steps back. Not thread-safe."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Uuid7Source:
         self._wall_ns = wall_ns
         self._entropy = entropy
         self._pool: Iterator[tuple[int, int]] = iter(())
-        """16 and 64 bits for each id."""
+        """Random pairs of 16 and 64 bits, one pair per id."""
         self._last_ms = -1
         self._counter = 0
 
@@ -58,31 +58,31 @@ class Uuid7Source:
         now_ms = self._wall_ns() // _NANOS_PER_MILLI
         if now_ms > self._last_ms:
             self._last_ms = now_ms
-            # RFC 9562 §6.2, method 1: a fresh counter with its top bit clear, so that it has room.
+            # RFC 9562 §6.2, method 1: seed the counter with its top bit clear to delay overflow.
             self._counter = (high << 2 | low >> 62) & _SEED_MASK
         else:
             self._counter += 1
             if self._counter > _COUNTER_MASK:
-                # The counter is full: run ahead of the clock rather than fall out of order.
+                # The counter overflowed. Run ahead of the clock to preserve the order.
                 self._last_ms += 1
                 self._counter = 0
         head = self._last_ms << 16 | _HEAD_VERSION | self._counter
         return _pack_halves(head, low & _RANDOM_MASK | _VARIANT)
 
     def many_bytes(self, count: int) -> list[bytes]:
-        """Return the next `count` ids, at least one, as so many calls of `next_bytes` would.
+        """Return the next `count` ids. `count` must be at least 1.
 
-        They have the time of the first; where its counter is full they run ahead of the clock.
+        All use the timestamp of the first id, which is incremented if the counter overflows.
         """
         ids = [self.next_bytes()]
-        if count == 1:  # as each single submit asks: what follows costs five times as much
+        if count == 1:  # The common case. The bulk path below costs five times as much.
             return ids
         start = (self._last_ms << _COUNTER_BITS | self._counter) + 1
         end = start + count - 1
         heads: Sequence[int] = range(_head_of(start), _head_of(start) + count - 1)
-        if _head_of(end - 1) != heads[-1]:  # the counter was full in between
+        if _head_of(end - 1) != heads[-1]:  # The counter overflows within this range.
             heads = [_head_of(number) for number in range(start, end)]
-        # All at once: one by one they took a sixth of the time of reading a batch.
+        # Generating the ids one by one took a sixth of the time needed to decode a batch.
         tails = bytearray(self._entropy(8 * (count - 1)))
         tails[::8] = tails[::8].translate(_WITH_VARIANT)
         ids += map(_pack_with_tail, heads, unpack("8s" * (count - 1), tails))
@@ -90,7 +90,7 @@ class Uuid7Source:
         return ids
 
     def forget_entropy(self) -> None:
-        """Fetch it anew: two processes that share it make the same ids in the same millisecond."""
+        """Discard the entropy pool, so that a forked child does not generate its parent's ids."""
         self._pool = iter(())
 
     def _refill(self) -> tuple[int, int]:
@@ -99,7 +99,7 @@ class Uuid7Source:
 
 
 def _head_of(number: int) -> int:
-    """Return the first half of an id: its time, the version, and its counter."""
+    """Return the upper 64 bits of an id: timestamp, version and counter."""
     return number >> _COUNTER_BITS << 16 | _HEAD_VERSION | number & _COUNTER_MASK
 
 
@@ -109,13 +109,13 @@ if hasattr(os, "register_at_fork"):  # Windows has no fork
 
 
 new_transaction_id: Final = _SOURCE.next_bytes
-"""Returns a new UUIDv7 as 16 bytes, later than every one this process made before."""
+"""Returns a new UUIDv7 as 16 bytes. It sorts after all earlier ids of this process."""
 new_transaction_ids: Final = _SOURCE.many_bytes
-"""Returns so many new ids, at least one, in the order of their times: a fifth of the time."""
+"""Returns `count` new ids in ascending order, five times faster than separate calls."""
 
 
 def uuid7() -> uuid.UUID:
-    """Return a new UUIDv7, later than every one this process made before."""
+    """Return a new UUIDv7 that sorts after all earlier ids of this process."""
     return uuid.UUID(bytes=_SOURCE.next_bytes())
 
 
@@ -148,16 +148,16 @@ def choose_id(given: IdLike | None, *, user_id: str, key: str | None) -> uuid.UU
 
 
 def uuid_text(raw: bytes) -> str:
-    """Return the text form of 16 bytes: what `str(uuid.UUID(bytes=raw))` says, in a third of it."""
+    """Format 16 bytes as a UUID string, three times faster than `str(uuid.UUID(bytes=raw))`."""
     text = raw.hex()
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
 def uuid_texts(raws: Sequence[bytes]) -> list[str]:
-    """Return what `uuid_text` does for each; for many in a quarter of the time."""
+    """Format many ids as UUID strings, four times faster than calling `uuid_text` on each."""
     if len(raws) < _MANY:
         return list(map(uuid_text, raws))
-    # Each id as eight groups of four digits, with a dash behind each: 40 characters.
+    # Each id becomes 40 characters: eight groups of four digits, each followed by a dash.
     text = bytearray(b"".join(raws).hex("-", 2), "ascii")
     text[39::40] = b" " * (len(raws) - 1)
     del text[34::40], text[29::39], text[4::38]
