@@ -1,7 +1,6 @@
-"""Deadlines for many items, with one timer for the earliest.
+"""Tracks deadlines for many items with a single timer.
 
-Nearly all end long before their deadline. A timer for each would have to be stopped, or would wake
-the loop for nothing. Relies on the asyncio loop for the time.
+Almost all items finish long before their deadline, so a timer per item would be wasted work.
 """
 
 from __future__ import annotations
@@ -16,29 +15,29 @@ if TYPE_CHECKING:
 Item = TypeVar("Item", bound="Hashable")
 
 GRAIN_S: Final = 0.01
-"""How much later than asked for something may end."""
+"""The timer resolution. An item expires at most this much late."""
 LONGEST_S: Final = 1e8
-"""Three years: who waits for ever is told then."""
+"""The longest timeout, about three years. Longer timeouts are clamped to it."""
 
 
 class Deadlines(Generic[Item]):
-    """What is under way. Lives on one asyncio loop."""
+    """A set of items with deadlines. Use it from one event loop only."""
 
     def __init__(self, end: Callable[[Item], None]) -> None:
-        """`end` is called with what has reached its deadline."""
+        """`end` is called with each item that expires."""
         self._end = end
         self._grain_of: dict[Item, int] = {}
         self._due: dict[int, dict[Item, None]] = {}
-        """What ends in each grain of time, in the order of its beginning."""
+        """The items that expire in each interval of `GRAIN_S`, in insertion order."""
         self._timer: tuple[int, asyncio.TimerHandle] | None = None
-        """With its grain, before which nothing ends."""
+        """The pending timer and its interval. No item expires earlier."""
 
     def __iter__(self) -> Iterator[Item]:
-        """All that is under way."""
+        """Iterate over the pending items."""
         return iter(self._grain_of)
 
     def add(self, item: Item, timeout_s: float) -> None:
-        """Begins to wait for the end of something."""
+        """Add an item that expires after `timeout_s`."""
         grain = int((asyncio.get_running_loop().time() + min(timeout_s, LONGEST_S)) / GRAIN_S) + 1
         self._due.setdefault(grain, {})[item] = None
         self._grain_of[item] = grain
@@ -46,7 +45,7 @@ class Deadlines(Generic[Item]):
             self._wake_at(grain)
 
     def discard(self, item: Item) -> None:
-        """It has ended by itself; harmless where it is not under way."""
+        """Remove an item, if present, so that it does not expire."""
         grain = self._grain_of.pop(item, None)
         if grain is not None and item in self._due.get(grain, ()):
             del self._due[grain][item]
@@ -60,7 +59,7 @@ class Deadlines(Generic[Item]):
         self._timer = grain, timer
 
     def _end_due(self, grain: int) -> None:
-        """Ends what is due; one caller's fault is told of once all have heard."""
+        """Expire all due items. If a callback raises, run the others before re-raising."""
         through = max(grain, int(asyncio.get_running_loop().time() / GRAIN_S))
         grains = sorted(one for one in self._due if one <= through)
         due = [item for one in grains for item in self._due.pop(one)]
@@ -72,5 +71,5 @@ class Deadlines(Generic[Item]):
                 ending.callback(self._end_if_open, item)
 
     def _end_if_open(self, item: Item) -> None:
-        if item in self._grain_of:  # the end of another one may have discarded it
+        if item in self._grain_of:  # An earlier callback may have discarded it.
             self._end(item)

@@ -1,7 +1,6 @@
-"""Catches unexpected exceptions in callbacks, which have no caller that would notice them.
+"""Catches unexpected exceptions in event-loop callbacks.
 
-The asyncio loop would log such an exception and go on with a message handled by half. Relies on
-nothing.
+Without a guard, asyncio logs the exception and continues with a half-handled message.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Guard:
-    """Hands every exception of guarded code to `on_failure`; interrupts are the loop's business."""
+    """A context manager that suppresses any `Exception` and passes it to `on_failure`."""
 
     __slots__ = ("_on_failure",)
 
@@ -37,7 +36,7 @@ class Guard:
 
 
 class FailureGuard(Guard):
-    """A guard of what cannot go on: nothing that is run by it runs after the first exception."""
+    """A guard for fatal errors. After the first exception, `run` does nothing."""
 
     __slots__ = ("failed",)
 
@@ -46,7 +45,7 @@ class FailureGuard(Guard):
         self.failed = False
 
     def run(self, function: Callable[[], None]) -> None:
-        """Call the function, unless something failed before."""
+        """Call `function`, unless an earlier call failed."""
         if not self.failed:
             with self:
                 function()

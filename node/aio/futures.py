@@ -1,4 +1,4 @@
-"""Helpers between callbacks and coroutines. Relies on asyncio alone."""
+"""Helpers that connect callbacks with coroutines."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ Value = TypeVar("Value")
 
 
 async def cancelled(task: asyncio.Task[Value]) -> None:
-    """Ends a task; its failure, if any, was taken by its done callback."""
+    """Cancel a task and wait for it to finish, without raising its exception."""
     task.cancel()
     await asyncio.wait({task})
 
 
 def resolver(future: asyncio.Future[Value]) -> Callable[[Value], None]:
-    """A callback that resolves the future, unless its waiter has given up."""
+    """Return a callback that sets the future's result, unless the future is already done."""
 
     def resolve(value: Value) -> None:
         if not future.done():
@@ -28,27 +28,26 @@ def resolver(future: asyncio.Future[Value]) -> Callable[[Value], None]:
 
 
 class Waiters:
-    """Coroutines that wait for the next `release`; one that is cancelled is forgotten."""
+    """A set of coroutines that wait for the next call of `release`."""
 
     def __init__(self) -> None:
-        """Nobody waits."""
         self._futures: dict[asyncio.Future[None], None] = {}
 
     def __len__(self) -> int:
-        """How many wait."""
+        """Return the number of waiting coroutines."""
         return len(self._futures)
 
     async def wait(self) -> None:
-        """Waits for the next `release`."""
+        """Wait for the next call of `release`."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures[future] = None
         try:
             await future
         finally:
-            self._futures.pop(future, None)  # it may have been released since it was cancelled
+            self._futures.pop(future, None)  # `release` may have removed it already.
 
     def release(self) -> None:
-        """Wakes all of them, in the order in which they came."""
+        """Wake all waiting coroutines in arrival order."""
         for future in self._futures:
             if not future.done():
                 future.set_result(None)

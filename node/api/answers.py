@@ -1,7 +1,6 @@
-"""Makes the JSON shapes out of what the node gives: hex, UUID text and RFC 3339 times.
+"""Converts the node's internal objects to the JSON structs of the API.
 
-Relies on `shapes`, and on msgspec to read canonical msgpack. Hashes and times repeat within an
-answer, since a block has one of each for all its transactions, so their text is remembered.
+The text of hashes and times is cached, because all transactions of a block share these values.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)
 
 @lru_cache(maxsize=1024)
 def time_text(timestamp_us: int) -> str:
-    """Return microseconds since 1970 as RFC 3339, always with six digits of fraction."""
+    """Format microseconds since the Unix epoch as RFC 3339, with six fractional digits."""
     moment = _EPOCH + timedelta(microseconds=timestamp_us)
     return moment.replace(tzinfo=None).isoformat(timespec="microseconds") + "Z"
 
@@ -56,7 +55,7 @@ def hash_text(raw: bytes) -> str:
 
 
 class _ReceiptFields(Protocol):
-    """A receipt of the node, or of the client port."""
+    """The fields that the node's receipts and the client port's receipts have in common."""
 
     @property
     def id(self) -> bytes: ...
@@ -71,7 +70,7 @@ class _ReceiptFields(Protocol):
 
 
 def receipt_answer(receipt: _ReceiptFields) -> shapes.Receipt:
-    """Return a receipt as it is sent."""
+    """Convert a receipt to its JSON struct."""
     return shapes.Receipt(
         id=uuid_text(receipt.id),
         index=receipt.index,
@@ -82,19 +81,19 @@ def receipt_answer(receipt: _ReceiptFields) -> shapes.Receipt:
 
 
 def receipt_bodies(receipts: Sequence[Receipt]) -> list[bytes]:
-    """Return the answers to single submits that are recorded, as `shapes.Receipt` is encoded."""
+    """Encode each receipt as its own response body, identical to an encoded `shapes.Receipt`."""
     return "".join(_receipt_parts(receipts, after="\n")).encode("ascii").splitlines()
 
 
 def receipts_body(receipts: Sequence[Receipt]) -> bytes:
-    """Return the answer to a batch that is recorded, as `shapes.BatchAnswer` is encoded."""
+    """Encode a batch's receipts as one response body, identical to a `shapes.BatchAnswer`."""
     parts = ['{"receipts":[', *_receipt_parts(receipts, after=",")]
     parts[-1] = parts[-1].removesuffix(",") + "]}"
     return "".join(parts).encode("ascii")
 
 
 def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
-    """Return the JSON of receipts in parts: those of one block share all but id and position."""
+    """Return JSON fragments for receipts, reusing the fields that a block's receipts share."""
     parts: list[str] = []
     for block_hash, group in groupby(receipts, attrgetter("block_hash")):
         run = list(group)
@@ -109,13 +108,13 @@ def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
 
 
 def lookup_answer(status: ReceiptStatus) -> shapes.ReceiptLookup:
-    """Return what is known of an id as it is sent."""
+    """Convert a transaction's status to its JSON struct."""
     receipt = UNSET if status.receipt is None else receipt_answer(status.receipt)
     return shapes.ReceiptLookup(status=_state_text(status), receipt=receipt)
 
 
 def history_item(row: HistoryRow) -> shapes.HistoryItem:
-    """Return a committed transaction of a user as it is sent."""
+    """Convert a row of a user's history to its JSON struct."""
     transaction = decode_transaction(row.transaction)
     return shapes.HistoryItem(
         id=uuid_text(transaction.id),
@@ -129,21 +128,21 @@ def history_item(row: HistoryRow) -> shapes.HistoryItem:
 
 
 def block_summary(block: Block) -> shapes.BlockSummary:
-    """Return a block without its transactions as it is sent."""
+    """Convert a block to its JSON struct, without transactions."""
     return shapes.BlockSummary(**_header_members(block))
 
 
 def block_detail(
     block: Block, transactions: list[shapes.RecordedTransaction] | None = None
 ) -> shapes.BlockDetail:
-    """Return a block with its transactions as it is sent; they may have been made before."""
+    """Convert a block to its JSON struct. Pass `transactions` if they are already converted."""
     if transactions is None:
         transactions = [recorded_transaction(raw) for raw in block.transactions]
     return shapes.BlockDetail(**_header_members(block), transactions=transactions)
 
 
 def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:
-    """Return a transaction within its block as it is sent."""
+    """Convert a transaction's canonical bytes to its JSON struct."""
     transaction = decode_transaction(raw)
     return shapes.RecordedTransaction(
         id=uuid_text(transaction.id),
@@ -154,7 +153,7 @@ def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:
 
 
 def cluster_answer(status: ClusterStatus) -> shapes.Cluster:
-    """Return the cluster as it is sent."""
+    """Convert the cluster status to its JSON struct."""
     told = {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
     told |= {
         "cluster_id": status.cluster_id.hex(),
@@ -177,16 +176,16 @@ def _checkpoint(status: CheckpointStatus | None) -> shapes.Checkpoint | None:
 
 
 def members_answer(status: ClusterStatus) -> shapes.MemberList:
-    """Return the members alone as they are sent."""
+    """Convert the members in the cluster status to their JSON struct."""
     members = [_member(member) for member in status.members]
     return shapes.MemberList(node=status.node, leader=status.leader, members=members)
 
 
 def change_answer(made: CommittedChange, status: ClusterStatus) -> shapes.MembersChanged:
-    """Return a change that is committed as it is sent.
+    """Convert a committed membership change to its JSON struct.
 
-    The members are those that the change made, whatever was changed since; who leads, and how far
-    each has come, is as of now.
+    The member list is the result of this change, even if later changes exist. The leader and the
+    match indexes are current.
     """
     known = {seen.member.public_key: seen.match_index for seen in status.members}
     members = [
@@ -212,7 +211,7 @@ def _state_text(status: ReceiptStatus) -> Literal["committed", "pending", "unkno
 
 
 def _header_members(block: Block) -> dict[str, Any]:
-    """Return every field of the header by its own name, and what stands beside the header."""
+    """Return the JSON fields of a block, except its transactions."""
     members: dict[str, Any] = {}
     for name in Header.__struct_fields__:
         value = getattr(block.header, name)

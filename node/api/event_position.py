@@ -22,7 +22,7 @@ _MAX_INDEX: Final = (1 << 63) - 1
 _MAX_DIGITS: Final = 19
 _HASH: Final = re.compile(r"[0-9a-fA-F]{64}")
 POSITION_PARAMETERS: Final = (
-    IntParam("from", 0, _MAX_INDEX, None, "The first block; without it the next that is committed"),
+    IntParam("from", 0, _MAX_INDEX, None, "The first block. Defaults to the next new block"),
     TextParam("previous_hash", "The hash of the block before `from`, in hex. A mismatch is 410"),
 )
 
@@ -83,7 +83,7 @@ def _read_index(given: list[bytes]) -> int:
     text = given[0]
     is_index = len(given) == 1 and text.isdigit() and len(text) <= _MAX_DIGITS
     if not is_index or int(text) >= _MAX_INDEX:
-        detail = "must be the index of a block, once"
+        detail = "must be a single block index"
         raise fault_error(ProblemKind.INVALID_REQUEST, f"header.{LAST_EVENT_ID}", detail)
     return int(text)
 

@@ -1,21 +1,16 @@
-"""`GET /events`: the applied blocks as server-sent events, each once and in order.
+"""`GET /events`: streams applied blocks as server-sent events, in order and without gaps.
 
-The id of an event is its block's index, so whoever comes back with `Last-Event-ID` goes on after
-it, at any node. Nothing is ever left out: where a block cannot be told the stream ends with an
-event that says why. A client is sent no more than it reads.
+An event's id is its block index, so a client can resume at any node with `Last-Event-ID`. If a
+block cannot be read, the stream ends with a `problem` event. Streams respect backpressure.
 
 A keep-alive implies that the node is current. While streams are open, the feed repeats a
 linearizable read. If that read times out and no block arrives, each stream ends with a `problem`
 event after its backlog.
 
-Each block is read, verified and encoded once for all streams.
-
-A page of blocks is read by the first stream that needs it, while the others wait for the same page;
-what was made stays in a cache of bounded size, and is made again where nobody came for it in time.
-A stream that is slow holds no more than the one event that it is in: when such events together
-outgrow what may be held, the streams that have held theirs for longest are cut off, and resume
-where they were. So does one of the source that has most, where a newcomer from another needs its
-place (`connection_limits`). Relies on the applied blocks of the node, and on its asyncio loop.
+Each block is read, verified and encoded once for all streams, and kept in a bounded cache. A slow
+stream retains only the event that it is sending. If retained events exceed `HELD_BYTES`, the
+streams with the oldest events are disconnected and can resume. At the stream limit, a new stream
+may evict a stream of the source that has the most (see `connection_limits`).
 """
 
 from __future__ import annotations
@@ -69,16 +64,16 @@ LEADER_TIMEOUT_S: Final = 5.0
 """How long a node may be without a leader before its streams end: several elections."""
 DEFAULT_STREAMS: Final = 1_000
 KEPT_BYTES: Final = 16 << 20
-"""What the cache holds: some twenty pages of small events, with what Python takes for each."""
+"""The size of the event cache: about twenty pages of small events, including Python overhead."""
 HELD_BYTES: Final = 32 << 20
-"""What slow streams may hold beyond that, all of them together."""
+"""The total size of evicted events that slow streams may still retain."""
 CHUNK_BYTES: Final = 16 << 10
-"""What a stream sends at a time; smaller events share a chunk."""
+"""The size of one write. Smaller events are combined."""
 STOP_GRACE_S: Final = 0.5
-"""What a stream has, when the node stops, to send what it is in."""
+"""How long a stream may take to finish its current event when the node shuts down."""
 
 _ENTRY_BYTES: Final = 512
-"""What an event in the cache takes besides its data: objects, its set of holders, its place."""
+"""The memory of a cached event in addition to its data."""
 _ROW_BYTES: Final = 256
 """The memory of a cached row in addition to its text."""
 _POSITION_WAIT_S: Final = 1.0
@@ -86,13 +81,13 @@ _POSITION_WAIT_S: Final = 1.0
 _PAGE_BYTES: Final = 256 << 10
 _PAGES_AT_ONCE: Final = 2
 _CHUNKS_PER_TURN: Final = 16
-"""Chunks that are sent in one turn of the loop, by all streams: heartbeats come in between."""
+"""Chunks that all streams together may send per event-loop iteration, to protect heartbeats."""
 EVENT_STREAM: Final = b"text/event-stream"
 _RETRY_MS: Final = 1_000
 _HEADERS: Final = (
     (b"content-type", EVENT_STREAM),
     (b"cache-control", b"no-store"),
-    # A proxy that gathers the answer before it passes it on would keep the events to itself.
+    # A buffering reverse proxy would delay the events indefinitely.
     (b"x-accel-buffering", b"no"),
 )
 _HEARTBEAT: Final = b": alive\n\n"
@@ -100,9 +95,7 @@ _PROGRESS: Final = b"event: progress\n"
 _STOPPING: Final = b'event: end\ndata: {"detail":"this node is stopping"}\n\n'
 EVENT_PARAMETERS: Final[tuple[Parameter, ...]] = (
     *POSITION_PARAMETERS,
-    ChoiceParam(
-        "transactions", ("true", "false"), "false tells each block without its transactions"
-    ),
+    ChoiceParam("transactions", ("true", "false"), "`false` omits the transactions of each block"),
     *FILTER_PARAMETERS,
 )
 
@@ -131,7 +124,7 @@ class Event:
 
 
 class Stream:
-    """One consumer: what it is sent next, and how it is told of news."""
+    """The state of one subscriber: its position, its wake-up event and its connection."""
 
     def __init__(
         self,
@@ -141,7 +134,7 @@ class Stream:
         opened_in_round: int,
         cut: Callable[[], None],
     ) -> None:
-        """`cut` closes its connection at once, whatever is still to be sent."""
+        """`abort` closes the connection immediately and discards unsent data."""
         self.next = position.first
         self.unverified: StreamPosition | None = position
         """The start position, until it is known to be in the chain."""
@@ -152,14 +145,14 @@ class Stream:
         self.cut = cut
         self.news = asyncio.Event()
         self.is_sending = False
-        """Whether it waits for its client to take what was sent."""
+        """True while a write is waiting for the client to read."""
         self.is_gone = False
         self.is_at_rest = False
-        """It never is: its request is under way until it ends."""
+        """Always False, because the request is in progress until the stream ends."""
         self.sent_at = 0.0
 
     async def put(self, write: Write, data: bytes) -> None:
-        """Send something, and wait until the client has room for more."""
+        """Write data, waiting while the connection's write buffer is full."""
         self.is_sending = True
         try:
             await write(data)
@@ -170,7 +163,7 @@ class Stream:
 
 
 class EventFeed:
-    """All streams of one node's API."""
+    """Distributes a node's blocks to all open event streams."""
 
     def __init__(
         self,
@@ -204,17 +197,17 @@ class EventFeed:
         self._held_now = 0
         self._counts = {"event_streams_refused_total": 0, "event_streams_cut_total": 0}
         self.sent = 0
-        """Events that were sent, over all streams."""
+        """The total number of events sent on all streams."""
 
     @property
     def metrics(self) -> dict[str, int]:
-        """Numbers by name."""
+        """The stream metrics by name."""
         own = {"event_streams": len(self._streams), "events_sent_total": self.sent}
         return {**own, **self._counts}
 
     @property
     def last_index(self) -> int:
-        """The last block there is an event of."""
+        """The index of the latest block that can be streamed."""
         return self._source.commit_index
 
     async def verify(self, position: StreamPosition) -> None:
@@ -232,15 +225,17 @@ class EventFeed:
     def open(
         self, position: StreamPosition, *, view: EventEncoding, source: str, cut: Callable[[], None]
     ) -> Stream:
-        """Return a new stream. The caller must `close` it.
+        """Open a stream. The caller must `close` it.
 
-        Raises ProblemError where there are too many already and its source has its share, or the
-        node stops.
+        Raises ProblemError if the node is stopping, or if the stream limit is reached and `source`
+        already has its share.
         """
         stream = Stream(position, view, opened_in_round=self._round, cut=cut)
         if self.is_stopping or not self._admitted.take(stream, source):
             self._counts["event_streams_refused_total"] += 1
-            detail = f"this node has {self._admitted.limit} streams, as many as it may; ask another"
+            detail = (
+                f"this node is at its limit of {self._admitted.limit} streams; try another node"
+            )
             if self.is_stopping:
                 detail = "this node is stopping"
             problem = make_problem(ProblemKind.UNAVAILABLE, detail, retry_after_s=back_off_s())
@@ -263,21 +258,22 @@ class EventFeed:
                 self._watchers.pop().cancel()
 
     def stop(self) -> None:
-        """Have every stream say that the node stops, and end; who does not listen is cut off."""
+        """Send an `end` event on every stream, and later disconnect clients that do not read it."""
         self.is_stopping = True
         self._wake_all()
         asyncio.get_running_loop().call_later(STOP_GRACE_S, self._cut_who_does_not_read)
 
     def cut_all(self) -> None:
-        """Cut every stream off: who follows the chain shall ask anew, which may be refused now."""
+        """Disconnect every stream, so that its client must authenticate again."""
         for stream in self._streams:
             self._cut(stream)
 
     async def take(self, stream: Stream) -> list[Event]:
-        """Return the stream's next events, about a chunk of them; none where there are none yet.
+        """Return about one chunk of the stream's next events, or an empty list if it is caught up.
 
-        The caller calls `let_go` after sending them. Raises DamagedBlockError if the next block is
-        damaged, and ProblemError if the position is invalid or the node is not current.
+        The caller must `release` the events after sending them. Raises DamagedBlockError if the
+        next block is damaged, and ProblemError if the position is invalid or the node is not
+        current.
         """
         if stream.unverified is not None:
             is_current = self._confirmed_round > stream.opened_in_round
@@ -308,14 +304,14 @@ class EventFeed:
         return asyncio.get_running_loop().time() - stream.sent_at >= self.heartbeat_s
 
     def let_go(self, stream: Stream, events: Sequence[Event]) -> None:
-        """The stream has sent these, or will not."""
+        """Release events that the stream has sent or abandoned."""
         for event in events:
             event.holders.discard(stream)
             if not event.holders and event in self._held:
                 self._forget(event)
 
     async def _read(self, first: int, view: EventEncoding) -> Event:
-        """Return the event of a block that is not in the cache; one read serves all who wait."""
+        """Load an uncached event. Concurrent callers share one read."""
         key = (first, view)
         while (event := self._cache.get(key)) is None:
             reading = self._reading.get(key)
@@ -323,7 +319,7 @@ class EventFeed:
                 reading = asyncio.get_running_loop().create_task(self._read_page(first, view))
                 self._reading[key] = reading
                 reading.add_done_callback(partial(self._on_read, key))
-            # Who gives up must not end it for the others.
+            # A cancelled stream must not cancel the read for the other streams.
             await asyncio.shield(reading)
         return event
 
@@ -331,14 +327,14 @@ class EventFeed:
         async with self._pages:
             blocks = await self._source.committed_blocks(first, _PAGE_BYTES)
             events = await asyncio.to_thread(_encode, blocks, view)
-        # The first is asked for now, and must not be the one that makes room for the others.
+        # Insert in reverse, so that the requested block is the last to be evicted.
         for block, event in reversed(list(zip(blocks, events, strict=True))):
             self._put((block.index, view), event)
 
     def _on_read(self, key: tuple[int, EventEncoding], done: asyncio.Task[None]) -> None:
         del self._reading[key]
         if not done.cancelled():
-            done.exception()  # those who wait raise it; there may be none left
+            done.exception()  # Mark it as retrieved, in case no stream is waiting.
 
     def _put(self, key: tuple[int, EventEncoding], event: Event) -> None:
         if key in self._cache:
@@ -422,20 +418,20 @@ def _encode(blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
 
 
 class HasEvents(Protocol):
-    """What the handler uses of the API."""
+    """The part of `ApiContext` that the events handler uses."""
 
     @property
     def events(self) -> EventFeed:
-        """The streams of the node."""
+        """The node's event feed."""
 
 
 async def follow_blocks(api: HasEvents, asked: Asked) -> StreamReply:
-    """Answer with the blocks from where the client wants them, until the node stops."""
+    """Stream blocks from the requested position until the node stops."""
     feed = api.events
     wanted = read_filter(asked)
     position = read_position(asked, last_index=feed.last_index)
     await feed.verify(position)
-    if asked.method == "HEAD":  # takes the place of no stream
+    if asked.method == "HEAD":  # HEAD does not count towards the stream limit.
         return StreamReply(_HEADERS, None)
     view = (
         EventEncoding.FULL if asked.query.choice("transactions") == "true" else EventEncoding.HEADER

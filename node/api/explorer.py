@@ -1,13 +1,11 @@
-"""Serves the explorer from `node/web`, and the checker: a page to keep, which verifies proofs.
+"""Serves the explorer from `node/web`, and the checker, a standalone page that verifies proofs.
 
-The page's own URL is never cached. The URLs of its files have a hash of all of them, and the files
-are kept for a year: a new release has new names. Scripts import each other as files that stand
-beside them, so the names within them are changed as well. The page may load and connect to nothing
-but this node, and its scripts are files, so that no text from the ledger can ever run as code.
+The page itself is always revalidated. Its assets have a hash of all assets in their URLs and are
+cached for a year. Imports inside scripts are rewritten to those URLs. The Content Security Policy
+allows only this node as a source and no inline scripts, so ledger text can never run as code.
 
-The checker is one file with its scripts in it, and a policy that allows just these and no network.
-All nodes of a release make the same bytes. Relies on how those scripts are written: each import and
-export stands on a line of its own.
+The checker is one file with inlined scripts, and its policy allows no network access. All nodes of
+a release build identical bytes. Inlining requires each import and export to be on its own line.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ _TYPES: Final = {
 }
 _SHOWN_HASH_DIGITS: Final = 16
 _FILE_NAME: Final = re.compile(r'"(web/|\./|\./vendor/)([a-z_]+)(\.[a-z]+)"')
-"""How a page, or a script, names another file."""
+"""Matches a reference to an asset in a page or script."""
 _POLICY: Final = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self';"
     b" base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -53,7 +51,7 @@ _NEVER_KEPT: Final = (b"cache-control", b"no-cache")
 _KEPT_FOR_A_YEAR: Final = (b"cache-control", b"public, max-age=31536000, immutable")
 CHECKER_FILE: Final = "bitnexus-checker.html"
 _SCRIPTS: Final = ("vendor/noble.js", "proof.js")
-"""Each after those that it imports."""
+"""The checker's scripts, in dependency order."""
 _STYLE: Final = re.compile(r"(?<=<style>)(.*?)(?=</style>)", re.DOTALL)
 _SCRIPT: Final = re.compile(r'(?<=<script type="module">)(.*?)(?=</script>)', re.DOTALL)
 _IMPORT: Final = re.compile(r'^import (\{.*\}) from "\./(?:vendor/)?(\w+)\.js";$', re.MULTILINE)
@@ -63,30 +61,30 @@ _EXPORTS: Final = re.compile(r"^export (\{.*\});$", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class Explorer:
-    """The page and its files as answers, made once; `files` is keyed by the name in the URL."""
+    """Prebuilt responses for the page and its assets. `files` is keyed by the name in the URL."""
 
     page: Reply
     files: dict[str, Reply]
 
 
 class HasExplorer(Protocol):
-    """What the handlers use of the API."""
+    """The part of `ApiContext` that the explorer handlers use."""
 
     @property
     def explorer(self) -> Explorer:
-        """The page and its files."""
+        """The explorer's page and assets."""
 
 
 def load_explorer(folder: Path = WEB_FOLDER) -> Explorer:
-    """Read the page and its files, and give the files the names that they are served by."""
+    """Load the explorer's page and assets, and add the content hash to the asset names."""
     paths = [folder / _PAGE, *(path for path in sorted(folder.rglob("*")) if path.suffix in _TYPES)]
     texts = {path.name: path.read_text(encoding="utf-8") for path in paths}
-    assert len(texts) == len(paths), "files of two folders are served side by side"
+    assert len(texts) == len(paths), "asset names must be unique across directories"
     digest = sha256("\0".join(texts.values()).encode()).hexdigest()[:_SHOWN_HASH_DIGITS]
 
     def rename(match: re.Match[str]) -> str:
         place, stem, suffix = match.groups()
-        assert stem + suffix in texts, f"there is no {match[0]}"
+        assert stem + suffix in texts, f"missing asset {match[0]}"
         return f'"{"web/" if place == "web/" else "./"}{stem}.{digest}{suffix}"'
 
     page = Reply(
@@ -108,7 +106,7 @@ def load_explorer(folder: Path = WEB_FOLDER) -> Explorer:
 
 @cache
 def make_checker(folder: Path = WEB_FOLDER) -> bytes:
-    """The file."""
+    """Build the checker page with its scripts inlined and its Content Security Policy set."""
     page = (folder / "checker.html").read_text(encoding="utf-8")
     scripts = "".join(_wrap(folder / name) for name in _SCRIPTS)
     page = _SCRIPT.sub(lambda found: f"\n{scripts}{_link(found[0])}", page)
@@ -120,12 +118,12 @@ def make_checker(folder: Path = WEB_FOLDER) -> bytes:
 
 
 def read_page(api: HasExplorer, _asked: Asked) -> Reply:
-    """Answer with the explorer's page."""
+    """Respond with the explorer page."""
     return api.explorer.page
 
 
 def read_file(api: HasExplorer, asked: Asked) -> Reply:
-    """Answer with a file of the page; raises ProblemError where there is none."""
+    """Respond with an asset of the explorer. Raises ProblemError if it does not exist."""
     name = asked.path["name"]
     reply = api.explorer.files.get(name)
     if reply is None:
@@ -134,7 +132,7 @@ def read_file(api: HasExplorer, asked: Asked) -> Reply:
 
 
 def read_checker(_api: HasExplorer, _asked: Asked) -> Reply:
-    """Answer with the checker, to be saved and not to be opened where it came from."""
+    """Respond with the checker as a download, so that it does not run in this node's origin."""
     headers = (
         (b"content-disposition", f'attachment; filename="{CHECKER_FILE}"'.encode()),
         (b"cache-control", b"no-cache"),
@@ -144,13 +142,13 @@ def read_checker(_api: HasExplorer, _asked: Asked) -> Reply:
 
 
 def _wrap(path: Path) -> str:
-    """A script as one value, named after its file, so that no two share a name within."""
+    """Wrap a JavaScript module in a function, so that inlined modules keep separate scopes."""
     text = _link(path.read_text(encoding="utf-8"))
     names = ", ".join(name for _, name in _EXPORTED.findall(text))
     text = _EXPORTED.sub(r"\1", text) + f"export {{ {names} }};" * bool(names)
     text = _EXPORTS.sub(r"return \1;", text)
-    assert "\nexport " not in text, f"{path.name} exports in a way that is not known here"
-    assert "</script" not in text, f"{path.name} would end the script that it is put in"
+    assert "\nexport " not in text, f"{path.name} uses an unsupported form of export"
+    assert "</script" not in text, f"{path.name} cannot be inlined: it contains </script"
     return f"const {path.stem}_js = (() => {{\n{text}\n}})();\n"
 
 
@@ -159,6 +157,6 @@ def _link(text: str) -> str:
 
 
 def _hash_of(element: re.Pattern[str], page: str) -> str:
-    """How a policy names the content of the only such element."""
+    """Return the CSP hash source of the page's only element that matches `element`."""
     (content,) = element.findall(page)
     return f"'sha256-{b64encode(sha256(content.encode()).digest()).decode()}'"

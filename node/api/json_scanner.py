@@ -104,7 +104,7 @@ class _Scanner:
         """Read the next token. The end of the input is an error."""
         token = self._match()
         if token.lastgroup == "end":
-            raise self._fault("ends unexpectedly")
+            raise self._fault("ends too early")
         return token
 
     def _match(self) -> re.Match[str]:

@@ -1,7 +1,4 @@
-"""The OpenAPI 3.1 document, made from the route table and the shapes and written nowhere else.
-
-Relies on msgspec for the JSON Schema of the shapes.
-"""
+"""Generates the OpenAPI 3.1 document from the route table and the structs in `shapes`."""
 
 from __future__ import annotations
 
@@ -24,11 +21,11 @@ if TYPE_CHECKING:
 _REF_TEMPLATE: Final = "#/components/schemas/{name}"
 _RETRY_STATUSES: Final = frozenset({429, 503, 507})
 _DESCRIPTION: Final = """\
-A replicated ledger. Every node answers every call; changes of the cluster are made by the node
-that leads, to which the others redirect. Hashes, keys and signatures are lower-case hex,
-ids are UUID text, times are RFC 3339 in UTC with microseconds. Errors are problem details
-(RFC 9457); a retry with the same transaction id is always safe. Where a node lets only some in, a
-client shows its token as a bearer, or as the password of Basic authentication.
+A replicated ledger. Send any request to any node. Followers redirect cluster changes to the leader.
+Hashes, keys and signatures are lower-case hex. Ids are UUID strings. Times are RFC 3339 in UTC with
+microseconds. Errors are problem details (RFC 9457). A retry with the same transaction id is always
+safe. If the node requires authentication, send your token as a bearer token or as the password of
+Basic authentication.
 """
 _PART_SCHEMAS: Final[dict[str, dict[str, Any]]] = {
     "user_id": {"type": "string", "minLength": 1},
@@ -38,15 +35,15 @@ _PART_SCHEMAS: Final[dict[str, dict[str, Any]]] = {
     "Last-Event-ID": {"type": "string", "pattern": "^[0-9]{1,19}$"},
     "Idempotency-Key": {"type": "string", "minLength": 1, "maxLength": 255},
 }
-"""What the parts of paths, and header fields, may be."""
+"""The schemas of path parameters and header fields."""
 _REFUSED_TO_STRANGERS: Final = (
-    refusal(HTTPStatus.UNAUTHORIZED, "A token is needed, and none that is known was shown"),
-    refusal(HTTPStatus.FORBIDDEN, "The client of this token may not do that, or not for this user"),
+    refusal(HTTPStatus.UNAUTHORIZED, "The token is missing or invalid"),
+    refusal(HTTPStatus.FORBIDDEN, "The token lacks the right, or the user is outside its scope"),
 )
 
 
 def make_document(routes: Sequence[Route], *, version: str) -> bytes:
-    """Return the document as JSON. `version` is the project's."""
+    """Return the OpenAPI document as JSON. `version` is the version of the API."""
     # No route lists these: `BatchAnswer` has only a reference, and 401 and 403 are added below.
     named: set[type] = {BatchEntry, Problem}
     named.add(FilteredBlock)  # the data of an event, for which OpenAPI 3.1 has no field
@@ -63,7 +60,7 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     document = {
         "openapi": "3.1.0",
         "info": {"title": "BitNexus ledger", "version": version, "description": _DESCRIPTION},
-        "servers": [{"url": "/", "description": "The node that this document comes from"}],
+        "servers": [{"url": "/", "description": "The node that served this document"}],
         "paths": paths,
         "components": {
             "schemas": components,
@@ -77,9 +74,10 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
 
 
 def _with_formats(part: Any) -> Any:  # noqa: ANN401 - any part of a document
-    """Say of each whole number that it has 64 bits: generators would take 32.
+    """Mark every integer as int64, because code generators default to 32 bits.
 
-    They know none without a sign, and make a type of any size of a `number`.
+    Generators have no unsigned 64-bit type, so uint64 becomes `number`, which they map to an
+    arbitrary-precision type.
     """
     if isinstance(part, list):
         return [_with_formats(one) for one in part]
@@ -134,7 +132,7 @@ def _response(answer: Answer, schemas: dict[type, dict[str, Any]]) -> dict[str, 
     if answer.status == HTTPStatus.TEMPORARY_REDIRECT:
         response["headers"] = {
             "Location": {
-                "description": "The same call at the node that leads",
+                "description": "The URL of the same request on the leader",
                 "required": True,
                 "schema": {"type": "string", "format": "uri"},
             }

@@ -89,7 +89,7 @@ _MIN_INDEX: Final = IntParam(
     0,
     (1 << 63) - 1,
     None,
-    "Wait until this block is applied. Pass the index of a receipt or an earlier `read_index` to get"
+    "Wait until this block is applied. Pass the index of a receipt or a `read_index` to get"
     " read-your-writes and monotonic reads across nodes with consistency=local",
 )
 AFTER: Final = TextParam("after", "The `next` cursor of the previous page")

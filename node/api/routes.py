@@ -116,7 +116,7 @@ def _changed(*own: Answer) -> tuple[Answer, ...]:
     return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda answer: answer.status))
 
 
-_USER: Final = (("The user id, percent-encoded. Encode a slash as %2F; + is literal"),)
+_USER: Final = (("user_id", "The user id, percent-encoded. Encode a slash as %2F; + is literal"),)
 _ID: Final = (("id", "The transaction's id, a UUID"),)
 _NAME: Final = (("name", "The member's name"),)
 

@@ -1,9 +1,8 @@
 """Authenticates a request, and checks that it is addressed to this server.
 
-The sender shows a token (RFC 6750), or gives it as the password of Basic authentication (RFC 7617),
-for which browsers ask people. Where the node has no access file everybody may do everything; then
-the only guard is the name in `Host`: a web page whose own name was made to point at this machine
-(DNS rebinding) comes with that name, and is refused. Relies on `node.access` for the clients.
+A client sends its token as a bearer token (RFC 6750) or as the password of Basic authentication
+(RFC 7617), for which browsers show a prompt. Without an access file, every request is allowed. The
+Host check is then the only defence against DNS rebinding.
 """
 
 from __future__ import annotations
@@ -27,17 +26,17 @@ if TYPE_CHECKING:
     from bitnexus.node.rights import Right
 
 _SCRIPT: Final = b"x-requested-with"
-"""Scripts of a page send it, to be refused without the challenge at which browsers ask people."""
+"""Scripts send this header to get a 401 response without the browser's Basic login prompt."""
 _ONE_HOST: Final = problem_reply(
-    fault_error(ProblemKind.INVALID_REQUEST, "header.Host", "must be there once").problem
+    fault_error(ProblemKind.INVALID_REQUEST, "header.Host", "must be sent once").problem
 )
 _MISDIRECTED: Final = problem_reply(
-    make_problem(ProblemKind.MISDIRECTED, "Host does not name this server")
+    make_problem(ProblemKind.MISDIRECTED, "the Host header does not name this server")
 )
 
 
 class Authentication:
-    """Knows the clients of one server, and its names."""
+    """Checks the token and the Host header of each request."""
 
     def __init__(
         self,
@@ -47,9 +46,9 @@ class Authentication:
         realm: str = "",
         clients: Callable[[], Mapping[bytes, Client] | None] = lambda: None,
     ) -> None:
-        """`listening_on` is the server's address; `allowed_hosts` are further names of it.
+        """`listening_on` is the bind address, and `allowed_hosts` are the server's other names.
 
-        `clients` gives who is let in now, and `realm` is what a token is for: the cluster's id.
+        `clients` returns the current clients by token digest. `realm` is the cluster id.
         """
         self._is_local = is_loopback(listening_on)
         self._names = {listening_on.lower(), *(name.lower() for name in allowed_hosts)}
@@ -57,7 +56,7 @@ class Authentication:
         self._realm = realm
 
     def client_of(self, fields: HeaderFields) -> Client:
-        """Return who sent a request."""
+        """Return the client that a request's token identifies."""
         clients = self._clients()
         if clients is None:
             return ANYBODY
@@ -65,10 +64,10 @@ class Authentication:
         return STRANGER if token is None else clients.get(digest_of(token), STRANGER)
 
     def host_refusal(self, fields: HeaderFields, line: RequestLine | None = None) -> Reply | None:
-        """Return the answer to a request that is meant for another server.
+        """Return the error response if the Host header is invalid or names another server.
 
-        `line` is needed where it says more than a path: a whole URL counts before `Host`
-        (RFC 9112 §3.2.2), and HTTP/1.0 may have none.
+        Pass `line` if it has an absolute URL, which overrides Host (RFC 9112 §3.2.2), or if it is
+        HTTP/1.0, which may omit Host.
         """
         hosts = fields.values(b"host")
         if len(hosts) != 1 and (hosts or line is None or not line.is_old):
@@ -78,14 +77,14 @@ class Authentication:
         return None if all(map(self._is_own, hosts)) else _MISDIRECTED
 
     def refusal(self, client: Client, fields: HeaderFields, needs: frozenset[Right]) -> Reply:
-        """Return the answer to a client that has none of the rights that a call needs."""
+        """Return the 401 or 403 response for a client that lacks the rights for a route."""
         if client is not STRANGER:
             detail = f"{client.name} needs the right to {' or '.join(sorted(needs))}"
             if not needs.isdisjoint(client.may):
-                detail = f"{client.name} is held to some users, and this call tells of all"
+                detail = f"{client.name} is scoped to specific users and may not use this endpoint"
             problem = make_problem(ProblemKind.FORBIDDEN, detail)
             return problem_reply(problem, (self._bearer("insufficient_scope"),))
-        detail = "a token is needed, as a bearer or as the password of Basic authentication"
+        detail = "a token is required, as a bearer token or as the Basic authentication password"
         error = ""
         if fields.values(b"authorization"):
             detail, error = "the token is unknown, revoked or expired", "invalid_token"
@@ -96,12 +95,12 @@ class Authentication:
         return problem_reply(make_problem(ProblemKind.UNAUTHENTICATED, detail), tuple(challenges))
 
     def _bearer(self, error: str) -> tuple[bytes, bytes]:
-        """Return the challenge of RFC 6750 §3, which names an error where a token was shown."""
+        """Return the Bearer challenge of RFC 6750 §3, with an error code if `error` is set."""
         text = f'Bearer realm="{self._realm}"' + (f', error="{error}"' if error else "")
         return b"www-authenticate", text.encode("ascii")
 
     def _is_own(self, host: bytes) -> bool:
-        """Whether a name is this server's. Where tokens guard it, any name is: no page has one."""
+        """Return whether a Host value is accepted. Tokens make the rebinding check unnecessary."""
         match = HOST.fullmatch(host.decode("latin-1"))
         if match is None:
             return False
@@ -112,7 +111,7 @@ class Authentication:
 
 
 def _token_in(authorizations: list[bytes]) -> bytes | None:
-    """Return the token that is shown, once and in a form that is known, or None."""
+    """Return the token from a single Bearer or Basic Authorization header, or None."""
     match [one.partition(b" ") for one in authorizations]:
         case [(scheme, _, shown)] if scheme.lower() == b"bearer":
             return shown.strip()

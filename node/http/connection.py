@@ -1,11 +1,10 @@
-"""The protocol of one connection: it carries out one request after the other.
+"""The asyncio protocol of one HTTP/1.1 connection. It handles requests sequentially.
 
-What a client sends is read until a request is whole; what comes beyond that waits until the request
-has its answer, and nothing more is read meanwhile. An answer to what cannot be understood, is too
-large or too slow is the last one of its connection. `service` says what requests mean.
+Pipelined requests are buffered until the current request has its response. A request that is
+malformed, too large or too slow gets an error response, and the connection is then closed.
 
-One look at all connections each second (`look`) is cheaper than a timer for each request, and it
-also ends those that send a head byte by byte, or nothing at all.
+The server calls `check_timeouts` on each connection once per second, which is cheaper than a timer
+per request. It also closes connections that send their headers very slowly or send nothing.
 """
 
 from __future__ import annotations
@@ -36,24 +35,24 @@ if TYPE_CHECKING:
     from bitnexus.node.http.service import RequestHead, Service
 
 ARRIVAL_TIMEOUT_S: Final = 30
-"""How long a request may take to arrive whole: one that never ends must not hold memory."""
+"""How long a request may take to arrive, so that a stalled request cannot hold memory."""
 KEEP_ALIVE_S: Final = 75
-"""How long an idle connection is kept: longer than clients keep theirs, so that they close it."""
+"""The idle timeout. It is longer than that of common clients, so that the client closes first."""
 FIRST_REQUEST_S: Final = 2
-"""How long a client that has just connected is taken to be about to ask."""
+"""How long a new connection counts as busy while it waits for its first request."""
 LINGER_S: Final = 5.0
-"""How long what a client still sends is dropped after a last answer, so that it can read that."""
+"""How long input is discarded after a final response, so that the client can read the response."""
 UNREAD_TIMEOUT_S: Final = 60
-"""How long a client may leave answers unread once its network's buffers are full: they hold memory,
-and to close such a connection would wait for the client for as long as it likes."""
+"""The connection is aborted if its socket buffer stays full this long. Unsent responses hold
+memory, and a graceful close would wait for the client indefinitely.
+"""
 ROOMLESS_BYTES: Final = MAX_AT_ONCE_BYTES
-"""A body up to this needs no room: there is one for each connection, whose number is bounded."""
+"""The largest body that is not charged to the memory budget. The connection limit bounds these."""
 MAX_KEPT_BYTES: Final = 64 << 10
-"""What may have come of further requests before nothing more is read: then it is not noticed either
-that the client has gone."""
+"""Reading pauses if more pipelined input is buffered. A disconnect is not detected while paused."""
 
 _BODY_TOO_LARGE: Final = make_problem(
-    ProblemKind.TOO_LARGE, f"only a POST may have more than {ROOMLESS_BYTES} bytes of body"
+    ProblemKind.TOO_LARGE, f"only a POST may have a body of over {ROOMLESS_BYTES} bytes"
 )
 _OK: Final = 200
 _CHUNKED: Final = (b"transfer-encoding", b"chunked")
@@ -62,67 +61,67 @@ _LAST_CHUNK: Final = b"0\r\n\r\n"
 
 
 class HttpConnection(asyncio.Protocol):
-    """One connection. Nothing of it refers to itself when it is over: it is freed at once."""
+    """One HTTP connection. Once closed it has no reference cycles, so it is freed immediately."""
 
     transport: asyncio.Transport
     wire: asyncio.Transport | None = None
-    """What TLS writes to, where it is spoken: an answer waits there, whatever its size."""
+    """The TCP transport under TLS, if any. Encrypted responses are buffered there without limit."""
     host: str = ""
-    """The address of the other side."""
+    """The client's IP address."""
     source: str = ""
-    """What that counts as, see `sources`."""
+    """The fair-scheduling source for that address. See `sources`."""
     is_proxy: bool = False
-    """Whether it is trusted to say whose requests it brings."""
+    """True if the peer is a trusted proxy, whose X-Forwarded-For header is used."""
     work: Job | None = None
-    """What the request under way waits for."""
+    """The job that is handling the current request."""
     unread_since: float | None = None
-    """When the client stopped reading, or was to be closed; None while it reads."""
+    """When the client stopped reading or the close began. None while the client reads."""
 
     _head: RequestHead | None = None
-    """That of a request whose body is arriving."""
+    """The head of the request whose body is still arriving."""
     _chunks: ChunkedBody | None = None
-    """That body, where it comes in chunks."""
+    """The decoder of that body, if it is chunked."""
     _begun_at: float | None = None
-    """When the request began that has not arrived whole; None between requests."""
+    """When the current incomplete request began. None between requests."""
     _idle_since: float | None = None
-    """When the last answer was given, while nothing has come since."""
+    """When the last response was sent, if no input has arrived since."""
     _lingering_since: float | None = None
-    """When the last answer was given on a connection on which more may come; it is dropped."""
+    """When a final response was sent. All later input is discarded."""
     _is_stopping: bool = False
     _has_eof: bool = False
-    """Whether the client has closed its sending side."""
+    """True if the client has closed its sending side."""
     is_paused: bool = False
-    """Whether nothing more is read."""
+    """True if reading is paused because the input buffer is full."""
     _is_due: bool = False
-    """Whether `_go_on` will be called."""
+    """True if a call of `_process_buffer` is scheduled."""
     _connection: bytes = b""
-    """The field of the answer under way that says how the connection goes on."""
+    """The encoded Connection header of the current response."""
     _cors: bytes = b""
     """The CORS header fields of that response."""
     _is_head_only: bool = False
     _is_streaming: bool = False
-    """Whether an answer has begun and is still being made."""
+    """True while a streaming response is in progress."""
     _has_room: bool = False
     _answered: asyncio.Future[None] | None = None
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._buffer = bytearray()
-        """What has come and is not used."""
+        """Input that is not parsed yet."""
         self._loop = asyncio.get_running_loop()
         self.gone: asyncio.Future[None] = self._loop.create_future()
         self._can_write = asyncio.Event()
         self._can_write.set()
 
-    # What the loop says
+    # asyncio callbacks
 
-    def connection_made(  # type: ignore[override] # as of sockets
+    def connection_made(  # type: ignore[override] # always a socket transport
         self, transport: asyncio.Transport
     ) -> None:
-        """Expect a first request, or turn away one connection too many."""
+        """Register the connection, or abort it if the connection limit does not admit it."""
         self.transport = transport
         if self.wire is not None:
-            transport.set_write_buffer_limits(high=1)  # it has any once the wire has its fill
+            transport.set_write_buffer_limits(high=1)  # Pause as soon as the TCP buffer is full.
         address = transport.get_extra_info("peername")
         if address is not None:
             self.host = address[0]
@@ -138,7 +137,7 @@ class HttpConnection(asyncio.Protocol):
             self._loop.call_soon(self._service.make_room)
 
     def data_received(self, data: bytes) -> None:
-        """Carry out a request that comes whole, as nearly all do, and keep whatever else comes."""
+        """Handle a complete request immediately, and buffer any other input."""
         if self._lingering_since is not None:
             return
         if not self._buffer and self.work is None and self.unread_since is None:
@@ -165,18 +164,18 @@ class HttpConnection(asyncio.Protocol):
         return self.wire is None and not self._is_streaming and self._has_pending_request
 
     def pause_writing(self) -> None:
-        """Note when the client stopped reading."""
+        """Record when the client stopped reading."""
         self.unread_since = self._loop.time()
         self._can_write.clear()
 
     def resume_writing(self) -> None:
-        """Go on once it reads again."""
+        """Resume processing, because the client is reading again."""
         self.unread_since = None
         self._can_write.set()
         self._go_on_soon()
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - as the loop calls it
-        """Give up what is under way: nobody would hear the answer."""
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio API
+        """Release the connection's resources and abandon its current request."""
         service, work = self._service, self.work
         self._buffer.clear()
         self._can_write.set()
@@ -193,12 +192,12 @@ class HttpConnection(asyncio.Protocol):
     # Requests
 
     def _go_on_soon(self) -> None:
-        """Take the next request in a turn of its own, once none is under way."""
+        """Schedule the next buffered request, unless the connection is busy."""
         if self.work is not None or self.unread_since is not None:
             self._limit_buffer()
         elif not self._is_due and self._buffer:
             self._is_due = True
-            # Not from here: this may be called while the node is at work.
+            # Defer it, because the node may be calling this method in the middle of a step.
             self._loop.call_soon(self._service.api.fair.run, self.source, self._go_on)
 
     def _limit_buffer(self) -> None:
@@ -210,7 +209,7 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def _has_pending_request(self) -> bool:
-        """Whether a request is in progress, or buffered input is still to be parsed."""
+        """True if a request is in progress, or buffered input is still to be parsed."""
         is_blocked = self.unread_since is not None and bool(self._buffer)
         return self.work is not None or self._is_due or is_blocked
 
@@ -220,7 +219,7 @@ class HttpConnection(asyncio.Protocol):
             self.transport.close()
 
     def _go_on(self) -> None:
-        """Take what was kept, as far as one request."""
+        """Parse buffered input, up to one request."""
         self._is_due = False
         is_busy = self.work is not None or self.unread_since is not None
         if is_busy or self.transport.is_closing():
@@ -240,7 +239,7 @@ class HttpConnection(asyncio.Protocol):
             self._service.reading.join_again(self)
 
     def _take(self, data: bytes | bytearray) -> int:
-        """Take one step: a head with its body, a head alone, or a body; return what was used."""
+        """Parse a head, a body or both. Return the number of bytes consumed."""
         with Guard(self._fail):
             try:
                 return self._take_step(data)
@@ -251,7 +250,7 @@ class HttpConnection(asyncio.Protocol):
     def _take_step(self, data: bytes | bytearray) -> int:
         if self._head is not None:
             return self._take_body(self._head, data)
-        if data[0] in _LINE_END:  # empty lines begin no request (RFC 9112 §2.2)
+        if data[0] in _LINE_END:  # Ignore empty lines before a request (RFC 9112 §2.2).
             return len(data) - len(data.lstrip(_LINE_END))
         head = self._service.read_head(data)
         if head is None:
@@ -272,12 +271,12 @@ class HttpConnection(asyncio.Protocol):
         return len(data)
 
     def _fail(self, fault: Exception) -> None:
-        """Log a fault of our own and answer 500: a request must never stop the node."""
+        """Log an internal error and respond with 500. A request must never stop the node."""
         self._service.report(fault)
         self._answer_last(problem_reply(INTERNAL))
 
     def _await_body(self, head: RequestHead, *, is_alone: bool) -> None:
-        """Wait for the body of a request; `is_alone` says that none of it is here."""
+        """Prepare to receive a body. `is_alone` is true if only the head has arrived."""
         self._service.refuse_while_full(head)
         self._head = head
         self._idle_since = None
@@ -323,7 +322,7 @@ class HttpConnection(asyncio.Protocol):
             self._service.refuse(self, head, head.refusal)
 
     def _note_beginning(self, data: bytes | bytearray) -> None:
-        """Note that a part of a head is here, if it is one; raises ProblemError."""
+        """Start the arrival timeout for a partial head. Raises ProblemError if it is not HTTP."""
         if self._idle_since is not None or self._begun_at is None:
             self._idle_since = None
             self._begun_at = self._loop.time()
@@ -331,7 +330,7 @@ class HttpConnection(asyncio.Protocol):
             check_beginning(bytes(data))
 
     def _hold_room(self, head: RequestHead, size_bytes: int) -> None:
-        """Hold room for a large body until it is answered; raises ProblemError if there is none."""
+        """Reserve memory for a large body until its response. Raises ProblemError on failure."""
         if size_bytes <= ROOMLESS_BYTES:
             return
         if head.call.line.method != "POST":
@@ -345,12 +344,12 @@ class HttpConnection(asyncio.Protocol):
             self._has_room = False
             self._service.room.leave(self)
 
-    # Answers
+    # Responses
 
     def answer(self, reply: Reply) -> None:
-        """Answer the request under way."""
+        """Send the response to the current request."""
         if self.transport.is_closing():
-            self.work = None  # nobody hears the answer
+            self.work = None  # The response can no longer be sent.
             return
         service = self._service
         service.api.counts[reply.status] += 1
@@ -363,7 +362,7 @@ class HttpConnection(asyncio.Protocol):
         self._finish()
 
     async def answer_stream(self, reply: StreamReply) -> None:
-        """Answer with what is made meanwhile, no faster than the client reads."""
+        """Send a streaming response, no faster than the client reads."""
         if self.transport.is_closing() or (self._has_eof and reply.run is not None):
             self.transport.close()
             return
@@ -374,7 +373,7 @@ class HttpConnection(asyncio.Protocol):
         if reply.run is not None and not self._connection:
             headers = (*headers, _CHUNKED)
         elif reply.run is not None:
-            self._connection = CLOSE  # which is where the answer ends
+            self._connection = CLOSE  # The close marks the end of the body.
         self.transport.write(service.responses.encode_start(headers, self._connection + self._cors))
         if reply.run is not None:
             is_chunked = self._connection is not CLOSE
@@ -385,17 +384,17 @@ class HttpConnection(asyncio.Protocol):
         self._finish()
 
     def answer_fault(self, reply: Reply) -> None:
-        """Answer that we are at fault; half an answer cannot be taken back."""
+        """Send an internal error response, or abort the connection if a response has started."""
         if self._is_streaming:
             self.transport.abort()
         else:
             self.answer(reply)
 
     def _answer_last(self, reply: Reply) -> None:
-        """Answer though more of the request may come, and drop that until the client closes.
+        """Send a final response, then discard input until the client closes the connection.
 
-        To close with input unread would reset the connection, and with it the answer
-        (RFC 9112 §9.6).
+        Closing with unread input would reset the connection and could lose the response (RFC 9112
+        §9.6).
         """
         service = self._service
         service.api.counts[reply.status] += 1
@@ -405,12 +404,12 @@ class HttpConnection(asyncio.Protocol):
         self._buffer.clear()
         self._leave_room()
         self._read_on()
-        if self.transport.can_write_eof():  # by TLS there is no half of an end
-            with suppress(OSError):  # the client has reset the connection: the loop ends it
+        if self.transport.can_write_eof():  # TLS transports do not support a half-close.
+            with suppress(OSError):  # The client reset the connection, and the loop will close it.
                 self.transport.write_eof()
 
     def _finish(self) -> None:
-        """Go on after an answer, or close."""
+        """After a response, close the connection or continue with the next request."""
         self.work = None
         if self._answered is not None:
             self._note_answered()
@@ -433,22 +432,22 @@ class HttpConnection(asyncio.Protocol):
         await self._write_part(b"%x\r\n%b\r\n" % (len(data), data))
 
     async def _write_part(self, data: bytes) -> None:
-        """Write, and wait while the client does not read."""
+        """Write data, waiting while the write buffer is full."""
         if not self.transport.is_closing():
             self.transport.write(data)
         await self._can_write.wait()
 
-    # Time and the end
+    # Timeouts and shutdown
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits for the client."""
+        """The number of response bytes buffered for the client."""
         on_wire = 0 if self.wire is None else self.wire.get_write_buffer_size()
         return self.transport.get_write_buffer_size() + on_wire
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether the connection is idle, or its client has probably disconnected."""
+        """True if the connection is idle, or its client has probably disconnected."""
         if self._has_eof:
             return True
         begun_at = self._begun_at
@@ -458,7 +457,7 @@ class HttpConnection(asyncio.Protocol):
         return not is_asked and not self.unsent_bytes
 
     def look(self, now: float) -> None:
-        """End what has taken too long; called each second."""
+        """Enforce the connection's timeouts. The server calls this once per second."""
         if self.transport.is_closing():
             self._look_at_end(now)
         elif self.unread_since is not None:
@@ -473,7 +472,7 @@ class HttpConnection(asyncio.Protocol):
             self.transport.close()
 
     def stop(self) -> asyncio.Future[None] | None:
-        """Close after the answer under way, or now; return what is done once that is given."""
+        """Close now if idle. Otherwise return a future that completes after the last response."""
         self._is_stopping = True
         if self.work is None and self._head is None:
             if not self.transport.is_closing():
@@ -484,7 +483,7 @@ class HttpConnection(asyncio.Protocol):
         return self._answered
 
     def answer_stopping(self) -> None:
-        """Answer what is still under way when the server does not wait any longer."""
+        """Send a 503 response to a request that is still in progress at the shutdown deadline."""
         work = self.work
         if work is not None:
             self.answer_fault(problem_reply(work.stopping))
@@ -493,9 +492,9 @@ class HttpConnection(asyncio.Protocol):
             self._answer_last(problem_reply(STOPPING))
 
     def _look_at_end(self, now: float) -> None:
-        """Cut off a client that does not let its connection end.
+        """Abort a closing connection if its client stalls the close.
 
-        By TLS a client should say that it has heard the end, and many never do.
+        Many TLS clients never acknowledge close_notify.
         """
         if self.unread_since is None:
             self.unread_since = now
@@ -503,12 +502,12 @@ class HttpConnection(asyncio.Protocol):
             self.transport.abort()
 
     def _look_at_arrival(self, seconds: float) -> None:
-        """Refuse a request that is too slow."""
+        """Respond with 408 if the current request is arriving too slowly."""
         received = len(self._buffer) + (0 if self._chunks is None else self._chunks.size_bytes)
         if seconds >= ARRIVAL_TIMEOUT_S:
-            detail = f"the request did not arrive whole within {ARRIVAL_TIMEOUT_S} s"
+            detail = f"the request was not complete within {ARRIVAL_TIMEOUT_S} s"
         elif self._has_room and is_too_slow(received, seconds):
-            detail = f"a large body must arrive with {LEAST_BYTES_PER_S} bytes a second"
+            detail = f"a large body must arrive at {LEAST_BYTES_PER_S} bytes per second or faster"
         else:
             return
         self._answer_last(problem_reply(make_problem(ProblemKind.TOO_SLOW, detail)))

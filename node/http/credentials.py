@@ -1,10 +1,8 @@
-"""The credentials of the HTTP server: its access file and its TLS certificate.
+"""Loads and reloads the HTTP server's access file and TLS certificate.
 
-Both stand in files that are replaced while the node runs, when a client comes or goes and when a
-certificate is renewed. `refresh` reads them again where they have changed. A file that cannot be
-used then leaves what was there in force, and is an alarm; at the start it keeps the node from
-running. Files that others on this machine can read or write are told too (`node.file_modes`).
-Relies on `node.http.tls`, which makes the TLS context of a certificate.
+The operator may replace these files while the node runs, and `refresh` reloads them. An unusable
+file prevents start-up. Later it raises an alarm, and the previous contents stay in effect. Files
+that other users can read or write also raise the alarm.
 """
 
 from __future__ import annotations
@@ -33,10 +31,10 @@ _Value = TypeVar("_Value")
 
 
 class Credentials:
-    """Those of one node, as its files have them now."""
+    """A node's current clients and TLS context."""
 
     def __init__(self, config: NodeConfig, *, now_s: Callable[[], float] = time.time) -> None:
-        """Read them; raises ConfigError where a file cannot be used."""
+        """Load the files. Raises ConfigError if a file is unusable."""
         access, certificate, key = config.access_file, config.tls_certificate, config.tls_key
         self._clients = _WatchedFiles(
             lambda: None if access is None else read_clients(access), access
@@ -61,19 +59,19 @@ class Credentials:
 
     @property
     def tls(self) -> ssl.SSLContext | None:
-        """What new connections are encrypted with; None: nothing."""
+        """The TLS context for new connections, or None for plain HTTP."""
         return self._tls.value
 
     @property
     def alarm(self) -> str | None:
-        """Why what the files say now is not in force, if it is not, and which others can open."""
+        """The ACCESS alarm for unusable files and unsafe file permissions, or None."""
         faults = [one for one in (self._clients.fault, self._tls.fault) if one is not None]
         if faults:
-            faults.append("what was there before counts")
+            faults.append("the previous contents stay in effect")
         return f"ACCESS: {'; '.join(found)}" if (found := (*faults, *self._open_files)) else None
 
     def refresh(self) -> bool:
-        """Read again what was written since; return whether other clients are let in now."""
+        """Reload changed files and drop expired tokens. Return whether the clients changed."""
         self._look_at_modes()
         if self._tls.refresh():
             _log.info("certificate_renewed")
@@ -102,7 +100,7 @@ class Credentials:
 
 
 class _WatchedFiles(Generic[_Value]):
-    """What some files say. A fault in one kind of them does not keep another from counting."""
+    """A value that is loaded from files. If a reload fails, the previous value is kept."""
 
     def __init__(self, read: Callable[[], _Value], *files: Path | None) -> None:
         self._read = read
@@ -112,7 +110,7 @@ class _WatchedFiles(Generic[_Value]):
         self.fault: str | None = None
 
     def refresh(self) -> bool:
-        """Read again what was written since, or could not be read; return whether it is new."""
+        """Reload if a file changed or the last load failed. Return whether a reload succeeded."""
         looked = self._look()
         if looked == self._seen and self.fault is None:
             return False
@@ -128,12 +126,12 @@ class _WatchedFiles(Generic[_Value]):
         return True
 
     def _look(self) -> list[tuple[int, int, int] | None]:
-        """What tells that a file is another one, or has been written."""
+        """Return the inode, ctime and size of each file, to detect changes."""
         return [_stamp(file) for file in self._files]
 
 
 def read_clients(file: Path) -> Mapping[bytes, Client]:
-    """Who an access file lets in, by the digests of their tokens; raises ConfigError."""
+    """Load the clients of an access file, by token digest. Raises ConfigError."""
     refuse_written_by_all(file)
     return load_clients(file)
 
@@ -143,5 +141,5 @@ def _stamp(file: Path) -> tuple[int, int, int] | None:
         status = file.stat()
     except OSError:
         return None
-    # Not the time of writing: what unpacks or copies files may set that to what it was before.
+    # Use ctime, because tools that copy or unpack files may preserve mtime.
     return status.st_ino, status.st_ctime_ns, status.st_size

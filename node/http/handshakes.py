@@ -1,11 +1,8 @@
 """Paces TLS handshakes, so that they never starve the node's other work.
 
-A step of a handshake takes the loop a millisecond or so, some certificates several, and hundreds
-that come at one moment would keep heartbeats waiting, whoever held them back until then. So what a
-newcomer says reaches TLS only when it has a turn of the loop for it, each time anew. Until all is
-agreed on it counts among those who are about to come in. A semaphore around whole handshakes would
-not do: a few silent clients would hold all of it. Relies on OpenSSL through the loop, whose TLS
-takes what is read as any protocol with buffers of its own does.
+A handshake step takes a millisecond or more, so hundreds at once would delay heartbeats. Client
+data is therefore passed to the event loop's TLS layer one step per iteration. A semaphore around
+whole handshakes would not work, because a few silent clients could hold every slot.
 """
 
 from __future__ import annotations
@@ -30,20 +27,20 @@ if TYPE_CHECKING:
     from bitnexus.node.http.service import Service
 
 HANDSHAKE_S: Final = 5.0
-"""How long a newcomer may be silent."""
+"""How long a client may stay silent during the handshake."""
 _WHOLE_S: Final = 30.0
-"""How long a handshake may take in all, with what it waits for its turns."""
+"""The time limit for a whole handshake, including the time spent waiting to be scheduled."""
 _FAREWELL_S: Final = 1.0
-"""How long who is turned away may take to read why."""
+"""How long a rejected client has to read the error response."""
 _HANDSHAKE: Final = b"\x16"
-"""The first byte of everybody who speaks TLS (RFC 8446 §5.1)."""
+"""The first byte of a TLS handshake record (RFC 8446 §5.1)."""
 _PLAIN: Final = problem_reply(
-    make_problem(ProblemKind.INVALID_REQUEST, "this node speaks TLS: ask it by https://")
+    make_problem(ProblemKind.INVALID_REQUEST, "this node requires TLS: use an https:// URL")
 )
 
 
 class _BufferingProtocol(asyncio.Protocol):
-    """Keeps what a client says before there is somebody to hear it."""
+    """Buffers client data until the real protocol is attached."""
 
     def __init__(self) -> None:
         self.said = b""
@@ -53,7 +50,7 @@ class _BufferingProtocol(asyncio.Protocol):
 
 
 class _PendingHandshake(_BufferingProtocol):
-    """Stands between a connection and its TLS until that is agreed on."""
+    """Sits between the socket and the TLS layer until the handshake completes."""
 
     wire: asyncio.Transport
     tls: asyncio.BufferedProtocol | None = None
@@ -66,10 +63,10 @@ class _PendingHandshake(_BufferingProtocol):
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether it has not said a word."""
+        """True if the client has not started the handshake."""
         return self.tls is None
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # as of sockets
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override] # always a socket transport
         self.wire = transport
 
     def data_received(self, data: bytes) -> None:
@@ -88,13 +85,13 @@ class _PendingHandshake(_BufferingProtocol):
             self.tls.connection_lost(exc)
 
     def note_end(self, agreeing: asyncio.Task[asyncio.Transport | None]) -> None:
-        """TLS is agreed on, or never will be: whoever waits for news hears why."""
+        """Wake the waiting task, because the handshake has completed or failed."""
         if not agreeing.cancelled():
-            agreeing.exception()  # where the client has gone nobody asks for it
+            agreeing.exception()  # Mark it as retrieved, in case the client is gone.
         self._news.set()
 
     async def news(self) -> None:
-        """Wait until the client has said more, or there is nothing to wait for; raises OSError."""
+        """Wait for more data or the end of the handshake. Raises OSError on timeout or close."""
         async with asyncio.timeout(HANDSHAKE_S):
             await self._news.wait()
         self._news.clear()
@@ -102,19 +99,19 @@ class _PendingHandshake(_BufferingProtocol):
             raise ConnectionResetError
 
     async def refuse(self, answer: bytes) -> NoReturn:
-        """Give a last answer; raises OSError once the client has gone, or should have."""
+        """Send a final response. Always raises OSError, on disconnect or timeout."""
         self.wire.write(answer)
         self.wire.write_eof()
         async with asyncio.timeout(_FAREWELL_S):
             while True:
-                self.said = b""  # what is left unread would take the answer along
+                self.said = b""  # Closing with unread input would reset the connection.
                 self.wire.resume_reading()
                 await self.news()
 
     def pass_on(self) -> None:
-        """Let TLS hear what was said, and hear more."""
+        """Pass the buffered data to the TLS layer, and resume reading."""
         assert self.tls is not None
-        self.wire.resume_reading()  # before TLS, which may have heard enough for now
+        self.wire.resume_reading()  # Resume first, because the TLS layer may pause again.
         while self.said and not self.is_gone:
             buffer = memoryview(self.tls.get_buffer(len(self.said)))
             part = self.said[: len(buffer)]
@@ -124,22 +121,22 @@ class _PendingHandshake(_BufferingProtocol):
 
 
 class HandshakeLimiter:
-    """Hands connections to their protocols, encrypted where there is a certificate."""
+    """Performs paced TLS handshakes, and then attaches the HTTP protocol to each connection."""
 
     def __init__(
         self, tls: Callable[[], ssl.SSLContext | None], service: Service, *, limit: int
     ) -> None:
-        """`tls` gives what a new connection is encrypted with, `limit` bounds the newcomers."""
+        """`tls` returns the current TLS context. `limit` caps the concurrent handshakes."""
         self._tls = tls
         self._service = service
         self._admitted: ConnectionLimit[_PendingHandshake] = ConnectionLimit(limit)
         self._turns = StepLimiter(1)
 
     async def connect(self, make: Callable[[], asyncio.Protocol], accepted: socket.socket) -> None:
-        """Hand a connection on, or close it where its client speaks no TLS, or not in time."""
+        """Run the handshake on an accepted socket. Close it on failure or timeout."""
         loop = asyncio.get_running_loop()
         tls = self._tls()
-        assert tls is not None, "a server that has begun with TLS goes on with it"
+        assert tls is not None, "TLS cannot be turned off while the server runs"
         task = asyncio.current_task()
         assert task is not None
         newcomer = _PendingHandshake(task)
@@ -148,7 +145,7 @@ class HandshakeLimiter:
                 accepted.close()
                 return
             await loop.connect_accepted_socket(lambda: newcomer, accepted)
-            with suppress(OSError):  # it has gone, or is silent, or they do not agree
+            with suppress(OSError):  # The client disconnected, timed out or failed the handshake.
                 await self._let_in(newcomer, make, tls)
         finally:
             self._admitted.leave(newcomer)
@@ -156,7 +153,7 @@ class HandshakeLimiter:
     def _admit(self, newcomer: _PendingHandshake, accepted: socket.socket) -> bool:
         try:
             source = source_of(accepted.getpeername()[0])
-        except OSError:  # it has gone
+        except OSError:  # The client has disconnected.
             return False
         if not self._admitted.take(newcomer, source):
             return False
@@ -167,9 +164,9 @@ class HandshakeLimiter:
     async def _let_in(
         self, newcomer: _PendingHandshake, make: Callable[[], asyncio.Protocol], tls: ssl.SSLContext
     ) -> None:
-        """Agree on TLS, and put the protocol in the newcomer's place; raises OSError.
+        """Complete the handshake and attach the HTTP protocol. Raises OSError.
 
-        Who speaks plain HTTP is told so: else it would not know what became of its request.
+        A plain HTTP client gets an error response, so that its request has a definite outcome.
         """
         wire, early = newcomer.wire, _BufferingProtocol()
         try:
@@ -179,13 +176,13 @@ class HandshakeLimiter:
                 await newcomer.refuse(self._service.responses.encode(_PLAIN, CLOSE))
             transport = await self._agree(newcomer, early, tls)
             if newcomer.is_gone:
-                return  # nobody would tell the protocol
+                return  # The protocol would never receive `connection_lost`.
             protocol = make()
             assert isinstance(protocol, HttpConnection)
             assert newcomer.tls is not None
             protocol.wire = wire
             transport.set_protocol(protocol)
-            wire.set_protocol(newcomer.tls)  # which hears from now on when the wire has its fill
+            wire.set_protocol(newcomer.tls)  # It receives the flow-control callbacks from now on.
             protocol.connection_made(transport)
             if early.said and not transport.is_closing():
                 protocol.data_received(early.said)
@@ -197,7 +194,7 @@ class HandshakeLimiter:
     async def _agree(
         self, newcomer: _PendingHandshake, early: _BufferingProtocol, tls: ssl.SSLContext
     ) -> asyncio.Transport:
-        """Shake hands, each step in its turn; raises OSError."""
+        """Run the handshake, one step per event-loop iteration. Raises OSError."""
         loop = asyncio.get_running_loop()
         agreeing = loop.create_task(
             loop.start_tls(
@@ -211,7 +208,7 @@ class HandshakeLimiter:
         )
         agreeing.add_done_callback(newcomer.note_end)
         try:
-            await asyncio.sleep(0)  # it has put its protocol on the wire, which is not read yet
+            await asyncio.sleep(0)  # Let `start_tls` install its protocol. Reading is still paused.
             newcomer.tls = cast("asyncio.BufferedProtocol", newcomer.wire.get_protocol())
             newcomer.wire.set_protocol(newcomer)
             while not agreeing.done():

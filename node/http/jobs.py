@@ -1,12 +1,12 @@
-"""What connections wait for: the request of one, or requests of many that are carried out together.
+"""Runs requests, either individually or batched with similar requests of other connections.
 
-What Python does for each request is most of what single submits and reads cost. So submits that
-arrive in one turn of the loop and want to be answered alike are one call to the node, and receipts
-asked for alike are one barrier and one look-up. Each client still hears of its own alone, as soon
-as that is known; what is not plain, or cannot be told at once, is carried out by itself. Nobody is
-waited for: a pause to gather more would hold up a client that is alone.
+Per-request Python overhead dominates the cost of small requests. Submits with the same query that
+arrive in one event-loop iteration therefore become one call to the node. Receipt look-ups share one
+read barrier and one look-up. Each client gets its own response as soon as it is ready. A request
+that does not fit the fast path runs individually. There is no batching delay, because it would slow
+down a single client.
 
-A connection's `work` is what it waits for: once it has its answer, or is gone, that has changed.
+A connection's `job` attribute changes as soon as it has its response or is closed.
 """
 
 from __future__ import annotations
@@ -52,35 +52,35 @@ if TYPE_CHECKING:
     Answering = Callable[[], Awaitable[Reply | StreamReply]]
 
 MAX_REQUESTS: Final = 256
-"""Of one batch: some milliseconds of work."""
+"""The most requests per batch, which takes a few milliseconds."""
 MAX_BYTES: Final = 256 << 10
-"""Of their bodies: as objects they may take thirty times as much."""
+"""The most body bytes per batch. Decoded bodies can take thirty times as much memory."""
 TURN_S: Final = 0.005
-"""For how long batches are begun in one turn of the loop; the last of them may take as long."""
+"""The time per event-loop iteration for starting batches. The last batch may exceed it."""
 FIRST_STEP_S: Final = 0.0001
-"""What a task that is started does at first, until it waits."""
+"""The estimated time that a new task runs before its first await."""
 
 STOPPING: Final = make_problem(ProblemKind.UNAVAILABLE, "this node is stopping", retry_after_s=1)
 STOPPING_SUBMIT: Final = make_problem(
     ProblemKind.UNKNOWN,
-    "unknown: this node is stopping, and what was sent may be recorded; retry with the same id",
+    "unknown: this node is stopping, and the request may be recorded; retry with the same id",
     retry_after_s=1,
 )
 STOPPING_CHANGE: Final = make_problem(
     ProblemKind.UNKNOWN,
-    "unknown: this node is stopping, and what was asked may be done; list the members to find out",
+    "unknown: this node is stopping, and the change may be applied; list the members to check",
 )
 INTERNAL: Final = make_problem(
     ProblemKind.INTERNAL,
-    "this node is at fault and has logged why; what was sent may be recorded or done",
+    "internal error, see the node's log; the request may or may not have taken effect",
 )
 
 _waits = lru_cache(iscoroutinefunction)
-"""Whether a handler is a coroutine function."""
+"""Returns whether a handler is a coroutine function."""
 
 
 class Requester(Protocol):
-    """A connection, as far as its requests are carried out and answered."""
+    """The connection interface that jobs use to send responses."""
 
     transport: asyncio.Transport
     host: str
@@ -89,32 +89,32 @@ class Requester(Protocol):
     work: Job | None
 
     def answer(self, reply: Reply) -> None:
-        """Answer the request under way."""
+        """Send the response to the current request."""
 
     def answer_fault(self, reply: Reply) -> None:
-        """Answer that we are at fault."""
+        """Send an internal error response."""
 
     async def answer_stream(self, reply: StreamReply) -> None:
-        """Answer with what is made meanwhile."""
+        """Send a streaming response."""
 
 
 class JobOwner(Protocol):
-    """The service, as far as its work uses it."""
+    """The part of `Service` that jobs use."""
 
     api: ApiContext
 
     def start(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
-        """Do something in a task."""
+        """Start a task."""
 
     def report(self, fault: Exception) -> None:
-        """Log a fault of our own."""
+        """Log an internal error."""
 
 
 class Job(ABC):
-    """What some connections wait for."""
+    """Work that produces the responses for one or more connections."""
 
     stopping: Problem = STOPPING
-    """What they hear when the server stops."""
+    """The problem to respond with if the server stops before the job is done."""
 
     def __init__(self, service: JobOwner) -> None:
         self._service = service
@@ -122,20 +122,20 @@ class Job(ABC):
 
     @abstractmethod
     def leave(self, connection: Requester) -> None:
-        """Take note that one of them has gone without an answer."""
+        """Remove a connection that no longer waits for its response."""
 
     def answer(self, connections: Sequence[Requester | None], replies: Sequence[Reply]) -> None:
-        """Give each its own answer, if it still waits."""
+        """Send each connection its response, if it is still waiting for this job."""
         for connection, reply in zip(connections, replies, strict=True):
             if connection is not None and connection.work is self:
                 connection.answer(reply)
 
     def answer_all(self, reply: Reply) -> None:
-        """Give all who wait the same answer."""
+        """Send the same response to all waiting connections."""
         self.answer(self._connections, [reply] * len(self._connections))
 
     def fail(self, connections: Sequence[Requester | None], fault: Exception) -> None:
-        """Log a fault of our own and answer 500: a request must never stop the node."""
+        """Log an internal error and respond with 500. A request must never stop the node."""
         self._service.report(fault)
         for connection in connections:
             if connection is not None and connection.work is self:
@@ -143,10 +143,9 @@ class Job(ABC):
 
 
 class BatchJob(Job):
-    """Requests of one kind that arrived in one turn; each is told by some bytes."""
+    """Requests with the same route and query. Each contributes one item of bytes."""
 
     def __init__(self, service: JobOwner, query: Query) -> None:
-        """All of them have this query."""
         super().__init__(service)
         self._query = query
         self._items: list[bytes] = []
@@ -154,11 +153,11 @@ class BatchJob(Job):
 
     @property
     def is_full(self) -> bool:
-        """Whether the next one must join another."""
+        """True if the batch has reached its count or size limit."""
         return len(self._items) >= MAX_REQUESTS or self._size_bytes >= MAX_BYTES
 
     def join(self, connection: Requester, item: bytes) -> None:
-        """Take one more, before it begins."""
+        """Add a request to a batch that has not started."""
         self._connections.append(connection)
         self._items.append(item)
         self._size_bytes += len(item)
@@ -166,16 +165,16 @@ class BatchJob(Job):
 
     @abstractmethod
     def begin(self) -> None:
-        """Carry out what is asked for, or start to; nobody joins any more."""
+        """Start the batch. No request may join afterwards."""
 
     def leave(self, connection: Requester) -> None:
-        """Forget it, and what it asked for: others may wait for long."""
+        """Remove a connection and its item, to free the memory while the others wait."""
         slot = self._connections.index(connection)
         del self._connections[slot], self._items[slot]
 
 
 class SubmitBatch(BatchJob):
-    """Bodies that want to be answered alike: one call to the node."""
+    """Single-transaction submits that are passed to the node in one call."""
 
     stopping = STOPPING_SUBMIT
 
@@ -183,10 +182,10 @@ class SubmitBatch(BatchJob):
         super().__init__(service, query)
         self._call: Submission | None = None
         self._callers: list[Requester | None] = []
-        """By the slots of the call; None for who has heard, or has gone: others may wait long."""
+        """The connection for each transaction, or None once it has its response or is closed."""
 
     def begin(self) -> None:
-        """Hand all to the node at once, but for those that are not plain."""
+        """Submit the fast-path transactions in one call, and run the others individually."""
         if not self._items:
             return
         node = self._service.api.node
@@ -197,7 +196,7 @@ class SubmitBatch(BatchJob):
                 transactions = read_plain_singles(self._items, new_transaction_ids)
                 if transactions is None:
                     transactions = self._part_from_others()
-                self._items.clear()  # some may wait for long
+                self._items.clear()  # Free the bodies, because the wait may be long.
                 if not transactions:
                     return
                 self._callers += self._connections
@@ -212,7 +211,7 @@ class SubmitBatch(BatchJob):
                 self.answer_all(error_reply(error))
 
     def leave(self, connection: Requester) -> None:
-        """Offer its transaction no longer, or not at all."""
+        """Withdraw a connection's transaction, so that the node stops retrying it."""
         if self._call is None:
             super().leave(connection)
             return
@@ -221,7 +220,7 @@ class SubmitBatch(BatchJob):
         self._service.api.node.abandon(self._call, slot)
 
     def _part_from_others(self) -> list[bytes]:
-        """Carry out what is not plain, be it a list or at fault, by itself; return the others."""
+        """Start separate jobs for batches and invalid bodies. Return the other transactions."""
         stay: list[Requester] = []
         transactions: list[bytes] = []
         for connection, body in zip(self._connections, self._items, strict=True):
@@ -239,7 +238,7 @@ class SubmitBatch(BatchJob):
         return transactions
 
     def _on_settled(self, slot: int, outcomes: Sequence[Outcome]) -> None:
-        """Answer those whose fate is known; the node, which calls, must not hear of our faults."""
+        """Respond to the requests that have an outcome. Exceptions must not reach the node."""
         end = slot + len(outcomes)
         connections = self._callers[slot:end]
         self._callers[slot:end] = [None] * len(outcomes)
@@ -248,21 +247,21 @@ class SubmitBatch(BatchJob):
 
 
 class ReceiptBatch(BatchJob):
-    """Ids of transactions, asked for with the same query: one barrier, and one look-up."""
+    """Receipt look-ups that share one read barrier and one call to the node."""
 
     _task: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
-        """Start to read, unless all have gone."""
+        """Start the read, unless every client has disconnected."""
         if self._connections:
             self._task = asyncio.get_running_loop().create_task(self._read())
 
     def leave(self, connection: Requester) -> None:
-        """Read no longer once nobody waits."""
+        """Remove a connection, and cancel the read if it was the last."""
         super().leave(connection)
         if not self._connections and self._task is not None:
             self._task.cancel()
-            self._task = None  # a cancelled task keeps its traceback, and that keeps this
+            self._task = None  # Break the reference cycle through the task's traceback.
 
     async def _read(self) -> None:
         node = self._service.api.node
@@ -286,7 +285,7 @@ class ReceiptBatch(BatchJob):
 
 
 class SingleJob(Job):
-    """What one connection waits for by itself, beginning with its turn on the loop."""
+    """One request that runs individually, under fair scheduling."""
 
     _task: asyncio.Task[None] | None = None
 
@@ -298,7 +297,7 @@ class SingleJob(Job):
         *,
         stopping: Problem = STOPPING,
     ) -> None:
-        """That connection waits for this now; `source` is what its request comes from."""
+        """Make this the connection's current job. `source` is its fair-scheduling source."""
         super().__init__(service)
         self.stopping = stopping
         self._source = source
@@ -306,7 +305,7 @@ class SingleJob(Job):
         connection.work = self
 
     def begin(self, handler: Handler, asked: Asked) -> None:
-        """Have a handler answer, in a task where it waits for anything."""
+        """Schedule a handler. A coroutine handler runs in a task."""
         answer = partial(handler, self._service.api, asked)
         if _waits(handler):
             self.start(cast("Answering", answer))
@@ -316,21 +315,21 @@ class SingleJob(Job):
             )
 
     def answer_soon(self, reply: Reply) -> None:
-        """Give an answer that is known, in its turn."""
+        """Schedule the sending of a prepared response."""
         self._service.api.fair.run(self._source, partial(self.answer_all, reply))
 
     def start(self, answer: Answering) -> None:
-        """Answer in a task."""
+        """Schedule a task that awaits a response and sends it."""
         begin = partial(self._start_task, answer)
         self._service.api.fair.run(self._source, begin, more_s=FIRST_STEP_S)
 
     def leave(self, connection: Requester) -> None:
-        """Go on only with a change of the cluster, which may be half made."""
+        """Cancel the request, unless it is a cluster change, which may be partly done."""
         self._connections.remove(connection)
         if self._task is not None and self.stopping is not STOPPING_CHANGE:
-            # Thousands may go at one moment, and a task takes time to end as well.
+            # Schedule the cancellation too, because thousands of clients may disconnect at once.
             self._service.api.fair.run(self._source, self._task.cancel, more_s=FIRST_STEP_S)
-        self._task = None  # a cancelled task keeps its traceback, and that keeps this
+        self._task = None  # Break the reference cycle through the task's traceback.
 
     def _answer_now(self, answer: Callable[[], Reply]) -> None:
         if not self._connections:
@@ -343,7 +342,7 @@ class SingleJob(Job):
             self.answer_all(reply)
 
     def _start_task(self, answer: Answering) -> None:
-        if self._connections:  # else its client has gone
+        if self._connections:  # Otherwise the client has disconnected.
             self._task = self._service.start(self._finish(answer))
 
     async def _finish(self, answer: Answering) -> None:
@@ -361,18 +360,18 @@ class SingleJob(Job):
 
 
 class Batcher:
-    """Gathers the requests of one turn of the loop, and begins what a turn has time for."""
+    """Groups the requests of one event-loop iteration into batches, and starts the batches."""
 
     def __init__(self, service: JobOwner) -> None:
         self._service = service
         self._waiting: deque[tuple[int, BatchJob]] = deque()
-        """Those that have not begun, in their order, with the ids of their queries."""
+        """The batches that have not started, oldest first, with the `id()` of each query."""
         self._joinable: dict[int, BatchJob] = {}
-        """The last of each query that has not begun."""
+        """The newest batch of each query that has not started."""
         self._is_due = False
 
     def join(self, kind: type[BatchJob], connection: Requester, query: Query, item: bytes) -> None:
-        """Let a connection wait together with those that ask for the same, told by their query."""
+        """Add a request to the open batch of its query, creating a batch if necessary."""
         batch = self._joinable.get(id(query))
         if batch is None or batch.is_full:
             batch = self._joinable[id(query)] = kind(self._service, query)
@@ -382,10 +381,10 @@ class Batcher:
         batch.join(connection, item)
 
     def _begin_some(self) -> None:
-        """Begin one batch at least, and no more after a full one or when time is up."""
+        """Start at least one batch. Stop after a full batch or when the time slice ends."""
         self._is_due = False
         if len(self._waiting) > 1:
-            self._go_on()  # before the node, which then takes both at once
+            self._go_on()  # Schedule ahead of the node, so that it handles both at once.
         end = time.monotonic() + TURN_S
         has_time = True
         while self._waiting and has_time:

@@ -1,4 +1,4 @@
-"""Opens the sockets that clients connect to, over HTTP and over ZeroMQ."""
+"""Listening sockets and the accept loop, for both the HTTP server and the client port."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     Connect = Callable[[Callable[[], asyncio.Protocol], socket.socket], Coroutine[Any, Any, object]]
 
 _BACKLOG: Final = 2_048
-"""How many clients may wait to be accepted."""
+"""The length of the kernel's queue of connections that are not accepted yet."""
 _AT_ONCE: Final = 64
-"""How many are accepted in one turn of the loop: each takes it a tenth of a millisecond or so."""
+"""Connections to accept per event-loop iteration. Each takes about 0.1 ms."""
 _REFUSED: Final = {
     errno.EADDRINUSE: "is in use by another process",
     errno.EADDRNOTAVAIL: "is not an address of this machine",
@@ -24,11 +24,11 @@ _REFUSED: Final = {
 }
 _TOO_MANY: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _PAUSE_S: Final = 0.1
-"""How long nobody is accepted where the system has no descriptor or memory for another one."""
+"""How long accepting pauses if the process is out of file descriptors or memory."""
 
 
 class ListenError(OSError):
-    """The address cannot be listened on; the text is one line fit for a terminal."""
+    """The server cannot listen on an address. The message is one line for the operator."""
 
     def __init__(self, what: str, host: str, port: int, cause: OSError) -> None:
         reason = _REFUSED.get(cause.errno or 0, str(cause))
@@ -37,23 +37,23 @@ class ListenError(OSError):
         self.port = port
 
     def __str__(self) -> str:
-        """Return the line without the number in front that OSError puts there."""
+        """Return the message without OSError's errno prefix."""
         return str(self.strerror)
 
 
 def listen(what: str, host: str, port: int) -> socket.socket:
-    """A socket that listens at the address, for an event loop; port 0 lets the system choose.
+    """Return a non-blocking listening socket. Port 0 selects a free port.
 
-    Raises ListenError, which says `what` the address is for.
+    Raises ListenError. `what` names the service in the error message.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    # With its protocol named: asyncio turns Nagle's algorithm off only for a socket that says TCP,
-    # and an answer's second part would wait 40 ms for the acknowledgement of its first.
+    # asyncio disables Nagle's algorithm only for IPPROTO_TCP sockets. Otherwise the second write of
+    # a response would wait 40 ms for a delayed ACK.
     listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        # A port whose last connections are still in TIME_WAIT is free.
+        # Allow binding while old connections are in TIME_WAIT.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Accepted sockets have it from the listener: a client may be gone without a word.
+        # Accepted sockets inherit these options. Keep-alive detects clients that vanish.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         listener.bind((host, port))
@@ -66,10 +66,10 @@ def listen(what: str, host: str, port: int) -> socket.socket:
 
 
 class Acceptor:
-    """Accepts many of those who wait, whenever somebody does.
+    """Accepts many connections per event-loop iteration.
 
-    uvloop's own servers accept one in each turn of the loop: of a few hundred clients that came at
-    once to a busy node, the last one was heard after seconds.
+    uvloop's servers accept one per iteration, so a burst of a few hundred clients on a busy node
+    would wait for seconds.
     """
 
     def __init__(
@@ -79,22 +79,22 @@ class Acceptor:
         *,
         connect: Connect | None = None,
     ) -> None:
-        """Accept from now on; `make` makes a connection's protocol, by the client's address.
+        """Start accepting. `make` creates the protocol for a client address.
 
-        `connect` brings both together, if not the loop does.
+        `connect` attaches the protocol to the socket. It defaults to `connect_accepted_socket`.
         """
         self._listener = listener
         self._make = make
         self._loop = asyncio.get_running_loop()
         self._connect = connect or self._loop.connect_accepted_socket
         self._can_cancel = connect is not None
-        """Where that is cancelled uvloop leaves half a connection behind; and it takes no time."""
+        """Cancelling uvloop's own connect, which is fast anyway, leaks a half-open connection."""
         self._pause: asyncio.TimerHandle | None = None
         self._arriving: set[asyncio.Task[object]] = set()
         self._loop.add_reader(listener, self._accept)
 
     def close(self) -> None:
-        """Accept nobody else; who is not accepted yet is refused."""
+        """Stop accepting. Connections that are still in the backlog are refused."""
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._listener)
@@ -104,7 +104,7 @@ class Acceptor:
                 arriving.cancel()
 
     async def wait_closed(self) -> None:
-        """Wait until those who were being accepted have their protocol, or are gone."""
+        """Wait until every accepted connection has its protocol or is closed."""
         if self._arriving:
             await asyncio.wait(self._arriving)
 
@@ -116,7 +116,7 @@ class Acceptor:
                 return
             except OSError as error:
                 if error.errno not in _TOO_MANY:
-                    continue  # it is about that one connection, which is gone: accept(2)
+                    continue  # The error concerns only that connection. See accept(2).
                 self._loop.remove_reader(self._listener)
                 self._pause = self._loop.call_later(
                     _PAUSE_S, self._loop.add_reader, self._listener, self._accept

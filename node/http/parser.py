@@ -1,8 +1,7 @@
-"""Parses request lines, header fields and chunked bodies. Does no I/O.
+"""Parses request lines, header fields and chunked bodies, without I/O.
 
-A request line and a block of header fields are read each by itself: clients send the same ones
-again and again, so that whoever keeps the results parses each of them once. A fault in
-what is read raises ProblemError, after which nothing on that connection can be understood.
+The request line and the header block are parsed separately, so that the caller can cache each.
+Malformed input raises ProblemError, after which the connection cannot be parsed any further.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from bitnexus.node.api.problems import TYPE_PREFIX, ProblemError, ProblemKind, m
 from bitnexus.node.api.shapes import Problem
 
 MAX_HEAD_BYTES: Final = 64 * 1024
-"""How much of a request may be no body: line, header fields, chunk extensions, trailer fields."""
+"""The size limit for the request line, header fields, chunk extensions and trailer fields."""
 HEAD_END: Final = b"\r\n\r\n"
 CHUNKS_PER_STEP: Final = 256
 """How many chunks one call decodes: about half a millisecond of event-loop time."""
@@ -37,31 +36,31 @@ _CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})[ \t]*(?:;[^\r\n]*)?")
 _CHUNK_SIZE_DIGITS: Final = 16
 _HEAD_TOO_LARGE: Final = Problem(
     type=TYPE_PREFIX + "head-too-large",
-    title="Too much beside the body",
+    title="Request header fields too large",
     status=int(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE),
     detail=f"request line, headers, chunk extensions and trailers exceed {MAX_HEAD_BYTES} bytes",
 )
 _NO_TUNNEL: Final = Problem(
     type=TYPE_PREFIX + "upgrade-unsupported",
-    title="Only HTTP/1.1 is spoken here",
+    title="Tunneling not supported",
     status=int(HTTPStatus.NOT_IMPLEMENTED),
-    detail="CONNECT is not supported: this is no proxy",
+    detail="CONNECT is not supported: this server is not a proxy",
 )
 
 
 class RequestLine(msgspec.Struct, frozen=True):
-    """What a request line says. `authority` is there where the target is a whole URL."""
+    """A parsed request line. `authority` is set only if the target is an absolute URL."""
 
     method: str
     path: bytes
     query: bytes
     authority: bytes | None
     is_old: bool
-    """Whether it is of HTTP/1.0."""
+    """True for HTTP/1.0."""
 
 
 class HeaderFields(msgspec.Struct, frozen=True):
-    """What header fields say; their names are in lower case. `body_bytes` is 0 for chunks."""
+    """Parsed header fields with lower-case names. `body_bytes` is 0 for a chunked body."""
 
     headers: tuple[tuple[bytes, bytes], ...]
     body_bytes: int
@@ -70,7 +69,7 @@ class HeaderFields(msgspec.Struct, frozen=True):
     """The options of `Connection`, in lower case."""
 
     def values(self, name: bytes) -> list[bytes]:
-        """Return what each field of a name says."""
+        """Return the values of all header fields with this name."""
         return [value for key, value in self.headers if key == name]
 
 
@@ -91,13 +90,13 @@ class _Events:
 
 
 def parse_line(line: bytes) -> RequestLine:
-    """Read a request line without its end; raises ProblemError."""
+    """Parse a request line without its CRLF. Raises ProblemError."""
     match = _LINE.fullmatch(line)
     if match is None:
         raise not_http()
     method, authority, path, query, version = match.groups(b"")
     if version not in _VERSIONS:
-        raise ProblemError(make_problem(ProblemKind.VERSION, "this is HTTP/1.1 and 1.0"))
+        raise ProblemError(make_problem(ProblemKind.VERSION, "use HTTP/1.1 or HTTP/1.0"))
     if method == b"CONNECT":
         raise ProblemError(_NO_TUNNEL)
     is_old = version == b"1.0"
@@ -105,7 +104,7 @@ def parse_line(line: bytes) -> RequestLine:
 
 
 def parse_fields(block: bytes) -> HeaderFields:
-    """Read header fields, from the end of the line before them to the empty line, both included.
+    """Parse a header block, including the CRLF before it and the empty line after it.
 
     Raises ProblemError.
     """
@@ -117,7 +116,7 @@ def parse_fields(block: bytes) -> HeaderFields:
             raise not_http()
         parser.feed_data(block[-1:])
     except httptools.HttpParserUpgrade:
-        pass  # a wish that may be ignored (RFC 9110 §7.8)
+        pass  # A server may ignore Upgrade (RFC 9110 §7.8).
     except httptools.HttpParserError:
         raise not_http() from None
     if not events.is_complete:
@@ -137,7 +136,7 @@ def parse_fields(block: bytes) -> HeaderFields:
 
 
 def check_beginning(data: bytes) -> None:
-    """Refuse what can become no request, however it goes on; raises ProblemError."""
+    """Raise ProblemError if `data` cannot be the start of an HTTP request."""
     try:
         httptools.HttpRequestParser(_Events()).feed_data(data)
     except httptools.HttpParserUpgrade:
@@ -147,18 +146,18 @@ def check_beginning(data: bytes) -> None:
 
 
 def not_http() -> ProblemError:
-    """Return the error for what is not understood."""
+    """Build the 400 error for a malformed HTTP request."""
     detail = "Invalid HTTP request received."
     return ProblemError(make_problem(ProblemKind.INVALID_REQUEST, detail))
 
 
 def head_too_large() -> ProblemError:
-    """Return the error for a request that has more than MAX_HEAD_BYTES beside its body."""
+    """Build the 431 error for a request that exceeds MAX_HEAD_BYTES."""
     return ProblemError(_HEAD_TOO_LARGE)
 
 
 class ChunkedBody:
-    """Puts a body together that comes in chunks (RFC 9112 §7.1)."""
+    """Incrementally decodes a chunked request body (RFC 9112 §7.1)."""
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -173,13 +172,13 @@ class ChunkedBody:
 
     @property
     def body(self) -> bytes:
-        """What has come of it."""
+        """The body decoded so far."""
         return bytes(self._body)
 
     def take(self, data: bytes | bytearray) -> int:
-        """Decode up to CHUNKS_PER_STEP complete chunks of `data`; return the bytes consumed.
+        """Decode up to CHUNKS_PER_STEP complete chunks of `data`. Return the bytes consumed.
 
-        Raises ProblemError for a fault, and as soon as it is sure that there will be too much.
+        Raises ProblemError for malformed input, or as soon as a chunk header exceeds the limit.
         """
         start = 0
         for _ in range(CHUNKS_PER_STEP):
@@ -210,9 +209,9 @@ class ChunkedBody:
         return start
 
     def _take_trailer(self, data: bytes | bytearray, line_bytes: int) -> int:
-        """Drop the fields after the last chunk, which nobody here reads; `data` begins before them.
+        """Validate and discard the trailer fields. `data` starts at the last chunk line's CRLF.
 
-        Returns how many bytes there were from the beginning of the chunk's line; 0: more will come.
+        Return the bytes consumed including that chunk line, or 0 if the trailer is incomplete.
         """
         end = data.find(HEAD_END, 0, MAX_HEAD_BYTES)
         if end < 0:

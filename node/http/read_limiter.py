@@ -1,11 +1,9 @@
-"""Limits how many connections the event loop reads from in one turn.
+"""Limits how many connections the event loop reads from in one iteration.
 
-In one turn the loop reads from every socket that is ready, and closes those whose clients have
-gone: of thousands at one moment, heartbeats would wait for the last. So only the connections that
-were heard last are left to it. All others are watched: once there is something to read from one,
-that waits for a turn of its source (`fair_turns`), and the connection then takes the place of the
-one that was heard the longest ago. Up to AT_WILL connections this costs nothing. Relies on epoll,
-which can be watched itself; where there is none, as on macOS, all are left to the loop.
+The loop reads from every ready socket in each iteration, so thousands of sockets would delay
+heartbeats. Only `MAX_ACTIVE_READERS` connections stay registered with the loop. The others are
+watched with a separate epoll. When one becomes readable, it goes through fair scheduling and
+replaces the connection that was activated first. Without epoll, as on macOS, there is no limit.
 """
 
 from __future__ import annotations
@@ -23,16 +21,16 @@ if TYPE_CHECKING:
     from bitnexus.node.limits.fair_scheduling import FairScheduler
 
 AT_WILL: Final = 256
-"""Connections that the loop reads from at will: at worst from all of them in one turn."""
+"""The most connections that the event loop reads from directly."""
 READ_S: Final = 0.000_05
-"""What it takes the loop to read from one, and to begin with what that asks for."""
-assert AT_WILL > 2 * TURN_S / READ_S, "whoever has its turn is read from before it gives way"
+"""The estimated time to read from one connection and start its request."""
+assert AT_WILL > 2 * TURN_S / READ_S, "a connection must be read before it is deactivated"
 
 _HAS_EPOLL: Final = hasattr(select, "epoll")
 
 
 class Readable(Protocol):
-    """A connection, as far as it is read from."""
+    """The connection interface that `ReadLimiter` uses."""
 
     transport: asyncio.Transport
     wire: asyncio.Transport | None
@@ -42,41 +40,41 @@ class Readable(Protocol):
 
 
 class ReadLimiter:
-    """Reads from the connections of one server."""
+    """Moves a server's connections between the event loop and a separate epoll."""
 
     def __init__(self, fair: FairScheduler) -> None:
         self._fair = fair
         self._at_will: OrderedDict[Readable, None] = OrderedDict()
-        """Who was heard the longest ago comes first."""
+        """The connections that the loop reads from, in order of activation."""
         self._watched: dict[int, Readable] = {}
         self._descriptors: dict[Readable, int] = {}
-        """Of those that are watched, or were: to watch one again takes less."""
+        """The descriptors in the epoll. They stay registered, because re-arming is cheaper."""
         self._epoll: select.epoll | None = None
 
     def join(self, connection: Readable) -> None:
-        """Leave a connection to the loop, and watch another one if those are too many."""
+        """Activate a connection. If too many are active, move the oldest to the epoll."""
         self._at_will[connection] = None
         if len(self._at_will) > AT_WILL and _HAS_EPOLL:
             longest_silent, _ = self._at_will.popitem(last=False)
             self._watch(longest_silent)
 
     def join_again(self, connection: Readable) -> None:
-        """Read on from a connection that was watched, or had left."""
+        """Resume reading from a connection that was watched or paused."""
         (connection.wire or connection.transport).resume_reading()
         self.join(connection)
 
     def leave(self, connection: Readable) -> None:
-        """Forget a connection that is over, or is not to be read from for now."""
+        """Remove a connection that is closed or paused."""
         self._at_will.pop(connection, None)
         descriptor = self._descriptors.pop(connection, None)
         if descriptor is not None:
             del self._watched[descriptor]
             assert self._epoll is not None
-            with suppress(OSError):  # it is closed already
+            with suppress(OSError):  # The socket is already closed.
                 self._epoll.unregister(descriptor)
 
     def close(self) -> None:
-        """Watch nobody any more."""
+        """Close the epoll."""
         if self._epoll is not None:
             asyncio.get_running_loop().remove_reader(self._epoll.fileno())
             self._epoll.close()
@@ -99,7 +97,7 @@ class ReadLimiter:
                 self._epoll.register(descriptor, once)
             else:
                 self._epoll.modify(descriptor, once)
-        except OSError:  # no descriptor or memory is left: the loop goes on reading from it
+        except OSError:  # Out of descriptors or memory, so leave the connection active.
             self._at_will[connection] = None
             return
         self._descriptors[connection] = descriptor

@@ -1,7 +1,4 @@
-"""Encodes answers: the status line, the header fields that every answer has, its own, and its body.
-
-What answers of one second have in common is made once. Relies on whoever calls `set_time`.
-"""
+"""Encodes HTTP responses, caching the header bytes that stay the same for one second."""
 
 from __future__ import annotations
 
@@ -14,12 +11,12 @@ if TYPE_CHECKING:
 
 CLOSE: Final = b"connection: close\r\n"
 KEEP_ALIVE: Final = b"connection: keep-alive\r\n"
-"""For HTTP/1.0, where a connection ends unless both say otherwise."""
+"""Sent to HTTP/1.0 clients, whose connections close by default."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _CACHE_CONTROL: Final = b"cache-control"
 _NO_STORE: Final = b"cache-control: no-store\r\n"
-"""What is read here changes with the next block."""
+"""The default, because the next block can change any response."""
 _STATUS_LINES: Final = {
     int(status): f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode("ascii")
     for status in HTTPStatus
@@ -27,7 +24,7 @@ _STATUS_LINES: Final = {
 
 
 class ResponseEncoder:
-    """Encodes the answers of one server."""
+    """Encodes HTTP responses. The server must call `set_time` once per second."""
 
     def __init__(self) -> None:
         self._second = 0
@@ -35,7 +32,7 @@ class ResponseEncoder:
         self._heads: dict[tuple[int, bytes, bytes], bytes] = {}
 
     def set_time(self, now_s: float) -> None:
-        """Say what time it is, for `Date`."""
+        """Set the time for the Date header."""
         if int(now_s) == self._second:
             return
         self._second = int(now_s)
@@ -44,7 +41,7 @@ class ResponseEncoder:
         self._heads.clear()
 
     def encode(self, reply: Reply, fields: bytes) -> bytes:
-        """Return a whole response. `fields` are encoded header fields, such as CLOSE."""
+        """Encode a complete response. `fields` are extra encoded header fields, such as CLOSE."""
         body = reply.body
         if reply.headers:
             return b"%b%d\r\n\r\n%b" % (self._make_head(reply, fields), len(body), body)
@@ -55,12 +52,12 @@ class ResponseEncoder:
         return b"%b%d\r\n\r\n%b" % (head, len(body), body)
 
     def encode_start(self, headers: tuple[tuple[bytes, bytes], ...], fields: bytes) -> bytes:
-        """Return the head of an answer that is sent as it is made."""
+        """Encode the status line and header fields of a streaming response."""
         own = b"".join(b"%b: %b\r\n" % field for field in headers)
         return b"%b%b%b%b\r\n" % (_STATUS_LINES[HTTPStatus.OK], self._common, fields, own)
 
     def _make_head(self, reply: Reply, fields: bytes) -> bytes:
-        """Return all that comes before the length of the body."""
+        """Encode the response head up to the value of Content-Length."""
         own = b"".join(b"%b: %b\r\n" % field for field in reply.headers)
         if not any(name == _CACHE_CONTROL for name, _ in reply.headers):
             own += _NO_STORE

@@ -1,7 +1,7 @@
-"""Finds the call that a request line asks for, in the one table of routes.
+"""Matches a request line against the route table.
 
-A path is matched as it was sent, so that a user's id may hold an encoded slash; letters, digits and
-`-._~` mean the same where they are encoded (RFC 3986 §6.2.2.2).
+The path is matched before percent-decoding, so a user id may contain an encoded slash. Encoded
+unreserved characters are normalized first (RFC 3986 §6.2.2.2).
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ _UNRESERVED: Final = re.compile(
 )
 _MAX_SHOWN: Final = 200
 _SERVER: Final = "*"
-"""The target of OPTIONS that means the server as a whole."""
+"""The OPTIONS target that refers to the whole server."""
 
 
 class RouteMatch(msgspec.Struct, frozen=True):
-    """What a request line asks for; `refusal` is the answer where there is no such call.
+    """The result of routing a request line. If no route matches, `rejection` is the response.
 
-    `fault` is the answer to what is wrong with its path or its query, for clients that may make it.
+    `fault` is the response to an invalid path or query. Only authorized clients receive it.
     """
 
     line: RequestLine
@@ -54,15 +54,15 @@ class RouteMatch(msgspec.Struct, frozen=True):
 
 
 class _PathRoutes:
-    """One path of the table, and the routes there by their methods."""
+    """The routes of one path template, by HTTP method."""
 
     def __init__(self, parameter: str) -> None:
-        """`parameter` names the one part of the path that is not fixed, if there is one."""
+        """`parameter` is the name of the path's variable segment, or empty if there is none."""
         self.parameter = parameter
         self.routes: dict[str, tuple[Route, Callable[[bytes], Query]]] = {}
 
     def add(self, route: Route) -> None:
-        """Take a route of this path. Equal queries are one object, by which batches know them."""
+        """Add a route. Parsed queries are cached, and batching groups requests by that identity."""
         read_query = lru_cache(maxsize=64)(partial(parse_query, parameters=route.parameters))
         self.routes[route.method] = route, read_query
         if route.method == "GET":
@@ -70,24 +70,24 @@ class _PathRoutes:
 
     @property
     def allow(self) -> tuple[bytes, bytes]:
-        """The field that says which methods work here."""
+        """The Allow header for this path."""
         return b"allow", ", ".join([*self.routes, "OPTIONS"]).encode("ascii")
 
 
 class Router:
-    """Finds the calls of a table."""
+    """Finds the route for a request line."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._places: dict[tuple[str, str], _PathRoutes] = {}
-        """By what stands before the parameter of a path, and after it."""
+        """Keyed by the text before and after the path parameter."""
         for route in routes:
             before, _, rest = route.path.partition("{")
             parameter, _, after = rest.partition("}")
-            assert "{" not in after, "one part of a path is looked for"
+            assert "{" not in after, "a path may have only one parameter"
             self._places.setdefault((before, after), _PathRoutes(parameter)).add(route)
 
     def find(self, line: RequestLine) -> RouteMatch:
-        """Return the call that a line asks for."""
+        """Match a request line, and parse its path parameter and query."""
         path = line.path.decode("latin-1")
         if "%" in path:
             path = _UNRESERVED.sub(lambda match: chr(int(match[1], 16)), path)
@@ -106,7 +106,7 @@ class Router:
             return RouteMatch(
                 line, refusal=_options((b"allow", b"GET, HEAD, POST, PATCH, DELETE, OPTIONS"))
             )
-        problem = make_problem(ProblemKind.NOT_FOUND, f"there is no {path[:_MAX_SHOWN]}")
+        problem = make_problem(ProblemKind.NOT_FOUND, f"no endpoint at {path[:_MAX_SHOWN]}")
         return RouteMatch(line, refusal=problem_reply(problem))
 
 
@@ -115,7 +115,7 @@ def _call_at(place: _PathRoutes, line: RequestLine, parts: dict[str, str]) -> Ro
     if found is None:
         if line.method == "OPTIONS":
             return RouteMatch(line, refusal=_options(place.allow))
-        detail = f"{line.method} does not work here; the Allow header says what does"
+        detail = f"{line.method} is not allowed for this path; see the Allow header"
         problem = make_problem(ProblemKind.METHOD_NOT_ALLOWED, detail)
         return RouteMatch(line, refusal=problem_reply(problem, (place.allow,)))
     route, read_query = found

@@ -1,4 +1,4 @@
-"""The HTTP server of one node: it listens, looks after all connections each second, and stops."""
+"""The HTTP server of one node: listening, periodic timeout checks and graceful shutdown."""
 
 from __future__ import annotations
 
@@ -27,25 +27,25 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 STOP_TIMEOUT_S: Final = 5.0
-"""How long a stop waits for answers that are under way; then they hear "unknown"."""
+"""How long shutdown waits for requests in progress. After that they get a 503 response."""
 UNREAD_TOTAL_BYTES: Final = 64 << 20
-"""Answers that may wait for clients that do not read, in all: a page may have megabytes."""
+"""The limit on unsent response bytes over all connections. One page can take megabytes."""
 
 _LOOK_S: Final = 1.0
-"""How long it takes to look at all connections."""
+"""The interval in which every connection is checked once."""
 _PARTS: Final = 10
 _FEW: Final = 100
-"""So many are looked at in one turn: an idle node wakes up for it once."""
+"""Up to this many connections are checked in one step, so an idle node wakes once per second."""
 _CLOSE_TIMEOUT_S: Final = 1.0
 _MAX_CONNECTIONS: Final = 4096
 _MAX_ENCRYPTED: Final = 1024
-"""By TLS each takes 0.7 MB, of which uvloop's buffers are the most."""
+"""The connection limit with TLS. Each connection takes 0.7 MB, mostly for uvloop's buffers."""
 
 
 class HttpServer:
-    """Serves one node in the loop that starts it."""
+    """Serves a node's HTTP API on the event loop that calls `start`."""
 
-    def __init__(  # noqa: PLR0913 - all but three are given by their names
+    def __init__(  # noqa: PLR0913 - the settings are keyword-only
         self,
         node: Node,
         host: str,
@@ -61,15 +61,16 @@ class HttpServer:
         trusted_proxies: Iterable[str] = (),
         cors_origins: Iterable[str] = (),
     ) -> None:
-        """Nothing is opened before `start`; port 0 lets the system choose.
+        """Configure the server. `start` opens the socket. Port 0 selects a free port.
 
-        `more_metrics` gives numbers to show beside the node's own, `max_streams` is how many may
-        follow the chain. Without `credentials` everybody is let in, over plain HTTP; on loopback
-        `Host` must then name this machine, or be one of `allowed_hosts`. `trusted_proxies` are
-        those whose `X-Forwarded-For` counts, see `sources`. `on_failure` hears that
-        the server as a whole cannot go on; `on_fault` of every fault of our own in answering one
-        request, which is logged and answered with 500 all the same. Event streams end after
-        `leader_timeout_s` without a leader. Web pages of `cors_origins` may call the API.
+        Without `credentials`, the server uses plain HTTP and no authentication. On loopback, the
+        Host header must then name this machine or be in `allowed_hosts`. X-Forwarded-For is used
+        only from `trusted_proxies`. Web pages of `cors_origins` may call the API.
+
+        `on_failure` receives an error that stops the whole server. `on_fault` receives each
+        internal error in a request, which is also logged and gives a 500 response. `more_metrics`
+        adds values to `/metrics`. `max_streams` limits the event streams, which end after
+        `leader_timeout_s` without a leader.
         """
         self.host = host
         self.port = port
@@ -80,7 +81,7 @@ class HttpServer:
         self._looking: asyncio.Task[None] | None = None
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         most = _MAX_CONNECTIONS if self._tls() is None else _MAX_ENCRYPTED
-        # A quarter of the process's descriptors: the client port may have half, the node the rest.
+        # Use a quarter of the open-file limit. The client port may use half, and the node the rest.
         self._max_connections = min(most, files // 4)
         self.service = Service(
             node,
@@ -95,7 +96,7 @@ class HttpServer:
             scheme="http" if self._tls() is None else "https",
             on_fault=on_fault,
             more_metrics=more_metrics,
-            # Whoever follows the chain must leave room for whoever writes to it.
+            # Event streams must leave connections free for submits.
             max_streams=min(max_streams, self._max_connections // 2),
             leader_timeout_s=leader_timeout_s,
             cors_origins=cors_origins,
@@ -103,17 +104,17 @@ class HttpServer:
 
     @property
     def connections(self) -> set[ServedConnection]:
-        """Those that are there now."""
+        """The open connections."""
         return self.service.connections
 
     @property
     def url(self) -> str:
-        """Where the server is reached, without a slash at the end."""
+        """The server's base URL, without a trailing slash."""
         scheme = "http" if self._tls() is None else "https"
         return f"{scheme}://{join_address(self.host, self.port)}"
 
     async def start(self) -> None:
-        """Bind and listen; `port` is then the one listened on. Raises ListenError."""
+        """Start listening, and set `port` to the bound port. Raises ListenError."""
         assert self._acceptor is None
         listener = listen("HTTP", self.host, self.port)
         self.port = listener.getsockname()[1]
@@ -129,7 +130,7 @@ class HttpServer:
         self._looking.add_done_callback(self._on_looking_end)
 
     async def stop(self) -> None:
-        """Take no new connection, finish what is under way within STOP_TIMEOUT_S, and close."""
+        """Stop accepting, wait up to STOP_TIMEOUT_S for requests in progress, then close."""
         acceptor, looking = self._acceptor, self._looking
         if acceptor is None or looking is None:
             return
@@ -148,10 +149,10 @@ class HttpServer:
         self.service.reading.close()
 
     def look(self, now: float, part: int = 0, parts: int = 1) -> None:
-        """Look at every connection, or at one part, and at the files that say who is let in.
+        """Check the timeouts of one part of the connections. Part 0 also reloads the credentials.
 
-        To look at thousands takes milliseconds. Whoever comes or goes moves others, so one may be
-        missed now and then; a second later it is seen.
+        Checking thousands of connections takes milliseconds, hence the parts. A connection may be
+        skipped if the set changes between parts. It is then checked a second later.
         """
         connections = list(self.connections)
         for connection in connections[part::parts]:
@@ -164,7 +165,7 @@ class HttpServer:
             connection.transport.abort()
 
     async def _close_connections(self) -> None:
-        """Close once what is written has been sent; a client that does not read is cut off."""
+        """Close all connections after flushing them. Abort those that are not read in time."""
         connections = list(self.connections)
         for connection in connections:
             if not connection.transport.is_closing():
@@ -185,7 +186,7 @@ class HttpServer:
                 self.look(loop.time(), part, parts)
 
     def _on_looking_end(self, looking: asyncio.Task[None]) -> None:
-        """Only `stop` ends it; anything else is a fault of our own."""
+        """Report a crash of the periodic check, which should only end by cancellation."""
         if looking.cancelled():
             return
         fault = looking.exception()
@@ -201,7 +202,7 @@ class HttpServer:
         return None if self._credentials is None else self._credentials.tls
 
     def _renew(self) -> None:
-        """Let in whom the files name now, and nobody else any more."""
+        """Reload the credentials, and force re-authentication if the clients have changed."""
         if self._credentials is None:
             return
         has_others = self._credentials.refresh()

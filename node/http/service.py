@@ -1,7 +1,7 @@
-"""What all connections of one server share: it reads their heads, and carries out their requests.
+"""The state that a server's connections share: routing, authentication and dispatch.
 
-Every request takes one way: its line is looked up in the table of routes, its fields tell who sent
-it, and its route says what is done. Lines and fields that came before are known by their bytes.
+The request line selects the route, and the header fields identify the client. Both results are
+cached by their raw bytes, because clients repeat them.
 """
 
 from __future__ import annotations
@@ -68,25 +68,25 @@ if TYPE_CHECKING:
 
 API_VERSION: Final = "1.0.0"
 ROOM_BYTES: Final = 64 << 20
-"""For the large bodies of all requests that are not whole or not answered; beyond it is 429."""
+"""The memory budget for the large bodies of all requests in progress. Exceeding it gives 429."""
 ROOM_SHARE_BYTES: Final = 32 << 20
-"""What one source may take of that."""
+"""The part of the memory budget that one source may use."""
 MAX_CHANGE_BYTES: Final = 16 << 10
 SOON_READ_BYTES: Final = 256 << 10
 assert ROOM_SHARE_BYTES > MAX_BODY_BYTES
 
 _REMEMBERED: Final = 1024
-"""How many heads are remembered, and how many lines and blocks of fields: some MiB at most."""
+"""The size of each cache: heads, request lines and header blocks. They take a few MiB at most."""
 _MAX_REMEMBERED_BYTES: Final = 2048
-"""A longer head is read each time."""
+"""The largest request head that is cached."""
 _LINE_END: Final = b"\r\n"
-_NO_BODY: Final = error_reply(fault_error(ProblemKind.INVALID_REQUEST, "body", "must not be there"))
+_NO_BODY: Final = error_reply(fault_error(ProblemKind.INVALID_REQUEST, "body", "must be empty"))
 _CLUSTER_ID: Final = CLUSTER_ID_HEADER.encode("ascii")
 _OTHER_CLUSTER: Final = error_reply(
     fault_error(
         ProblemKind.CLUSTER_MISMATCH,
         f"header.{CLUSTER_ID_HEADER}",
-        "is not the cluster id of this node. Nothing was done",
+        "is not the cluster id of this node. The request was not processed",
     )
 )
 
@@ -94,57 +94,57 @@ _log: Final = structlog.get_logger(__name__)
 
 
 class RequestContext(msgspec.Struct, frozen=True):
-    """What the fields of a request tell of it: how it goes on, and who sent it."""
+    """A request's parsed header fields, and the client and settings that they determine."""
 
     fields: HeaderFields
     client: Client
     refusal: Reply | None
-    """The answer where they are meant for another server."""
+    """The error response if the Host header is invalid or names another server."""
     name: str | None
-    """That of a client that has shown a valid token."""
+    """The client's name, if it sent a valid token."""
     has_key: bool
-    """Whether the ids of what it records follow from an `Idempotency-Key`."""
+    """True if the request has an `Idempotency-Key` header."""
     cors: bytes
     """The encoded CORS header fields of its response."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):
-    """The head of a request."""
+    """A parsed request line and its header fields."""
 
     call: RouteMatch
     sender: RequestContext
     refusal: Reply | None
-    """The answer to a request that is not carried out, whatever its body holds."""
+    """The error response if the request is rejected regardless of its body."""
     text: bytes
-    """As it came."""
+    """The raw bytes of the head."""
 
 
 class ServedConnection(Requester, Protocol):
-    """A connection, as far as the service keeps it and the server ends it."""
+    """The connection interface that the service and the server use for timeouts and shutdown."""
 
     unread_since: float | None
     gone: asyncio.Future[None]
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits for the client."""
+        """The number of response bytes buffered for the client."""
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether no request is under way."""
+        """True if no request is in progress."""
 
     def look(self, now: float) -> None:
-        """End what has taken too long."""
+        """Enforce the connection's timeouts."""
 
     def stop(self) -> asyncio.Future[None] | None:
-        """Close after the answer under way; return what is done once that is given."""
+        """Close now if idle. Otherwise return a future that completes after the last response."""
 
     def answer_stopping(self) -> None:
-        """Answer what is still under way."""
+        """Send a 503 response to a request that is still in progress."""
 
 
 class Service:
-    """Answers the requests to one node."""
+    """Routes, authenticates and dispatches the HTTP requests of one node."""
 
     def __init__(  # noqa: PLR0913 - the settings are keyword-only
         self,
@@ -160,10 +160,7 @@ class Service:
         leader_timeout_s: float = LEADER_TIMEOUT_S,
         cors_origins: Iterable[str] = (),
     ) -> None:
-        """`on_fault` hears of every fault of our own; without it such a fault is only logged.
-
-        Without `sources` each address is one.
-        """
+        """Internal errors are logged and passed to `on_fault`, if it is set."""
         feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
         self.api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
         self.connections: set[ServedConnection] = set()
@@ -185,12 +182,12 @@ class Service:
         self._find_head = remember(self._read_head)
 
     def forget_clients(self) -> None:
-        """Look anew at who sends the next requests: who is let in has changed."""
+        """Clear the cached authentication results after the access file has changed."""
         self._find_sender.cache_clear()
         self._find_head.cache_clear()
 
     def read_head(self, data: bytes | bytearray) -> RequestHead | None:
-        """Read the head that `data` begins with; None where it goes on. Raises ProblemError."""
+        """Parse the request head in `data`. Return None if incomplete. Raises ProblemError."""
         end = data.find(HEAD_END, 0, MAX_HEAD_BYTES) + len(HEAD_END)
         if end < len(HEAD_END):
             if len(data) >= MAX_HEAD_BYTES:
@@ -201,13 +198,13 @@ class Service:
         return self._find_head(bytes(data[:end]))
 
     def renew(self, head: RequestHead) -> RequestHead:
-        """Return a head with its sender as of now: a body may have taken half a minute."""
+        """Authenticate a head again, because its token may be revoked while the body arrives."""
         return self._find_head(head.text)
 
     def refuse_while_full(self, head: RequestHead) -> None:
-        """Refuse a long submit before its body has come; raises ProblemError.
+        """Raise ProblemError for a large submit if the queue is full, before reading its body.
 
-        To read a short one costs less than to end the connection, as a refusal before that does.
+        Rejecting early closes the connection, which costs more than reading a small body.
         """
         fields = head.sender.fields
         is_short = not fields.is_chunked and fields.body_bytes <= SOON_READ_BYTES
@@ -215,11 +212,11 @@ class Service:
             raise ProblemError(full_problem())
 
     def carry_out(self, connection: Requester, head: RequestHead, body: bytes) -> None:
-        """Answer a request that is whole and not refused."""
+        """Dispatch a complete request that has passed the checks of its head."""
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
         assert route is not None
-        # Whoever is held to some users is looked at more closely, and by itself.
+        # Scoped tokens and idempotency keys need extra checks, so they are not batched.
         is_alike = client.users is None and not sender.has_key
         if is_alike and route is SUBMIT_ROUTE and len(body) <= MAX_AT_ONCE_BYTES:
             self._batches.join(SubmitBatch, connection, call.query, body)
@@ -242,30 +239,30 @@ class Service:
         SingleJob(self, connection, asked.source, stopping=stopping).begin(route.handler, asked)
 
     def refuse(self, connection: Requester, head: RequestHead, reply: Reply) -> None:
-        """Answer a request that is not carried out, which takes its turn as well."""
+        """Send an error response. It goes through fair scheduling like any other request."""
         source = self._source(connection, head.sender)
         SingleJob(self, connection, source).answer_soon(reply)
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Do something in a task, which is kept until it ends."""
+        """Start a task and keep a reference to it until it finishes."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     def make_room(self) -> None:
-        """Cut off those who give way to whoever came when there was no room."""
+        """Abort the connections that must be evicted to stay within the connection limit."""
         for connection in self.admitted.make_room():
             connection.transport.abort()
 
     def report(self, fault: Exception) -> None:
-        """Log a fault of our own in answering one request, and tell the owner."""
-        _log.error("a request failed by a fault of this node", exc_info=fault)
+        """Log an internal error in a request, and pass it to `on_fault`."""
+        _log.error("a request failed with an internal error", exc_info=fault)
         if self._on_fault is not None:
             self._on_fault(fault)
 
     def _source(self, connection: Requester, sender: RequestContext) -> str:
-        """Return what a request comes from: a client that showed its token, else an address."""
+        """Return a request's fair-scheduling source: its authenticated client, else its address."""
         if sender.name is None and not connection.is_proxy:
             return connection.source
         forwarded = b",".join(sender.fields.values(b"x-forwarded-for"))
@@ -277,7 +274,7 @@ class Service:
         return RequestHead(call, sender, self._refusal(call, sender), text)
 
     def _refusal(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
-        """Return the answer to a request that is not carried out, whatever its body holds."""
+        """Return the error response if the head alone rejects the request, else None."""
         line, route, fields = call.line, call.route, sender.fields
         is_elsewhere = sender.refusal
         if line.authority is not None or line.is_old:
@@ -313,10 +310,10 @@ class Service:
         )
 
     def _ask(self, connection: Requester, head: RequestHead, body: bytes) -> Asked:
-        """Return a request as its handler sees it."""
+        """Build the request object for a handler."""
         call, sender = head.call, head.sender
         line, headers = call.line, sender.fields.headers
-        if line.authority is not None:  # it takes the place of Host
+        if line.authority is not None:  # An absolute URL overrides the Host header.
             others = (field for field in headers if field[0] != b"host")
             headers = (*others, (b"host", line.authority))
         return Asked(
@@ -334,16 +331,16 @@ class Service:
 
 
 def body_limit(route: Route | None) -> int:
-    """Return how long the body of a request may be."""
+    """Return the maximum body size of a route, in bytes."""
     return MAX_BODY_BYTES if is_submit(route) else MAX_CHANGE_BYTES
 
 
 def _body_refusal(route: Route, fields: HeaderFields) -> Reply | None:
-    """Return the answer to a call with a body that it may not have, or from another site's page."""
+    """Return the error response for a cross-origin request or invalid body headers, else None."""
     headers = fields.headers
     has_body = fields.is_chunked or bool(fields.body_bytes)
     try:
-        if not is_submit(route):  # which has a type that no foreign page may send
+        if not is_submit(route):  # A cross-origin page cannot send JSON without a preflight.
             refuse_other_origin(headers)
         check_lengths(headers, limit_bytes=body_limit(route))
         if route.body and (has_body or route.is_body_required):

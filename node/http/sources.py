@@ -1,9 +1,8 @@
-"""Determines the source of a request: the client of a valid token, else its address.
+"""Determines a request's source for fair scheduling: its authenticated client, else its address.
 
-Behind a reverse proxy all clients have the proxy's address, so whoever runs one names it
-(`trusted_proxies`). Each proxy adds the address that it was asked from at the end of
-`X-Forwarded-For`, and what stands before that may be anything a client made up: so it is read from
-its end, as far as trusted proxies wrote it. Relies on nothing of a server.
+Behind a reverse proxy all clients share the proxy's address, so the operator lists the proxy in
+`trusted_proxies`. Each proxy appends its peer's address to `X-Forwarded-For`. A client can forge
+earlier entries, so the header is read from the right and only as far as trusted proxies wrote it.
 """
 
 from __future__ import annotations
@@ -20,27 +19,26 @@ if TYPE_CHECKING:
 _Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _MOST_HOPS: Final = 16
-"""Entries that are read at most: more proxies than anybody has in a row."""
+"""The most `X-Forwarded-For` entries that are read."""
 _CLIENT: Final = "client "
-"""Begins the source of a client with a token: no address has a space."""
+"""The prefix of a client's source. It cannot collide with an address, which has no space."""
 
 
 class SourceResolver:
-    """Tells the source of each request to one server."""
+    """Resolves the source of each request, taking trusted proxies into account."""
 
     def __init__(self, trusted_proxies: Iterable[str] = ()) -> None:
-        """These are addresses and networks; raises ValueError for anything else."""
+        """`trusted_proxies` are IP addresses or networks. Raises ValueError for other values."""
         self._proxies = [ipaddress.ip_network(text) for text in trusted_proxies]
         self.address = lru_cache(maxsize=4096)(source_of)
-        """What an address counts as by itself."""
+        """Returns the source of an address, ignoring proxies."""
         self._is_among_proxies = lru_cache(maxsize=1024)(self._look_up)
 
     def source(self, host: str, forwarded: bytes = b"", client: str | None = None) -> str:
-        """What a request comes from that `host` has brought, for a `client` with a valid token.
+        """Return the source of a request from peer `host`. `client` is its authenticated name.
 
-        `forwarded` is what `X-Forwarded-For` says. The source is the last address there that is no
-        trusted proxy; where what a trusted proxy wrote is no address, the request counts as that
-        proxy's own.
+        `forwarded` is the `X-Forwarded-For` header. The source is its last address that is not a
+        trusted proxy. If a trusted proxy wrote an invalid entry, the source is that proxy.
         """
         if client is not None:
             return _CLIENT + client
@@ -56,7 +54,7 @@ class SourceResolver:
         return self.address(host)
 
     def is_proxy(self, host: str) -> bool:
-        """Whether an address is that of a trusted proxy."""
+        """Return whether an address belongs to a trusted proxy."""
         return bool(self._proxies) and self._is_among_proxies(host)
 
     def _look_up(self, host: str) -> bool:
@@ -65,7 +63,7 @@ class SourceResolver:
 
 
 def _parse_entry(entry: bytes) -> _Address | None:
-    """Read one entry of the header, which may have a port; None where it is no address."""
+    """Parse an `X-Forwarded-For` entry, which may have a port. Return None if it is invalid."""
     text = entry.decode("latin-1").strip()
     if text.startswith("["):
         text, end, _ = text[1:].partition("]")
@@ -80,7 +78,7 @@ def _parse_entry(entry: bytes) -> _Address | None:
 
 
 def _plain(address: _Address) -> _Address:
-    """Return an IPv4 address that is written as an IPv6 one as what it is."""
+    """Convert an IPv4-mapped IPv6 address to IPv4."""
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         return address.ipv4_mapped
     return address

@@ -14,7 +14,7 @@ _OTHER_KEY: Final = "KEY_VALUES_MISMATCH"
 
 
 def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
-    """What TLS is spoken with, from version 1.2 on; raises ConfigError."""
+    """Build a server context for TLS 1.2 or later. Raises ConfigError if a file is unusable."""
     for name, file in (("tls_certificate", certificate), ("tls_key", key)):
         if file is not None:
             _check_readable(name, file)
@@ -22,13 +22,13 @@ def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
     try:
         context.load_cert_chain(certificate, key, password=_refuse_to_ask)
     except ssl.SSLError as error:
-        file, detail = certificate, f"is no certificate in PEM, or {key or 'it'} has no key"
+        file, detail = certificate, f"is not a PEM certificate, or {key or 'it'} contains no key"
         if error.reason == _OTHER_KEY:
-            file, detail = key or certificate, "is not the key of the certificate"
+            file, detail = key or certificate, "does not match the certificate"
         elif error.reason:
             detail = f"cannot be used: {error.reason}"
         raise ConfigError(file=file, key="", detail=detail) from error
-    except OSError as error:  # it was taken away just now
+    except OSError as error:  # The file was removed after the check above.
         raise _unreadable("tls_certificate", certificate, error) from error
     return context
 
@@ -45,5 +45,5 @@ def _unreadable(name: str, file: Path, error: OSError) -> ConfigError:
 
 
 def _refuse_to_ask() -> NoReturn:
-    """OpenSSL would ask whoever sits at the terminal, and wait."""
-    raise ConfigError(file=None, key="tls_key", detail="is encrypted: a node cannot type")
+    """Reject an encrypted key, for which OpenSSL would block on a passphrase prompt."""
+    raise ConfigError(file=None, key="tls_key", detail="is encrypted: remove its passphrase")

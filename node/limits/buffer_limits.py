@@ -1,9 +1,8 @@
-"""Limits the memory that all connections hold in large requests and unread answers.
+"""Limits the memory that all connections hold in large requests and unsent responses.
 
-What is not yet whole, or not yet answered, is held in memory, and whoever announces much and sends
-it slowly would hold it for others in vain. So a share belongs to each source (`source_of`), and a
-least rate (`is_too_slow`) to each request. Of those who do not read their answers some are cut off
-(`unread_beyond`). Relies on nothing.
+A client that announces a large body and sends it slowly would block memory for other clients. Each
+source therefore has a share of the budget (`ByteBudget`), and each large request has a minimum rate
+(`is_too_slow`). Clients that do not read their responses are disconnected (`unread_beyond`).
 """
 
 from __future__ import annotations
@@ -18,28 +17,28 @@ if TYPE_CHECKING:
 
 LEAST_BYTES_PER_S: Final = 256 << 10
 RATE_GRACE_S: Final = 2.0
-"""How long a request may be on its way before its rate counts."""
+"""How long a request may take before the minimum rate applies."""
 
 
 class BufferedConnection(Protocol):
-    """A connection whose client reads its answers, or does not."""
+    """A connection that buffers responses until its client reads them."""
 
     unread_since: float | None
     """When the client stopped reading; None while it reads."""
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits for the client."""
+        """The number of response bytes buffered for the client."""
 
 
 _Connection = TypeVar("_Connection", bound=BufferedConnection)
 
 
 class ByteBudget:
-    """So many bytes, given in the order of asking."""
+    """A memory budget with a limit per source. Waiting holders are served in FIFO order."""
 
     def __init__(self, limit_bytes: int, *, share_bytes: int) -> None:
-        """`limit_bytes` for all, and `share_bytes` for one source; any one request needs less."""
+        """`limit_bytes` is the total. `share_bytes` is per source and must exceed any request."""
         self._limit_bytes = limit_bytes
         self._share_bytes = share_bytes
         self._held: dict[object, tuple[str, int]] = {}
@@ -48,7 +47,7 @@ class ByteBudget:
         self.used_bytes = 0
 
     def take(self, who: object, source: str, size_bytes: int) -> bool:
-        """Holds so much for `who` instead of what it held; False, and as before: no room now."""
+        """Set a holder's reservation to `size_bytes`. Return False if that does not fit."""
         if not self._fits(who, source, size_bytes):
             return False
         self._set(who, source, size_bytes)
@@ -63,10 +62,10 @@ class ByteBudget:
         *,
         kept_bytes: int = 0,
     ) -> bool:
-        """As `take`; False: later, by a call of `on_room`, and in the place of its first asking.
+        """Like `take`, but on False, queue the request and call `on_granted` when it fits.
 
-        Until then it keeps `kept_bytes` of what it held, which must come free without more room:
-        else those who hold some and want more would wait for each other.
+        A repeated call keeps its position in the queue. While waiting, the holder retains at most
+        `kept_bytes`, which it must be able to free without more memory, or holders would deadlock.
         """
         held_bytes = self._held_bytes(who)
         if size_bytes > held_bytes and (
@@ -83,7 +82,7 @@ class ByteBudget:
         return True
 
     def leave(self, who: object) -> None:
-        """`who` needs nothing any more."""
+        """Release a holder's reservation and remove it from the queue."""
         self._waiting.pop(who, None)
         self._set(who, "", 0)
         self._serve()
@@ -92,9 +91,9 @@ class ByteBudget:
         return self._held[who][1] if who in self._held else 0
 
     def _would_overtake(self, who: object, source: str) -> bool:
-        """Whether somebody waits before `who`, or before a newcomer, of that source.
+        """Return whether an earlier request in the queue has priority over `holder`.
 
-        Who waits for its own source's share is overtaken by other sources.
+        A request that waits for its own source's share does not block other sources.
         """
         for one, (first, size_bytes, _) in self._waiting.items():
             if one == who:
@@ -121,11 +120,11 @@ class ByteBudget:
             self._by_source[source] += size_bytes
 
     def _serve(self) -> None:
-        """Gives room to those who wait, in their order, but for sources that have their share."""
+        """Grant queued requests in order, skipping sources that have used up their share."""
         passed_over: set[str] = set()
         for who, (source, size_bytes, on_room) in list(self._waiting.items()):
             if who not in self._waiting or source in passed_over:
-                continue  # served meanwhile, by what an earlier one did; or not first of its source
+                continue  # Granted by an earlier callback, or not first in its source.
             if self._fits(who, source, size_bytes):
                 del self._waiting[who]
                 self._set(who, source, size_bytes)
@@ -137,12 +136,12 @@ class ByteBudget:
 
 
 def is_too_slow(received_bytes: int, seconds: float) -> bool:
-    """Whether a large request, of which so much has come in that time, holds its room in vain."""
+    """Return whether a large request is arriving below the minimum rate."""
     return received_bytes < LEAST_BYTES_PER_S * (seconds - RATE_GRACE_S)
 
 
 def source_of(host: str) -> str:
-    """What counts as one source: an IPv4 address, or an IPv6 network of 64 bits."""
+    """Return the source of an IP address: the IPv4 address, or the IPv6 /64 network."""
     address = ipaddress.ip_address(host)
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is None:
@@ -152,10 +151,10 @@ def source_of(host: str) -> str:
 
 
 def unread_beyond(connections: Iterable[_Connection], limit_bytes: int) -> list[_Connection]:
-    """Return whom to cut off so that no more than `limit_bytes` of answers wait in all.
+    """Return the connections to abort so that at most `limit_bytes` of responses stay buffered.
 
-    Who has read nothing for longest goes first. Whoever has most would be the wrong one: a large
-    answer that has just begun to leave.
+    The connections that have stalled longest come first. Choosing by size would hit large responses
+    that have only just started.
     """
     unsent = {one: size for one in connections if (size := one.unsent_bytes)}
     total = sum(unsent.values())

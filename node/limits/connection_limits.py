@@ -1,9 +1,9 @@
 """Limits connections and shares them among sources, so that no source locks the others out.
 
-While there is room everybody is let in, however many have one address: all clients of a reverse
-proxy do. Once there is none, whoever comes from a source that has its equal share is turned away,
-and any other takes the place of somebody: of one at rest while there is any, and of the source that
-has most. Streams of events are shared by the same rule. Relies on nothing.
+Below the limit every connection is admitted, because all clients of a reverse proxy share one
+address. At the limit, a source that has its equal share is rejected. Any other source evicts a
+connection of the source that has the most, preferring idle connections. Event streams use the same
+rule.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
 
 
 class Evictable(Protocol):
-    """A connection, or a stream of events."""
+    """A connection or an event stream that can be evicted at the limit."""
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether no request is under way."""
+        """True if no request is in progress."""
 
 
 _Client = TypeVar("_Client", bound=Evictable)
 
 
 class ConnectionLimit(Generic[_Client]):
-    """So many places, and who has them."""
+    """Tracks the admitted connections by source, up to a limit."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
@@ -36,11 +36,11 @@ class ConnectionLimit(Generic[_Client]):
 
     @property
     def excess(self) -> int:
-        """How many are too many: `make_room` is to be called soon."""
+        """The number of connections over the limit. If it is positive, call `evict_excess` soon."""
         return max(0, len(self._sources) - self.limit)
 
     def take(self, client: _Client, source: str) -> bool:
-        """Let a newcomer in, if need be as one too many; False where its source has its share."""
+        """Admit a connection, even above the limit, unless its source already has its share."""
         sources = len(self._by_source) + (source not in self._by_source)
         taken = len(self._by_source.get(source, ()))
         if len(self._sources) >= self.limit and taken >= self.limit // sources:
@@ -50,7 +50,7 @@ class ConnectionLimit(Generic[_Client]):
         return True
 
     def leave(self, client: _Client) -> None:
-        """Give a place back; harmless for who has none."""
+        """Release a connection's slot, if it has one."""
         source = self._sources.pop(client, None)
         if source is None:
             return
@@ -59,9 +59,9 @@ class ConnectionLimit(Generic[_Client]):
             del self._by_source[source]
 
     def make_room(self) -> list[_Client]:
-        """Free as many places as there are clients too many, and return who had them.
+        """Release the slots of the excess connections, and return those connections to close.
 
-        Where nobody is at rest that takes milliseconds: once for all who come in one turn.
+        This takes milliseconds if no connection is idle, so call it once per event-loop iteration.
         """
         if not self.excess:
             return []

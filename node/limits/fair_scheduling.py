@@ -1,36 +1,22 @@
-"""Shares the time of each turn of the event loop fairly among the sources of requests.
+"""Shares event-loop time fairly among the sources of requests.
 
-A node's heartbeats share one event loop with its HTTP server. Thousands of requests that become
-ready at one moment would all run before the next heartbeat, and a source with hundreds of requests
-would keep all others waiting. So whoever is about to do work for a client asks here first, and
-names the client's source: any text by which clients are told apart. The source that has used the
-least time goes next; one that has been idle goes before those that keep the loop busy, and saves
-nothing up (start-time fair queueing, Goyal et al. 1996).
+Raft heartbeats run on the same event loop as the HTTP server. Without scheduling, thousands of
+ready requests would all run before the next heartbeat, and one busy source would delay all others.
+A source is any string that identifies a client. The source that has used the least time runs next,
+and an idle source earns no credit (start-time fair queueing, Goyal et al. 1996).
 
-Three kinds of work, each with its call:
+    scheduler = FairScheduler()                 # one per server
+    scheduler.run(source, connection.parse)     # a function: runs now if there is time, else later
 
-    turns = FairTurns()                         # one for all connections of a server
+    await scheduler.take(source)                # a coroutine: call this before each step
+    body = encode(rows)                         # timed until the next await
 
-    # A function, such as parsing what came and answering it: now if there is time, else later.
-    turns.run(source, connection.parse_next)
-    turns.run(source, connection.start_task, more_s=0.0001)  # with what the task does at first
-
-    # A coroutine, before each piece of its work: decode, `take`, encode, `take`, write.
-    await turns.take(source)
-    body = encode(rows)                         # timed until the coroutine next waits
-
-    # Work that is done beside the loop, in threads: few at a time, for they share the interpreter.
-    slots = FairSlots(2)
+    slots = FairSemaphore(2)                    # work in threads, which compete for the GIL
     async with slots.take(source, timeout_s=10):
         rows = await asyncio.to_thread(read_rows)
 
-A piece of work cannot be interrupted: keep each below a millisecond or two, and divide what takes
-longer. Who runs little is not slowed down: the first of a turn runs at once, and costs two calls.
-
-Limits. `run` and `take` refuse nobody: a connection that waits should not be read from, so that
-each has one piece of work waiting at most. `FairSemaphore.take` raises NoSlotError on timeout;
-answer it with 503 and Retry-After. `waiting` and `refused` are there to be shown as metrics. All of
-it belongs to the loop that runs it, and is not to be used by other threads. Knows no server.
+Steps are not preempted, so keep each under about 2 ms. The scheduler's queue is unbounded: stop
+reading from a connection while it waits, so that it queues at most one step. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -46,25 +32,25 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
 TURN_S: Final = 0.005
-"""How long the work of one turn of the loop may take; the last piece may go beyond it."""
+"""The time slice per event-loop iteration. The last step may exceed it."""
 MOST_STEPS: Final = 16
-"""How many coroutines may go on in one turn, however short their steps were of late."""
+"""The most coroutine steps per event-loop iteration, even if recent steps were short."""
 
 _FADING: Final = 0.9
-"""Of the longest step of late, with each that is shorter."""
+"""The decay of the step-time estimate after each shorter step."""
 _KEPT_SOURCES: Final = 1_024
-"""Beyond so many, those are forgotten that do not wait and have used no more than others."""
+"""Above this many sources, idle sources that are not ahead of the fair share are dropped."""
 
 Item = TypeVar("Item")
 _Work: TypeAlias = "tuple[Callable[[], object], float] | asyncio.Future[None]"
 
 
 class NoSlotError(Exception):
-    """A slot did not become free in time: too much is asked for at once."""
+    """No slot of a `FairSemaphore` became free before the timeout."""
 
 
 class _Source(Generic[Item]):
-    """What one source waits for, and how much time it has used."""
+    """The queued items of one source, and the time that the source has used."""
 
     __slots__ = ("items", "used_s")
 
@@ -74,23 +60,23 @@ class _Source(Generic[Item]):
 
 
 class FairQueue(Generic[Item]):
-    """Items by their sources: next is the first one of the source that has used the least time."""
+    """A queue that returns the oldest item of the source that has used the least time."""
 
     def __init__(self) -> None:
         self._sources: dict[str, _Source[Item]] = {}
         self._order: list[tuple[float, int, str]] = []
-        """A heap of the sources that wait, by the time they had used when they were put there."""
+        """A heap of the sources with queued items, keyed by their used time when pushed."""
         self._puts = 0
         self._count = 0
         self._level_s = 0.0
-        """What each source would have used by now if all had the same: newcomers begin there."""
+        """The virtual time: each source's usage under equal sharing. New sources start here."""
         self._most_sources = _KEPT_SOURCES
 
     def __len__(self) -> int:
         return self._count
 
     def put(self, source: str, item: Item) -> None:
-        """Add an item behind the others of its source."""
+        """Append an item to its source's queue."""
         known = self._sources.get(source)
         if known is None:
             known = self._sources[source] = _Source(self._level_s)
@@ -101,32 +87,32 @@ class FairQueue(Generic[Item]):
         self._count += 1
 
     def pop(self) -> tuple[str, Item]:
-        """Take out the next item; there must be one."""
+        """Remove and return the next source and item. The queue must not be empty."""
         while True:
             used_s, _, source = heappop(self._order)
             known = self._sources[source]
             if known.used_s <= used_s:
                 break
-            self._push(source, known)  # it was charged meanwhile
+            self._push(source, known)  # It was charged after it was pushed.
         item = known.items.popleft()
         self._count -= 1
         if known.items:
             self._push(source, known)
         elif not self._count:
-            self._sources.clear()  # who used how much matters while somebody waits
+            self._sources.clear()  # Usage matters only while items are queued.
         elif len(self._sources) > self._most_sources:
             self._forget_idle()
         return source, item
 
     def charge(self, source: str, seconds: float) -> None:
-        """Note time that a source has used; less than nothing where it was charged too much."""
+        """Add to a source's used time. A negative value corrects an overestimate."""
         known = self._sources.get(source)
         if known is not None:
             known.used_s += seconds
             self._level_s += seconds / max(1, len(self._order))
 
     def _push(self, source: str, known: _Source[Item]) -> None:
-        self._puts += 1  # among equals, who came first
+        self._puts += 1  # Break ties in FIFO order.
         heappush(self._order, (known.used_s, self._puts, source))
 
     def _forget_idle(self) -> None:
@@ -139,31 +125,31 @@ class FairQueue(Generic[Item]):
 
 
 class FairScheduler:
-    """Work on the event loop: some milliseconds in each turn, the sources by the time they used."""
+    """Runs a few milliseconds of work per event-loop iteration, shared fairly among sources."""
 
     def __init__(
         self, *, turn_s: float = TURN_S, clock: Callable[[], float] = time.thread_time
     ) -> None:
-        """`clock` gives seconds, of this thread's CPU: what others do meanwhile is no work."""
+        """`clock` returns this thread's CPU seconds, so time in other threads is not charged."""
         self._turn_s = self._left_s = turn_s
         self._clock = clock
         self._queue: FairQueue[_Work] = FairQueue()
         self._is_due = False
-        """Whether the next turn is to be begun: something was done in this one, or waits."""
+        """True if `_begin` is scheduled for the next iteration."""
         self._is_working = False
         self._step_s = turn_s
-        """How long the step of a coroutine takes, by the longest of late."""
+        """The estimated time of a coroutine step: a decaying maximum of recent steps."""
         self._step_began_s = 0.0
 
     @property
     def waiting(self) -> int:
-        """How many pieces of work wait for their turn."""
+        """The number of queued steps."""
         return len(self._queue)
 
     def run(self, source: str, work: Callable[[], object], *, more_s: float = 0.0) -> None:
-        """Call `work`: before this returns if nobody waits and there is time, else in its turn.
+        """Call `work` now if the queue is empty and time is left. Otherwise queue it.
 
-        `more_s` is a guess of the time that is used right after it, by a task that it starts.
+        `more_s` is the estimated extra time used by a task that `work` starts.
         """
         if self._is_working or self._queue or self._left_s <= 0:
             self._queue.put(source, (work, more_s))
@@ -172,9 +158,9 @@ class FairScheduler:
         self._expect_next()
 
     async def take(self, source: str) -> None:
-        """Return when it is the source's turn; what the caller does until it next waits is timed.
+        """Wait until the source is scheduled. The caller is then timed until its next await.
 
-        Await it directly: within `asyncio.wait_for` or `gather` somebody else would be timed.
+        Await this directly. Inside `asyncio.wait_for` or `gather`, the wrong task would be timed.
         """
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._queue.put(source, turn)
@@ -187,7 +173,7 @@ class FairScheduler:
             asyncio.get_running_loop().call_soon(self._begin)
 
     def _begin(self) -> None:
-        """The loop has got round: do what there is time for."""
+        """Start a new time slice and run queued work until it is used up."""
         self._is_due = False
         self._left_s = self._turn_s
         if not self._queue:
@@ -197,10 +183,10 @@ class FairScheduler:
                 source, work = self._queue.pop()
                 if isinstance(work, tuple):
                     self._work(source, *work)
-                elif not work.done():  # else whoever waited has gone
+                elif not work.done():  # Otherwise the waiting task was cancelled.
                     self._let_step(source, work)
         finally:
-            self._expect_next()  # after the steps, also where some work has failed
+            self._expect_next()  # Runs after the resumed steps, even if some work raised.
 
     def _work(self, source: str, work: Callable[[], object], more_s: float) -> None:
         began_s = self._clock()
@@ -214,9 +200,9 @@ class FairScheduler:
             self._queue.charge(source, used_s)
 
     def _let_step(self, source: str, turn: asyncio.Future[None]) -> None:
-        """Let a coroutine go on in the next turn, at a guess of its time: it is known after that.
+        """Resume a coroutine in the next iteration. Charge an estimate now and correct it later.
 
-        The loop keeps the order of what it is given, so the step is between two looks at the clock.
+        The loop runs callbacks in order, so the step runs between the two clock readings.
         """
         guess_s = self._step_s
         self._left_s -= guess_s
@@ -236,24 +222,24 @@ class FairScheduler:
 
 
 class FairSemaphore:
-    """Work that goes on beside the loop: so much at a time, the sources by the time they used."""
+    """A semaphore that grants the next slot to the source that has used the least time."""
 
     def __init__(self, limit: int, *, clock: Callable[[], float] = time.perf_counter) -> None:
-        """`limit` is how many may have a slot at a time, `clock` gives seconds."""
+        """`limit` is the number of slots. `clock` returns seconds."""
         self._free = limit
         self._clock = clock
         self._queue: FairQueue[asyncio.Future[None]] = FairQueue()
         self.refused = 0
-        """How many have waited in vain."""
+        """The number of waits that timed out."""
 
     @property
     def waiting(self) -> int:
-        """How many wait for a slot."""
+        """The number of tasks waiting for a slot."""
         return len(self._queue)
 
     @asynccontextmanager
     async def take(self, source: str, *, timeout_s: float | None = None) -> AsyncIterator[None]:
-        """Hold a slot within the block; raises NoSlotError where none is free in time."""
+        """Hold a slot during the `async with` block. Raises NoSlotError on timeout."""
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._queue.put(source, turn)
         self._serve()
@@ -261,7 +247,7 @@ class FairSemaphore:
             async with asyncio.timeout(timeout_s):
                 await turn
         except BaseException as error:
-            if not turn.cancelled():  # it was given one in the same moment
+            if not turn.cancelled():  # A slot was granted at the same moment.
                 self._free += 1
                 self._serve()
             if isinstance(error, TimeoutError):
@@ -279,6 +265,6 @@ class FairSemaphore:
     def _serve(self) -> None:
         while self._free and self._queue:
             _, turn = self._queue.pop()
-            if not turn.done():  # else whoever waited has gone
+            if not turn.done():  # Otherwise the waiting task was cancelled.
                 turn.set_result(None)
                 self._free -= 1

@@ -1,8 +1,7 @@
-"""Limits the number of steps in each turn of the event loop, across all tasks.
+"""Limits the number of steps per event-loop iteration, across all tasks.
 
-Hundreds of tasks that become ready at one moment would all run in one turn of the loop, and
-heartbeats would wait for the last of them. `fair_turns` measures the time of each step and serves
-sources in turn; this only counts. Relies on the asyncio loop that it is on.
+Otherwise hundreds of tasks that become ready together would run in one iteration and delay
+heartbeats.
 """
 
 from __future__ import annotations
@@ -12,9 +11,9 @@ from collections import deque
 
 
 class StepLimiter:
-    """So many steps in each turn of the loop; first come, first served.
+    """Allows a fixed number of steps per event-loop iteration, in FIFO order.
 
-    It counts where `fair_turns` measures: for a thousand streams that takes half the time.
+    Unlike `FairScheduler` it does not time the steps, which halves the cost for a thousand streams.
     """
 
     def __init__(self, per_turn: int) -> None:
@@ -23,7 +22,7 @@ class StepLimiter:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     async def take(self) -> None:
-        """Return when it is this task's turn: at once, unless many came before it."""
+        """Wait for a step. Return immediately if this iteration still has one left."""
         loop = asyncio.get_running_loop()
         if not self._is_due:
             self._is_due = True
@@ -39,7 +38,7 @@ class StepLimiter:
         self._left = self._per_turn
         while self._left and self._waiting:
             turn = self._waiting.popleft()
-            if not turn.done():  # else whoever waited has gone
+            if not turn.done():  # Otherwise the waiting task was cancelled.
                 turn.set_result(None)
                 self._left -= 1
         self._is_due = self._left < self._per_turn

@@ -1,1 +1,1 @@
-"""The client port: ZeroMQ for clients that record at high rates."""
+"""The client port: a ZeroMQ interface for clients that record at high rates."""

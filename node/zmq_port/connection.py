@@ -1,13 +1,11 @@
-"""One client's connection to the client port: bytes in, requests to the node, answers out.
+"""The asyncio protocol of one client port connection.
 
-An asyncio protocol; which connection an answer goes to is decided by the connection itself, and by
-nothing that a client says of itself. What arrives is decrypted and worked on in turns that the
-port gives out (`work`), so that one client's batches hold up neither the loop nor the others.
-Single submits that one turn takes from a connection go to the node as one call. Answers that become
-ready within one turn of the loop leave in one frame, with one write.
+Responses always return on the connection of their request. A routing id claimed by the client is
+ignored. Input is decrypted and processed in time slices that the port schedules (`work`), so one
+client's batches cannot block the event loop or other clients. Single-transaction submits in one
+slice become one call to the node. Responses from one event-loop iteration are sent in one frame.
 
-A client that asks for more than it may have is not read from until it has had its answers; one that
-breaks the protocol is dropped. Relies on `node.zmq_port.zmtp` and `node.zmq_port.validation`.
+Reading pauses while a client has too many requests in flight. A protocol error drops the client.
 """
 
 from __future__ import annotations
@@ -60,22 +58,21 @@ if TYPE_CHECKING:
     from bitnexus.node.zmq_port.server import ClientPort
 
 _NO_DEALER: Final = make_problem(
-    ProblemKind.INVALID_REQUEST, "a client of this port is a ZeroMQ socket of type DEALER"
+    ProblemKind.INVALID_REQUEST, "the client port requires a ZeroMQ DEALER socket"
 )
 _ADVICE: Final = encode_answers([(0, (problem_fields(_NO_DEALER),))])
-"""What a socket of another kind is told."""
+"""The error message sent to a socket that is not a DEALER."""
 SLICE_TRANSACTIONS: Final = 256
 MAX_EARLY_BYTES: Final = 4 << 10
-"""More than a whole handshake, before the port had a turn for it."""
+"""The most input to buffer before authentication. A whole handshake is smaller."""
 TAKE_BYTES: Final = 16 << 10
-"""How much of one client's is decrypted before others have their turn: at most some four hundred
-frames, and the rest of a large one that has begun."""
+"""Bytes to decrypt per time slice (at most about 400 frames), or the rest of a large frame."""
 SLICE_BYTES: Final = 256 << 10
-"""How much of one client's is worked on before others have their turn: about a millisecond."""
+"""Transaction bytes to validate per time slice, which takes about a millisecond."""
 
 
 class PortConnection(asyncio.Protocol):
-    """One connection, from its first byte to its end. The times are the port's to look at."""
+    """One client port connection. `ClientPort` schedules its work and its timeout checks."""
 
     def __init__(self, port: ClientPort) -> None:
         self._port = port
@@ -107,11 +104,11 @@ class PortConnection(asyncio.Protocol):
         self._unanswered = self._unanswered_transactions = 0
         self._answers: list[tuple[int, Sequence[Fields]]] = []
 
-    # What the loop calls
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greets, if there is room for one more."""
-        # uvloop's transport is one by its methods alone.
+        """Send the ZMTP greeting, or abort if the port does not admit the connection."""
+        # uvloop's transport has the methods of asyncio.Transport but is not a subclass.
         self._transport = cast("asyncio.Transport", transport)
         with self._port.guard(self):
             peer = transport.get_extra_info("peername")
@@ -122,24 +119,24 @@ class PortConnection(asyncio.Protocol):
             self._write(self._session.take_output())
 
     def data_received(self, data: bytes) -> None:
-        """Keeps what arrived; all that is done with it is for a turn of its own."""
+        """Buffer the input. It is processed later, in a scheduled time slice."""
         with self._port.guard(self):
             self._receive(data)
 
     def pause_writing(self) -> None:
-        """The client does not read: it gets no further while it does not."""
+        """Stop processing requests until the client reads its responses."""
         self.unread_since = self._port.now
         with self._port.guard(self):
             self._regulate()
 
     def resume_writing(self) -> None:
-        """It has read."""
+        """Resume processing, because the client is reading again."""
         self.unread_since = None
         with self._port.guard(self):
             self._regulate()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's
-        """Nobody is there to answer any more: what it waited for is offered no longer."""
+        """Release the connection's resources and abandon its requests in flight."""
         with self._port.guard(self):
             self._is_over = True
             self._port.forget(self)
@@ -149,28 +146,28 @@ class PortConnection(asyncio.Protocol):
             for call in calls:
                 self._port.node.abandon(call)
 
-    # What the port calls
+    # Called by the port
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits for a client that does not read; 0 for one that does."""
+        """The response bytes buffered for a stalled client, or 0 if the client is reading."""
         return 0 if self.unread_since is None else self._transport.get_write_buffer_size()
 
     @property
     def is_stranger(self) -> bool:
-        """Whether it has not shown its key yet."""
+        """True if the client has not completed the handshake."""
         return not self._session.is_open
 
     @property
     def is_answering(self) -> bool:
-        """Whether the node has calls of it under way, or answers have not left."""
+        """True if requests are in flight or responses are waiting to be sent."""
         return bool(self._calls or self._answers or self._look_ups or self._looking)
 
     def work(self) -> bool:
-        """Works on what was asked, for a slice; whether more is left that can be worked on now."""
+        """Process one slice of input. Return whether more can be processed right away."""
         if self._may_take():
             self._take(self._next_arrived())
-        is_full = self._port.node.is_full  # once for a turn: it has few requests
+        is_full = self._port.node.is_full  # Check once per slice, which has only a few requests.
         singles: dict[tuple[Wait, int], list[tuple[int, bytes]]] = {}
         left = SLICE_TRANSACTIONS
         left_bytes = SLICE_BYTES
@@ -183,7 +180,7 @@ class PortConnection(asyncio.Protocol):
                 self._queue_look_up(request)
                 left -= 1
             elif self._examination is None and is_full:
-                # Not examined either: to find out what it says would cost those who wait.
+                # Reject it without validation, which would delay the queued transactions.
                 self._requests.popleft()
                 self._answer(request.number, (problem_fields(full_problem()),))
                 left -= 1
@@ -208,7 +205,7 @@ class PortConnection(asyncio.Protocol):
         return self._has_work()
 
     def flush(self) -> None:
-        """Sends the answers that are ready, in one frame."""
+        """Send all ready responses in one frame."""
         answers, self._answers = self._answers, []
         if self._is_over or not answers:
             return
@@ -219,10 +216,10 @@ class PortConnection(asyncio.Protocol):
             self._regulate()
 
     def look_at_times(self, now: float) -> None:
-        """Drops a client that is too slow, and asks a silent one for a sign of life."""
+        """Drop the connection if a timeout has expired, and ping a silent client."""
         limits = self._limits
         if self._is_over:
-            # It was told why it is dropped, and had its time to read that.
+            # Abort once the client has had time to read the error message.
             if now - self._begun_at > limits.handshake_s:
                 self._transport.abort()
         elif self.unread_since is not None and now - self.unread_since > limits.unread_s:
@@ -234,50 +231,50 @@ class PortConnection(asyncio.Protocol):
             self._look_at_silence(now)
 
     def drop(self, reason: StrEnum) -> None:
-        """Ends the connection at once, and counts why, unless it was to end already."""
+        """Abort the connection and count the reason, unless it is already closing."""
         if not self._is_over:
             self._is_over = True
             self._port.dropped[reason] += 1
-        # One that is being closed would stay until its client has read what it was sent.
+        # A graceful close would wait until the client has read its responses.
         self._transport.abort()
 
     def stop(self) -> None:
-        """Takes nothing more; answers still leave."""
+        """Stop processing new requests. Pending responses are still sent."""
         self._is_stopping = True
         self._regulate()
 
     def give_up_calls(self) -> None:
-        """What has no answer yet is unknown, and says so."""
+        """Abandon the submits in flight, and report their outcome as unknown."""
         for call in list(self._calls.values()):
             self._port.node.abandon(call)
         self.flush()
 
     def close(self) -> None:
-        """Closes once what was written has been sent."""
+        """Close the connection after the buffered output is sent."""
         self._is_over = True
         self._begun_at = self._port.now
         self._transport.close()
 
     def abort(self) -> None:
-        """Closes now."""
+        """Close the connection immediately."""
         self._is_over = True
         self._transport.abort()
 
     def _leave_open(self) -> None:
-        """Takes nothing more, and leaves it to the client to close, for as long as a handshake.
+        """Ignore further input, and give the client `handshake_s` to close the connection.
 
-        With ZMQ_IMMEDIATE libzmq throws away what its user has not read when a connection ends.
+        With ZMQ_IMMEDIATE, libzmq discards unread messages when a connection closes.
         """
         self._is_over = True
         self._begun_at = self._port.now
 
-    # Taking in
+    # Input
 
     def _receive(self, data: bytes) -> None:
         if self._is_over:
             return
-        # Public keys take a tenth of a millisecond each, and what fits into one read are thousands
-        # of frames: a flood of either has turns as well.
+        # Decryption is scheduled too, because a public-key operation takes 0.1 ms and one read can
+        # contain thousands of frames.
         self._arrived += data
         if not self._session.is_open and len(self._arrived) > MAX_EARLY_BYTES:
             self.drop(ZmtpViolation.TOO_LARGE)
@@ -287,7 +284,7 @@ class PortConnection(asyncio.Protocol):
             self._regulate()
 
     def _may_take(self) -> bool:
-        """Whether something has arrived whose turn it is: all that came before is worked on."""
+        """Return whether input can be decrypted now, because all earlier input is processed."""
         is_next = not (self._inbox or self._requests or self._is_waiting_for_room)
         return bool(self._arrived) and is_next and self._may_work()
 
@@ -303,7 +300,7 @@ class PortConnection(asyncio.Protocol):
         try:
             messages = session.receive(data)
         except ZmtpError as error:
-            # What it is told, if anything, goes first; then there is nothing more to say.
+            # Send any error message before closing.
             self._write(session.take_output())
             self._port.dropped[error.fault] += 1
             if error.is_advised:
@@ -325,7 +322,7 @@ class PortConnection(asyncio.Protocol):
             self._hold_room()
 
     def _hold_room(self) -> None:
-        """Holds the room that large messages need, or waits for it, reading nothing meanwhile."""
+        """Reserve memory for large messages. If none is available, pause reading until it is."""
         kept = self._inbox_bytes + self._open_bytes + self._session.buffered_bytes
         needed = self._inbox_bytes + self._open_bytes + self._session.expected_bytes
         if needed <= self._limits.large_bytes:
@@ -337,12 +334,12 @@ class PortConnection(asyncio.Protocol):
         self._regulate()
 
     def on_room(self) -> None:
-        """There is room for what has begun to arrive."""
+        """Resume after the memory for a large message has been granted."""
         self._is_waiting_for_room = False
         self._regulate()
 
     def _open_next(self) -> bool:
-        """Decodes the next message; False where there is none that can be."""
+        """Decode the next message into requests. Return False if none is available or valid."""
         if not self._inbox:
             return False
         message = self._inbox.popleft()
@@ -358,7 +355,7 @@ class PortConnection(asyncio.Protocol):
         return True
 
     def _refuse_message(self, message: bytes, error: Exception) -> bool:
-        """Tell each request of a message what is wrong with that; False where none can be told."""
+        """Reject each request of an invalid message, or drop the client if that is impossible."""
         try:
             numbers = decode_numbers(message)
         except DECODE_ERRORS:
@@ -366,7 +363,7 @@ class PortConnection(asyncio.Protocol):
             return False
         detail, _, place = str(error).partition(" - at ")
         if place == "`$[0]`":
-            detail = f"must be {VERSION}, the version that this node speaks"
+            detail = f"must be {VERSION}, the protocol version that this node supports"
         problem = fault_error(ProblemKind.INVALID_CONTENT, place.strip("`") or "$", detail).problem
         self._unanswered += len(numbers)
         self._port.requests += len(numbers)
@@ -374,7 +371,7 @@ class PortConnection(asyncio.Protocol):
             self._answer(number, (problem_fields(problem),))
         return False
 
-    # Working
+    # Processing
 
     def _may_work(self) -> bool:
         return (
@@ -388,7 +385,7 @@ class PortConnection(asyncio.Protocol):
         return self._may_take() or (bool(self._requests or self._inbox) and self._may_work())
 
     def _examine(self, request: Submit, count: int, size_bytes: int) -> tuple[int, int]:
-        """A slice of a batch; after its last one it is refused, or goes to the node."""
+        """Validate one slice of a batch. After the last slice, submit or reject the batch."""
         examination = self._examination
         if examination is None:
             examination = self._examination = BatchValidator(request)
@@ -408,7 +405,7 @@ class PortConnection(asyncio.Protocol):
         return seen
 
     def _begin(self, wait: Wait, timeout_ms: int, group: list[tuple[int, bytes]]) -> None:
-        """Hands over what asks for one transaction each, but for those that are refused."""
+        """Validate single-transaction requests, and submit the valid ones in one call."""
         if not are_quickly_taken([raw for _, raw in group]):
             taken = []
             for number, raw in group:
@@ -428,7 +425,7 @@ class PortConnection(asyncio.Protocol):
     def _offer(
         self, wait: Wait, timeout_ms: int, transactions: tuple[bytes, ...], numbers: tuple[int, ...]
     ) -> None:
-        """Hands transactions to the node: each the whole of a request, or all of one request."""
+        """Submit transactions that are either one per request or all from one request."""
         self._last_call += 1
         place = self._last_call
         try:
@@ -449,12 +446,12 @@ class PortConnection(asyncio.Protocol):
             self._calls[place] = call
 
     def _on_done(self, place: int, numbers: tuple[int, ...], outcomes: list[Outcome]) -> None:
-        """The node has an outcome for each transaction of a call; it may be at once."""
+        """Queue the responses for a completed submit. The node may call this synchronously."""
         self._calls.pop(place, None)
         self._unanswered_transactions -= len(outcomes)
         if self._is_over:
             return
-        # The node's own loop calls this: a fault in here is this connection's alone.
+        # The node's loop calls this method, so an exception must affect only this connection.
         with self._port.guard(self):
             self._queue_outcomes(numbers, outcomes)
 
@@ -471,7 +468,7 @@ class PortConnection(asyncio.Protocol):
         self._answers.append((number, outcomes))
         self._port.flush_soon(self)
 
-    # Look-ups, one after the other: they are no part of the hot path
+    # Look-ups run sequentially, because they are not on the hot path.
 
     def _queue_look_up(self, request: LookUp | DeferredRequest) -> None:
         self._look_ups.append(request)
@@ -490,7 +487,7 @@ class PortConnection(asyncio.Protocol):
             self._looking = None
 
     async def _settle(self, doubtful: DeferredRequest) -> None:
-        """Hands over a request if what is in doubt is recorded already, else refuses it."""
+        """Submit a request if its deferred errors concern only retries. Otherwise reject it."""
         request = doubtful.request
         problem = await find_refusal(self._port.node, doubtful)
         if problem is None:
@@ -500,7 +497,7 @@ class PortConnection(asyncio.Protocol):
             self._unanswered_transactions -= len(request.transactions)
             self._answer(request.number, (problem_fields(problem),))
 
-    # Flow
+    # Flow control
 
     def _write(self, data: bytes) -> None:
         if not data:
@@ -510,7 +507,7 @@ class PortConnection(asyncio.Protocol):
             self.drop(DropReason.UNREAD)
 
     def _regulate(self) -> None:
-        """Reads from the client, or not, as it may have more."""
+        """Pause or resume reading, depending on whether the connection can accept more input."""
         if self._is_over:
             return
         may_work = self._may_work()
@@ -526,14 +523,14 @@ class PortConnection(asyncio.Protocol):
             self._paused_at = now
             self._transport.pause_reading()
         else:
-            # What it did not send while nobody read is no fault of its own; what came before is.
+            # Time spent paused does not count against the client's timeouts.
             pause_s = now - self._paused_at
             self._heard_at = min(now, self._heard_at + pause_s)
             self._begun_at = min(now, self._begun_at + pause_s)
             self._transport.resume_reading()
 
     def _arrives_too_slowly(self, seconds: float) -> bool:
-        """Whether a message that began so long ago must not hold memory any longer."""
+        """Return whether a message that started `seconds` ago has timed out or is too slow."""
         session = self._session
         is_large = session.expected_bytes > self._limits.large_bytes
         return seconds > self._limits.arrival_s or (

@@ -1,14 +1,12 @@
-"""The server's side of CurveZMQ (RFC 26): boxes, cookie and nonces, for one connection.
+"""The server side of CurveZMQ (RFC 26) for one connection, without I/O.
 
-    client: HELLO      proves that it knows the server's key
-    server: WELCOME    a transient key, and a cookie that holds its secret half
-    client: INITIATE   the cookie back, and a vouch that it owns its own long-term key
-    server: READY      from here on both sides send MESSAGE under the transient keys
+    client: HELLO      proves that the client has the server's public key
+    server: WELCOME    a transient public key, and a cookie that contains its secret key
+    client: INITIATE   returns the cookie, and vouches for the client's long-term key
+    server: READY      both sides now send MESSAGE commands under the transient keys
 
-Pure: bytes in, bytes out; entropy is handed in. Between HELLO and INITIATE nothing of the keys is
-kept but the one that opens the cookie. That one is the connection's own: under a cookie key that
-connections share, a recorded handshake could be replayed on another one, with all its messages.
-Relies on PyNaCl's bindings of libsodium.
+Between HELLO and INITIATE the server keeps only the cookie key. Each connection has its own cookie
+key. With a shared key, a recorded handshake and its messages could be replayed on a new connection.
 """
 
 from __future__ import annotations
@@ -31,15 +29,15 @@ if TYPE_CHECKING:
 
 KEY_BYTES: Final = 32
 BOX_OVERHEAD_BYTES: Final = 16
-"""What a box is longer than what is in it: its authenticator."""
+"""The size of a box's authenticator."""
 HELLO: Final = b"\x05HELLO"
 INITIATE: Final = b"\x08INITIATE"
 MESSAGE: Final = b"\x07MESSAGE"
 HELLO_BYTES: Final = 200
 MESSAGE_OVERHEAD_BYTES: Final = len(MESSAGE) + 8 + BOX_OVERHEAD_BYTES + 1
-"""Name, nonce, authenticator and flags: what a MESSAGE is longer than what it carries."""
+"""The size of a MESSAGE's name, nonce, authenticator and flags."""
 INITIATE_OVERHEAD_BYTES: Final = 257
-"""What an INITIATE is longer than its metadata."""
+"""The size of an INITIATE without its metadata."""
 
 _WELCOME: Final = b"\x07WELCOME"
 _READY: Final = b"\x05READY"
@@ -53,11 +51,11 @@ _LAST_NONCE: Final = 2**64 - 1
 
 
 class CurveError(Exception):
-    """What a peer sent is not what the holder of the right keys would send."""
+    """The peer sent a command that is malformed or fails authentication."""
 
 
 class ReplayedError(CurveError):
-    """A nonce that does not ascend: the peer's own or somebody's copy of what it sent before."""
+    """A nonce did not increase, which indicates a replayed message."""
 
 
 class KeyPair(NamedTuple):
@@ -68,15 +66,15 @@ class KeyPair(NamedTuple):
 
     @classmethod
     def of(cls, secret: bytes) -> KeyPair:
-        """The pair of a secret key."""
+        """Derive the key pair from a secret key."""
         return cls(crypto_scalarmult_base(secret), secret)
 
 
 class CurveServer:
-    """One connection's handshake, and after it its messages. The calls come in that order."""
+    """One connection's CURVE state. Call `welcome`, `initiation` and `ready` in this order."""
 
     def __init__(self, keys: KeyPair, entropy: Callable[[int], bytes]) -> None:
-        """`keys` are the server's long-term pair; `entropy` gives that many random bytes."""
+        """`keys` is the server's long-term key pair. `entropy(n)` returns n random bytes."""
         self._keys = keys
         self._entropy = entropy
         self._cookie_key = b""
@@ -85,13 +83,13 @@ class CurveServer:
         self._own_nonce = 0
 
     def welcome(self, hello: bytes) -> bytes:
-        """The WELCOME that answers a HELLO. Raises CurveError."""
+        """Verify a HELLO and return the WELCOME. Raises CurveError."""
         if len(hello) != HELLO_BYTES or not hello.startswith(HELLO + _HELLO_VERSION):
             raise CurveError("not a HELLO of CurveZMQ 1.0")
         transient, nonce, box = hello[80:112], hello[112:120], hello[120:]
         shared = _shared_key(transient, self._keys.secret)
         if _opened(box, b"CurveZMQHELLO---" + nonce, shared) != _HELLO_SIGNATURE:
-            raise CurveError("the HELLO's box does not hold 64 zeros")
+            raise CurveError("the HELLO's box does not contain 64 zeros")
         self._peer_nonce = int.from_bytes(nonce, "big")
         own = KeyPair.of(self._entropy(KEY_BYTES))
         self._cookie_key = self._entropy(KEY_BYTES)
@@ -104,7 +102,7 @@ class CurveServer:
         return _WELCOME + long_nonce + box
 
     def initiation(self, initiate: bytes) -> tuple[bytes, bytes]:
-        """The client's key, which an INITIATE proves, and its metadata. Raises CurveError."""
+        """Verify an INITIATE and return the client's key and metadata. Raises CurveError."""
         if len(initiate) < INITIATE_OVERHEAD_BYTES or not initiate.startswith(INITIATE):
             raise CurveError("not an INITIATE")
         cookie, nonce, box = initiate[9:105], initiate[105:113], initiate[113:]
@@ -116,50 +114,50 @@ class CurveServer:
         vouch_nonce, rest = rest[:_LONG_NONCE_BYTES], rest[_LONG_NONCE_BYTES:]
         vouch_box, metadata = rest[:_VOUCH_BOX_BYTES], rest[_VOUCH_BOX_BYTES:]
         vouch = _opened(vouch_box, b"VOUCH---" + vouch_nonce, _shared_key(client_key, own_secret))
-        # That it vouches for this server too keeps another one from passing it on as its own.
+        # The vouch includes this server's key, so that another server cannot relay it.
         if not hmac.compare_digest(vouch, transient + self._keys.public):
             raise CurveError("the vouch is not for this connection")
         self._shared = shared
         return client_key, metadata
 
     def ready(self, metadata: bytes) -> bytes:
-        """The READY that ends the handshake."""
+        """Return the READY that completes the handshake."""
         nonce = self._next_nonce()
         return _READY + nonce + self._sealed(metadata, b"CurveZMQREADY---" + nonce)
 
     def opened(self, message: bytes | memoryview) -> bytes:
-        """The flags and the content of a MESSAGE. Raises CurveError."""
+        """Decrypt a MESSAGE and return its flags byte and content. Raises CurveError."""
         if len(message) < MESSAGE_OVERHEAD_BYTES or message[:8] != MESSAGE:
             raise CurveError("not a MESSAGE")
         nonce = bytes(message[8:16])
         self._note_nonce(nonce)
-        # The bindings only ever join it to their padding, for which any buffer will do.
+        # PyNaCl only concatenates the box with its padding, so a memoryview works.
         return _opened(message[16:], b"CurveZMQMESSAGEC" + nonce, self._shared)
 
     def message(self, content: bytes) -> bytes:
-        """The MESSAGE that carries flags and content."""
+        """Encrypt a flags byte and content as a MESSAGE."""
         nonce = self._next_nonce()
         return MESSAGE + nonce + self._sealed(content, b"CurveZMQMESSAGES" + nonce)
 
     def _open_cookie(self, cookie: bytes) -> tuple[bytes, bytes]:
-        """The client's transient public key, and our transient secret one; a cookie works once."""
+        """Return the client's transient public key and our transient secret key. Works once."""
         assert len(cookie) == _COOKIE_BYTES
         key, self._cookie_key = self._cookie_key, b""
         nonce = b"COOKIE--" + cookie[:_LONG_NONCE_BYTES]
         try:
             content = crypto_secretbox_open(cookie[_LONG_NONCE_BYTES:], nonce, key)
         except nacl.exceptions.CryptoError as error:
-            raise CurveError("the cookie is not this connection's") from error
+            raise CurveError("the cookie does not belong to this connection") from error
         return content[:KEY_BYTES], content[KEY_BYTES:]
 
     def _note_nonce(self, nonce: bytes) -> None:
         number = int.from_bytes(nonce, "big")
         if number <= self._peer_nonce:
-            raise ReplayedError("the nonce does not ascend")
+            raise ReplayedError("the nonce did not increase")
         self._peer_nonce = number
 
     def _next_nonce(self) -> bytes:
-        assert self._own_nonce < _LAST_NONCE, "at a million a second that takes 580,000 years"
+        assert self._own_nonce < _LAST_NONCE, "the 64-bit nonce is exhausted"
         self._own_nonce += 1
         return self._own_nonce.to_bytes(_SHORT_NONCE_BYTES, "big")
 
@@ -178,4 +176,4 @@ def _opened(box: bytes | memoryview, nonce: bytes, shared: bytes) -> bytes:
     try:
         return crypto_box_open_afternm(box, nonce, shared)  # type: ignore[arg-type] # see `opened`
     except nacl.exceptions.CryptoError as error:
-        raise CurveError("a box that was not made with the right keys") from error
+        raise CurveError("the box failed authentication") from error

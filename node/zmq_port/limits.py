@@ -1,7 +1,4 @@
-"""The limits of the client port, and the reasons for which it drops a connection.
-
-Times are in seconds. Relies on nothing but the largest message; `node.zmq_port.server` keeps to it.
-"""
+"""The limits of the client port, and the reasons for which it drops a connection."""
 
 from __future__ import annotations
 
@@ -13,40 +10,40 @@ from bitnexus.node.zmq_port.messages import MAX_MESSAGE_BYTES
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortLimits:
-    """The limits of one port, checked when made."""
+    """The limits and timeouts of the client port. Times are in seconds."""
 
     connections: int = 1_024
     connections_per_source: int = 512
-    """From one IPv4 address, or one IPv6 network of 64 bits."""
+    """The limit per IPv4 address or IPv6 /64 network."""
     handshake_s: float = 2.0
     arrival_s: float = 30.0
-    """How long one message may take to arrive: one that never ends must not hold memory."""
+    """How long a message may take to arrive, so that a stalled message cannot hold memory."""
     ping_after_s: float = 15.0
-    """A client that was silent so long is asked for a sign of life (ZMTP 3.1)."""
+    """The server sends a PING (ZMTP 3.1) after this much silence."""
     silent_s: float = 45.0
     unpinged_silent_s: float = 600.0
-    """The same for a client of ZMTP 3.0, which knows no PING."""
+    """Replaces `silent_s` for ZMTP 3.0 clients, which do not support PING."""
     unread_s: float = 30.0
-    """How long a client may leave answers unread once its network's buffers are full."""
+    """How long a client may leave responses unread while its socket buffer is full."""
     unanswered_requests: int = 1_024
-    """Beyond this nothing more is read from a connection until some are answered."""
+    """Reading from a connection pauses while it has this many requests in flight."""
     unanswered_transactions: int = 20_000
-    """The same, in transactions; two of the largest batches."""
+    """Reading also pauses at this many transactions in flight, which is two maximum batches."""
     large_bytes: int = 64 << 10
-    """A message beyond this needs room among all that are arriving or waiting, `large_total`."""
+    """A larger message must reserve memory from the `large_total_bytes` budget."""
     large_total_bytes: int = 64 << 20
     large_source_bytes: int = 32 << 20
-    """What one source may take of that."""
+    """The part of the budget that one source may use."""
     unsent_bytes: int = 4 << 20
-    """Answers that may wait for one client to read them."""
+    """The limit on unsent response bytes per connection."""
     unsent_total_bytes: int = 64 << 20
-    """Answers that may wait for clients that do not read, in all."""
+    """The limit on unsent response bytes over all connections."""
     tick_s: float = 0.25
-    """How often the times are looked at; they are kept to within this."""
+    """The interval between timeout checks."""
     turn_s: float = 0.005
-    """How long the port may hold the loop at a time; heartbeats are due every 50 ms."""
+    """The port's time slice per event-loop iteration. Heartbeats are due every 50 ms."""
     stop_s: float = 5.0
-    """How long a stop waits for answers that are under way; then they are "unknown"."""
+    """How long shutdown waits for requests in progress. Their outcome is then "unknown"."""
 
     def __post_init__(self) -> None:
         assert self.large_source_bytes > MAX_MESSAGE_BYTES + self.large_bytes
@@ -58,19 +55,19 @@ class PortLimits:
 
 @unique
 class DropReason(StrEnum):
-    """Why a connection was dropped whose ZMTP was in order; `zmtp.Fault` has the rest."""
+    """Why a connection was dropped, other than for a `ZmtpViolation`."""
 
     HANDSHAKE_TIME = "handshake_time"
-    """It took too long to say who it is."""
+    """The handshake timed out."""
     CROWDED_OUT = "crowded_out"
-    """It had not said who it is when there was no room left."""
+    """The connection was evicted at the connection limit before it authenticated."""
     ARRIVAL_TIME = "arrival_time"
     """A message took too long to arrive."""
     SILENT = "silent"
-    """No sign of life."""
+    """The client sent nothing before the idle timeout."""
     UNREAD = "unread"
-    """It does not read its answers."""
+    """The client does not read its responses."""
     UNDECODABLE = "undecodable"
-    """A message that is no list of requests."""
+    """A message is not a list of requests."""
     NODE_FAULT = "node_fault"
-    """A fault of our own, which the log has."""
+    """An internal error occurred. The node's log has the details."""

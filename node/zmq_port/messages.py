@@ -1,22 +1,20 @@
-"""What clients and the client port say to each other: msgpack, one frame for each ZeroMQ message.
+"""The client port's wire format: msgpack, with one frame per ZeroMQ message.
 
-    client: [version, [request, ...]]        node: [version, [answer, ...]]
+    client: [version, [request, ...]]        node: [version, [response, ...]]
 
     submit   [1, number, wait, timeout_ms, [transaction bytes, ...]]
     look-up  [2, number, id, is_linearizable, timeout_ms]
-    answer   [number, [outcome, ...]]        one outcome for each transaction, or for the id
+    response [number, [outcome, ...]]        one outcome per transaction or look-up
 
-    outcome  [0, id, index, position, block_hash, timestamp_us]     a receipt
-             [1, id]                                                taken, not waited for
-             [2, problem, detail, path, retry_after_s]              refused; `problem` as over HTTP
-             [3]                                                    a look-up found nothing
+    outcome  [0, id, index, position, block_hash, timestamp_us]     committed
+             [1, id]                                                pending
+             [2, problem, detail, path, retry_after_s]              failed; `problem` as in HTTP
+             [3]                                                    not found
 
-Numbers are the client's: an answer bears that of its request, and answers come in any order. A
-transaction is its canonical bytes (`consensus.block`), made by the client with its id in them, so a
-retry is byte for byte the same. A request that is refused as a whole has one outcome, a refusal,
-and nothing of it is recorded. Where a message breaks the rules, by another version say, each of its
-requests is refused, with the place and the reason. Relies on msgspec, and on the limits of the HTTP
-API.
+The client numbers its requests. A response carries its request's number and may arrive out of
+order. The client encodes each transaction, including its id, as canonical bytes, so a retry is
+identical. A request that is rejected as a whole records nothing and has a single problem as its
+outcome. If a message is invalid, each of its requests is rejected with the path and the reason.
 """
 
 from __future__ import annotations
@@ -40,15 +38,16 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 MAX_REQUESTS: Final = 1_024
-"""Requests in one message."""
+"""The most requests in one message."""
 MAX_BATCH_BYTES: Final = MAX_BODY_BYTES
-"""The transactions of one message, together."""
+"""The limit on the total size of the transactions in one message."""
 MAX_MESSAGE_BYTES: Final = MAX_BATCH_BYTES + (128 << 10)
-"""With the length prefixes of the largest batch, and what stands around its transactions."""
+"""The size limit of a message, including the framing of the largest batch."""
 
 MIN_TRANSACTION_BYTES: Final = 24
-"""The shortest transaction there is: what claims to be a shorter one is not even decoded, or one
-message would become two million objects, in a tenth of a second and 130 MiB."""
+"""The size of the shortest valid transaction. Without this bound, one message could decode to two
+million objects, taking 0.1 s and 130 MiB.
+"""
 
 CLUSTER_ID_LOOK_UP: Final = b"bitnexus-cluster"
 """A look-up of this id returns a receipt for block 0, whose hash is the cluster id. Nodes before
@@ -69,11 +68,11 @@ TimeoutMs = Annotated[int, Meta(ge=1, le=MAX_TIMEOUT_MS)]
 
 
 class _Part(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An array with a fixed number of members."""
+    """A struct that is encoded as a fixed-length array."""
 
 
 class Submit(_Part, tag=1, frozen=True):
-    """Transactions to record, each for itself."""
+    """A request to record transactions. Each transaction has its own outcome."""
 
     number: Number
     wait: Wait
@@ -82,7 +81,7 @@ class Submit(_Part, tag=1, frozen=True):
 
 
 class LookUp(_Part, tag=2, frozen=True):
-    """Asks where a transaction stands in the chain."""
+    """A request for the status of a transaction."""
 
     number: Number
     id: TransactionId
@@ -91,7 +90,7 @@ class LookUp(_Part, tag=2, frozen=True):
 
 
 class Recorded(_Part, tag=_RECEIPT, frozen=True):
-    """A receipt."""
+    """The receipt of a committed transaction."""
 
     id: TransactionId
     index: Number
@@ -101,13 +100,13 @@ class Recorded(_Part, tag=_RECEIPT, frozen=True):
 
 
 class Taken(_Part, tag=_ACCEPTED, frozen=True):
-    """On its way: taken without waiting for the commit, or found pending by a look-up."""
+    """A transaction that is queued but not yet known to be committed."""
 
     id: TransactionId
 
 
 class Refused(_Part, tag=_REFUSED, frozen=True):
-    """No receipt. `problem` is one of `ProblemKind`, `path` what it is about, as over HTTP."""
+    """A failure. `problem` is a `ProblemKind` value, and `path` locates the invalid field."""
 
     problem: str
     detail: str
@@ -116,42 +115,42 @@ class Refused(_Part, tag=_REFUSED, frozen=True):
 
 
 class Nothing(_Part, tag=_NOTHING, frozen=True):
-    """This node knows nothing of the id."""
+    """A look-up did not find the id on this node."""
 
 
 PortOutcome: TypeAlias = Recorded | Taken | Refused | Nothing
 
 
 class PortResponse(_Part, frozen=True):
-    """What became of one request."""
+    """The outcomes of one request."""
 
     number: Number
     outcomes: tuple[PortOutcome, ...]
 
 
 class RequestMessage(_Part, frozen=True):
-    """One message of a client."""
+    """A message from a client to the node."""
 
     version: Literal[1]
     requests: Annotated[tuple[Submit | LookUp, ...], Meta(min_length=1, max_length=MAX_REQUESTS)]
 
 
 class _NumberedRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A request of any version, as far as it takes to answer it; the rest is not even decoded."""
+    """The start of a request of any version: enough to address an error response to it."""
 
     kind: int
     number: Number
 
 
 class _NumberedRequests(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A message of a client that may be wrong in any other way."""
+    """A possibly invalid client message, decoded only for its request numbers."""
 
     version: int
     requests: Annotated[tuple[_NumberedRequest, ...], Meta(min_length=1, max_length=MAX_REQUESTS)]
 
 
 class ResponseMessage(_Part, frozen=True):
-    """One message of a node."""
+    """A message from the node to a client."""
 
     version: Literal[1]
     answers: tuple[PortResponse, ...]
@@ -163,36 +162,36 @@ _NUMBERED: Final = msgspec.msgpack.Decoder(_NumberedRequests)
 _ANSWERS: Final = msgspec.msgpack.Decoder(ResponseMessage)
 
 Fields: TypeAlias = tuple[object, ...]
-"""An outcome as the array that travels: of tuples the node makes ten where it made one struct."""
+"""An outcome as a plain tuple, which is ten times faster to create than a struct."""
 
 
 def encode_requests(requests: Sequence[Submit | LookUp]) -> bytes:
-    """A client's message."""
+    """Encode requests as one client message."""
     return _ENCODER.encode((VERSION, requests))
 
 
 def decode_requests(message: bytes) -> tuple[Submit | LookUp, ...]:
-    """The requests of a message; raises one of DECODE_ERRORS."""
+    """Decode the requests in a client message. Raises one of DECODE_ERRORS."""
     return _REQUESTS.decode(message).requests
 
 
 def decode_numbers(message: bytes) -> tuple[int, ...]:
-    """The numbers of requests that cannot be read otherwise; raises one of DECODE_ERRORS."""
+    """Extract the request numbers from an invalid message. Raises one of DECODE_ERRORS."""
     return tuple(request.number for request in _NUMBERED.decode(message).requests)
 
 
 def encode_answers(answers: Sequence[tuple[int, Sequence[Fields]]]) -> bytes:
-    """A node's message: request numbers and outcomes."""
+    """Encode pairs of request number and outcomes as one node message."""
     return _ENCODER.encode((VERSION, answers))
 
 
 def decode_answers(message: bytes) -> tuple[PortResponse, ...]:
-    """The answers of a message; raises one of DECODE_ERRORS."""
+    """Decode the responses in a node message. Raises one of DECODE_ERRORS."""
     return _ANSWERS.decode(message).answers
 
 
 def outcome_fields(outcome: Outcome) -> Fields:
-    """An outcome as it travels."""
+    """Convert a transaction's outcome to its wire form."""
     if isinstance(outcome, Receipt):
         return (
             _RECEIPT,
@@ -208,17 +207,17 @@ def outcome_fields(outcome: Outcome) -> Fields:
 
 
 def taken_fields(identifier: bytes) -> Fields:
-    """That a transaction is on its way, as it travels."""
+    """Return the wire form of a pending transaction."""
     return (_ACCEPTED, identifier)
 
 
 def nothing_fields() -> Fields:
-    """That nothing is known of an id, as it travels."""
+    """Return the wire form of a look-up that found nothing."""
     return (_NOTHING,)
 
 
 def problem_fields(problem: Problem) -> Fields:
-    """A problem of the HTTP API as it travels here."""
+    """Convert HTTP problem details to their wire form."""
     path = problem.errors[0].path if problem.errors else None
     kind = problem.type.removeprefix(TYPE_PREFIX)
     return (_REFUSED, kind, problem.detail, path, problem.retry_after_s)

@@ -1,15 +1,12 @@
-"""The client port: ZeroMQ for clients that record at high rates, under CURVE, by our own hand.
+"""The client port's server: accepts connections, schedules their work and enforces timeouts.
 
-Clients are ordinary libzmq DEALERs; on this side there is no libzmq. With its ROUTER (4.3.5) a
-client can end the whole process, by claiming a routing id that libzmq's own counter comes to (an
-assertion in `socket_base.cpp`; the ids are known beforehand); it can take another client's answers
-by claiming that one's id; and nothing bounds the parts and bytes of a message that never ends. A
-ROUTER in a process of its own would bound the harm and not the memory.
+Clients are ordinary libzmq DEALER sockets with CURVE. The server implements the protocol itself,
+because libzmq's ROUTER (4.3.5) is unsafe with untrusted clients. A client can abort the process by
+claiming a routing id that libzmq's counter later reaches (an assertion in `socket_base.cpp`). It
+can receive another client's responses by claiming that client's id. It can also send a multipart
+message of unbounded size, which a separate ROUTER process would not prevent.
 
-The port listens, admits connections, gives each of them its turns, looks at their times, and
-counts. What a client does wrong costs it its connection and nobody else anything.
-
-Relies on `node.zmq_port.connection` for one connection. Runs on the loop that starts it.
+A protocol error closes only the connection that caused it.
 """
 
 from __future__ import annotations
@@ -44,7 +41,7 @@ _CLOSE_S: Final = 1.0
 
 
 class ClientPort:
-    """Listens at one address and serves each client that its keys let in."""
+    """Serves the ZeroMQ client protocol on one address, on the event loop that calls `start`."""
 
     def __init__(
         self,
@@ -56,10 +53,10 @@ class ClientPort:
         client_keys: Collection[bytes] = (),
         limits: PortLimits | None = None,
     ) -> None:
-        """Nothing is opened before `start`; port 0 lets the system choose.
+        """Configure the port. `start` opens the socket. Port 0 selects a free port.
 
-        By its `identity` clients know the node; `client_keys` are the Curve25519 public keys of
-        those who are let in, 32 bytes each. Without any, everybody is.
+        Clients authenticate the node by `identity`. `client_keys` are the 32-byte Curve25519 public
+        keys of the allowed clients. If it is empty, every client is allowed.
         """
         self.node = node
         self.host = host
@@ -82,21 +79,21 @@ class ClientPort:
         self._is_turn_due = self._is_flush_due = False
         self._acceptor: Acceptor | None = None
         self._tick: asyncio.TimerHandle | None = None
-        """Runs while there are connections."""
+        """The timer for timeout checks. It runs only while there are connections."""
 
     @property
     def now(self) -> float:
-        """The loop's clock, in seconds."""
+        """The event loop's time in seconds."""
         return self._loop.time()
 
     @property
     def url(self) -> str:
-        """Where clients find the port, and by what key they know that it is this node's."""
+        """The URL that clients connect to, including the node's public key."""
         return f"tcp://{join_address(self.host, self.port)}?key={self._public_key.hex()}"
 
     @property
     def metrics(self) -> dict[str, int]:
-        """Counters and gauges by name; every reason to drop is there from the start."""
+        """The counters and gauges by name, with a counter for every drop reason."""
         reasons = [*ZmtpViolation, *DropReason]
         return {
             "client_connections": len(self._connections),
@@ -107,9 +104,9 @@ class ClientPort:
         } | {f"client_dropped_{reason}_total": self.dropped[reason] for reason in reasons}
 
     async def start(self) -> None:
-        """Bind and listen; `port` is then the one listened on. Raises ListenError."""
+        """Start listening, and set `port` to the bound port. Raises ListenError."""
         self._loop = asyncio.get_running_loop()
-        # Whatever clients do, half of the process's descriptors are left to the node itself.
+        # Leave half of the open-file limit to the rest of the node.
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._max_connections = min(self.limits.connections, files // 2)
         listener = listen("client", self.host, self.port)
@@ -117,7 +114,7 @@ class ClientPort:
         self._acceptor = Acceptor(listener, lambda _address: PortConnection(self))
 
     async def stop(self) -> None:
-        """Take nothing new, let what is under way be answered within `stop_s`, and close."""
+        """Stop accepting, wait up to `stop_s` for requests in progress, then close."""
         if self._acceptor is None:
             return
         acceptor, self._acceptor = self._acceptor, None
@@ -135,17 +132,17 @@ class ClientPort:
         for connection in list(self._connections):
             connection.abort()
 
-    # What connections call
+    # Called by connections
 
     def allows(self, client_key: bytes) -> bool:
-        """Whether a client with that key is let in."""
+        """Return whether a client with this public key may connect."""
         return not self._client_keys or client_key in self._client_keys
 
     def admit(self, connection: PortConnection, host: str) -> bool:
-        """Counts a new connection in; False where there are enough, in all or from that source.
+        """Admit a connection. Return False if the total or per-source limit is reached.
 
-        Where there are enough in all, the oldest of those that have not said who they are gives
-        way: strangers that only connect, however many, keep nobody out who has a key.
+        At the total limit, evict the oldest unauthenticated connection, so that a connection flood
+        cannot lock out clients that have a key.
         """
         source = source_of(host)
         is_free = self._by_source[source] < self.limits.connections_per_source
@@ -162,7 +159,7 @@ class ClientPort:
         return True
 
     def _evict_unauthenticated(self) -> bool:
-        """Drops the oldest connection in its handshake; False where all are through it."""
+        """Drop the oldest connection that is still in its handshake. Return False if none is."""
         for connection in self._connections:
             if connection.is_stranger:
                 connection.drop(DropReason.CROWDED_OUT)
@@ -171,16 +168,16 @@ class ClientPort:
         return False
 
     def hold_room(self, connection: PortConnection, size_bytes: int, kept_bytes: int) -> bool:
-        """Holds room for large messages; False where the connection has to wait for it.
+        """Reserve memory for large messages. Return False if the connection must wait for it.
 
-        It then keeps no more than `kept_bytes`.
+        While it waits, the connection retains at most `kept_bytes` of its reservation.
         """
         source = self._connections.get(connection, "")
         on_room = connection.on_room
         return self.room.hold(connection, source, size_bytes, on_room, kept_bytes=kept_bytes)
 
     def forget(self, connection: PortConnection) -> None:
-        """The connection is gone."""
+        """Release the resources of a closed connection."""
         source = self._connections.pop(connection, None)
         if source is None:
             return
@@ -193,22 +190,22 @@ class ClientPort:
         self._has_changed.set()
 
     def wake(self, connection: PortConnection) -> None:
-        """The connection has work to do: it gets a turn."""
+        """Schedule a time slice for a connection that has work to do."""
         self._awake[connection] = None
         self._schedule_turn()
 
     def flush_soon(self, connection: PortConnection) -> None:
-        """The connection has answers: they leave with all others that this turn makes ready."""
+        """Schedule a flush of the connection's responses for the next event-loop iteration."""
         self._answering[connection] = None
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
 
     def guard(self, connection: PortConnection) -> Guard:
-        """Keeps an exception of our own from the loop and the node; it costs the connection."""
+        """Return a guard that logs an internal error and drops only this connection."""
         return Guard(partial(_give_up, connection))
 
-    # Turns and times
+    # Scheduling and timeouts
 
     def _schedule_turn(self) -> None:
         if not self._is_turn_due:
@@ -216,7 +213,7 @@ class ClientPort:
             self._loop.call_soon(self._turn)
 
     def _turn(self) -> None:
-        """Each connection with work does a slice of it, the longest waiting ones first."""
+        """Let each connection with work process one slice, in round-robin order."""
         self._is_turn_due = False
         deadline = self.now + self.limits.turn_s
         for connection in list(self._awake):
@@ -254,7 +251,7 @@ class ClientPort:
             connection.drop(DropReason.UNREAD)
 
     async def _wait_until(self, is_done: Callable[[], bool], timeout_s: float) -> None:
-        """Waits for that, looking again whenever answers left or a connection went."""
+        """Wait until `is_done()` or the timeout, re-checking after each flush or disconnect."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not is_done():
@@ -266,6 +263,6 @@ class ClientPort:
 
 
 def _give_up(connection: PortConnection, fault: Exception) -> None:
-    """Ends a connection in whose service something of ours failed, and logs it."""
-    _log.error("a client's connection failed by a fault of this node", exc_info=fault)
+    """Log an internal error and drop the connection on which it occurred."""
+    _log.error("a client port connection failed with an internal error", exc_info=fault)
     connection.drop(DropReason.NODE_FAULT)

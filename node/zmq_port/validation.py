@@ -48,13 +48,13 @@ _BATCH: Final = "$.transactions"
 
 
 class BatchValidator:
-    """One batch on its way to the node."""
+    """Validates a batch incrementally, one slice at a time."""
 
     def __init__(self, request: Submit) -> None:
         self.problem: Problem | None = None
-        """Why nothing of it is recorded, once that is known."""
+        """The first error found. If it is set, no part of the batch may be recorded."""
         self.doubts: list[DeferredError] = []
-        """What must be settled before anything of it is recorded."""
+        """The deferred errors to check before the batch is submitted."""
         self._transactions = request.transactions
         self._next = 0
         try:
@@ -64,11 +64,11 @@ class BatchValidator:
 
     @property
     def is_done(self) -> bool:
-        """Whether all of it is examined, or a fault was found."""
+        """True if every transaction is validated or an error was found."""
         return self.problem is not None or self._next == len(self._transactions)
 
     def go_on(self, count: int, size_bytes: int) -> tuple[int, int]:
-        """Examines `count` transactions or `size_bytes`, at least one; how many there were."""
+        """Validate up to `count` transactions or `size_bytes`. Return the count and bytes done."""
         start = self._next
         seen_bytes = 0
         part = self._transactions[start : start + count]
@@ -86,7 +86,7 @@ class BatchValidator:
                 self.doubts.append(doubt)
         if self.is_done and self.problem is None:
             try:
-                # That a batch gives an id to two contents is a mistake of the client, no conflict.
+                # One id with two contents in a batch is a client error, not a conflict.
                 without_repeats(list(self._transactions))
             except ProblemError as error:
                 self.problem = error.problem
@@ -94,13 +94,13 @@ class BatchValidator:
 
 
 def are_quickly_taken(transactions: Sequence[bytes]) -> bool:
-    """Whether none of them has a problem or is in doubt; quick, and False says nothing."""
+    """Return True if all transactions pass the fast check. False requires full validation."""
     user_ids = plain_user_ids(transactions)
     return user_ids is not None and are_taken(user_ids)
 
 
 def name_doubt(raw: bytes, place: str = "$") -> DeferredError | None:
-    """Why a transaction without a problem is refused for its user's name, if it is new."""
+    """Return a deferred error if the user id is invalid for a new transaction."""
     fault = name_fault(decode_transaction(raw).user_id)
     if fault is None:
         return None
@@ -109,7 +109,7 @@ def name_doubt(raw: bytes, place: str = "$") -> DeferredError | None:
 
 
 def transaction_problem(raw: bytes, place: str = "$") -> Problem | None:
-    """Why a transaction, at `place` in its request, cannot be recorded; None where it can."""
+    """Return the problem of an invalid transaction, or None. `place` is its JSON path."""
     try:
         kind = check_transaction(raw).kind
     except InvalidTransactionError as error:
@@ -118,20 +118,20 @@ def transaction_problem(raw: bytes, place: str = "$") -> Problem | None:
         path = place if error.field == "transaction" else f"{place}.{error.field}"
         return fault_error(problem, path, error.detail).problem
     if kind in RESERVED_KINDS:
-        detail = f"{kind} is recorded by the cluster itself alone"
+        detail = f"{kind} is reserved for the cluster's own transactions"
         return fault_error(ProblemKind.INVALID_CONTENT, f"{place}.kind", detail).problem
     return None
 
 
 class DeferredRequest(NamedTuple):
-    """A request without a problem that is recorded only if what is in doubt is recorded already."""
+    """A submit that is valid only if the transactions with deferred errors are retries."""
 
     request: Submit
     doubts: list[DeferredError]
 
 
 async def find_refusal(node: Node, doubtful: DeferredRequest) -> Problem | None:
-    """Why such a request is refused; None where it is a retry."""
+    """Check a request's deferred errors. Return the problem, or None if they are all retries."""
     try:
         timeout_s = doubtful.request.timeout_ms / 1_000
         await check_deferred_errors(node, doubtful.doubts, timeout_s=timeout_s)
@@ -141,7 +141,7 @@ async def find_refusal(node: Node, doubtful: DeferredRequest) -> Problem | None:
 
 
 async def look_up(node: Node, request: LookUp) -> Fields:
-    """What the node knows of an id, or why it cannot say."""
+    """Look up a transaction's status, and return the outcome in its wire form."""
     if request.id == CLUSTER_ID_LOOK_UP:
         return outcome_fields(
             Receipt(id=request.id, index=0, position=0, block_hash=node.cluster_id, timestamp_us=0)

@@ -1,18 +1,16 @@
-"""The server's side of one ZeroMQ connection, without I/O: ZMTP 3.0 and 3.1 under CURVE alone.
+"""The server side of one ZeroMQ connection, without I/O. Supports ZMTP 3.0 and 3.1 with CURVE.
 
     session = Session(keys, allows=..., entropy=os.urandom)
     send(session.take_output())           # the greeting
-    for message in session.receive(data): # whole, opened messages of one frame each
+    for message in session.receive(data): # complete, decrypted single-frame messages
         ...
-    send(session.take_output())           # WELCOME, READY, PONG, and what `queue` was given
+    send(session.take_output())           # WELCOME, READY, PONG and queued messages
 
-Bytes come in and go out in any portions. Whatever is not as RFC 23, 37 and 26 have it, or beyond
-the limits here, raises ZmtpError; the connection must then be closed, after what is in the output
-was sent. Nothing is kept for a peer before its limits are checked: a frame's size is judged by its
-header, and a message of several parts is refused at the first part that announces another.
+Input may be split at any byte. Input that violates RFC 23, 26 or 37, or exceeds a limit, raises
+ZmtpError. The caller must then send the remaining output and close the connection. Limits are
+checked before buffering: frame sizes at the header, and multipart messages at their first part.
 
-Who a peer is says its authenticated key; an identity that it claims is not even read. The peer must
-be a DEALER. Relies on `node.zmq_port.curve` for what is secret.
+The peer must be a DEALER. Its authenticated key identifies it, and a claimed identity is ignored.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ if TYPE_CHECKING:
     from bitnexus.node.zmq_port.curve import KeyPair
 
 MAX_METADATA_BYTES: Final = 1024
-"""What a client may say of itself in the handshake."""
+"""The size limit for the client's handshake metadata."""
 
 _GREETING_BYTES: Final = 64
 _SIGNATURE_BYTES: Final = 10
@@ -47,7 +45,7 @@ GREETING: Final = (
 )
 assert len(GREETING) == _GREETING_BYTES
 
-# Flags of a frame (RFC 23), and of what a MESSAGE carries (RFC 26): there MORE and COMMAND = 2.
+# Frame flags (RFC 23). Inside a MESSAGE (RFC 26), the COMMAND flag is 2.
 _MORE: Final = 0x01
 _LONG: Final = 0x02
 _COMMAND: Final = 0x04
@@ -66,38 +64,38 @@ _OWN_METADATA: Final = b"\x0bSocket-Type" + len(b"ROUTER").to_bytes(4, "big") + 
 
 @unique
 class ZmtpViolation(StrEnum):
-    """Why a connection is dropped: the peer's doing, all of them."""
+    """A protocol violation by the peer, for which the connection is dropped."""
 
     GREETING = "greeting"
-    """It does not speak ZMTP 3."""
+    """The peer does not use ZMTP 3."""
     MECHANISM = "mechanism"
-    """It would speak without CURVE."""
+    """The peer requested a security mechanism other than CURVE."""
     FRAME = "frame"
-    """Flags or sizes that the protocol does not have, or a command out of turn."""
+    """A frame has invalid flags or an invalid size, or a command is unexpected."""
     TOO_LARGE = "too_large"
-    """A frame beyond the limit."""
+    """A frame exceeds the size limit."""
     HANDSHAKE = "handshake"
-    """It does not know the server's key, or does not own its own."""
+    """The peer has the wrong server key, or cannot prove that it owns its key."""
     KEY = "key"
-    """Its key is not among those that are let in."""
+    """The peer's key is not an allowed client key."""
     METADATA = "metadata"
-    """It is no DEALER, or says who it is in a way that cannot be read."""
+    """The peer is not a DEALER, or its metadata is malformed."""
     MULTIPART = "multipart"
-    """A message of more than one part."""
+    """A message has more than one part."""
     FORGED = "forged"
-    """A message that was not made with the connection's keys."""
+    """A message failed authentication."""
     REPLAYED = "replayed"
-    """A nonce that does not ascend."""
+    """A nonce did not increase."""
 
 
 class ZmtpError(Exception):
-    """The connection must be closed; `fault` says why."""
+    """The peer violated the protocol, and the connection must be closed."""
 
     def __init__(self, fault: ZmtpViolation, detail: str = "", *, is_advised: bool = False) -> None:
         super().__init__(f"{fault}: {detail}" if detail else str(fault))
         self.fault = fault
         self.is_advised = is_advised
-        """The peer was sent a message that says why, and needs a while to hand it to its user."""
+        """True if the peer was sent an error message and needs time to read it."""
 
 
 class _State(Enum):
@@ -105,13 +103,13 @@ class _State(Enum):
     HELLO = auto()
     INITIATE = auto()
     MISFIT = auto()
-    """A REQ, which takes an answer only to a request: it hears then that it must be a DEALER."""
+    """The peer is a REQ socket, which can receive the error only after it sends a request."""
     OPEN = auto()
     CLOSED = auto()
 
 
 class Session:
-    """One connection. Times are none of its business, but `ttl_s` is what the peer asked for."""
+    """The ZMTP state machine of one connection. The caller enforces timeouts."""
 
     def __init__(
         self,
@@ -122,15 +120,15 @@ class Session:
         max_message_bytes: int,
         advice: bytes = b"a client is a DEALER",
     ) -> None:
-        """`allows` says whether the client with that public key (32 bytes) is let in.
+        """`allows` returns whether the client with a 32-byte public key may connect.
 
-        `advice` is the message that a socket of another kind is sent before its connection ends.
+        `advice` is the error message that is sent to a socket that is not a DEALER.
         """
         self._advice = advice
         self.client_key: bytes | None = None
-        """Whose connection it is, once that is proved."""
+        """The client's public key, once it is authenticated."""
         self.ttl_s: float | None = None
-        """The peer wants to be given up after so much silence, by its last PING (RFC 37)."""
+        """The idle timeout that the peer requested in its last PING (RFC 37)."""
         self.speaks_ping = False
         self.frames_taken = 0
         self._allows = allows
@@ -139,21 +137,21 @@ class Session:
         self._state = _State.GREETING
         self._buffer = bytearray()
         self.expected_bytes = 0
-        """How long the frame is that has begun to arrive, its header included; 0 for none."""
+        """The size of the partly received frame including its header, or 0 if there is none."""
         self._output: list[bytes] = [GREETING]
 
     @property
     def is_open(self) -> bool:
-        """Whether the handshake is done and nothing was wrong since."""
+        """True if the handshake is complete and no error has occurred."""
         return self._state is _State.OPEN
 
     @property
     def buffered_bytes(self) -> int:
-        """What has arrived of a frame that is not complete."""
+        """The number of bytes received of an incomplete frame."""
         return len(self._buffer)
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Takes what arrived; the messages that are complete now. Raises ZmtpError."""
+        """Process input and return the complete messages. Raises ZmtpError."""
         if self._state is _State.CLOSED:
             return []
         if self._buffer:
@@ -176,18 +174,18 @@ class Session:
         return messages
 
     def queue(self, message: bytes) -> None:
-        """A message of one frame for the peer; only while the session is open."""
-        assert self._state is _State.OPEN, "messages follow the handshake"
+        """Queue a single-frame message for the peer. The session must be open."""
+        assert self._state is _State.OPEN, "the session must be open"
         self._queue_inner(0, message)
 
     def queue_ping(self) -> None:
-        """Asks the peer for a sign of life; only while open, of a peer that speaks ZMTP 3.1."""
+        """Queue a PING. The session must be open, and the peer must support ZMTP 3.1."""
         assert self._state is _State.OPEN
         assert self.speaks_ping
         self._queue_inner(_INNER_COMMAND, _PING + bytes(2))
 
     def take_output(self) -> bytes:
-        """What must be sent now, in this order; empty for nothing."""
+        """Remove and return the bytes that are waiting to be sent."""
         if not self._output:
             return b""
         output = self._output[0] if len(self._output) == 1 else b"".join(self._output)
@@ -197,7 +195,7 @@ class Session:
     # Greeting and frames
 
     def _take_all(self, view: memoryview, messages: list[bytes]) -> int:
-        """Handles all that is complete; how many bytes that was."""
+        """Process all complete frames, and return the number of bytes consumed."""
         used = 0
         if self._state is _State.GREETING:
             used = self._take_greeting(view)
@@ -215,7 +213,7 @@ class Session:
             used = end
 
     def _take_greeting(self, view: memoryview) -> int:
-        """Judges a greeting as far as it is there, so that other protocols are dropped at once."""
+        """Check the greeting, even if it is partial, to reject other protocols immediately."""
         if len(view) and view[0] != GREETING[0]:
             raise ZmtpError(ZmtpViolation.GREETING, "no ZMTP signature")
         if len(view) >= _SIGNATURE_BYTES and view[_SIGNATURE_BYTES - 1] != GREETING[9]:
@@ -226,13 +224,13 @@ class Session:
             return 0
         if view[12:32] != _MECHANISM:
             raise ZmtpError(ZmtpViolation.MECHANISM)
-        # A peer of a later major version speaks as we do, RFC 23 §3.2, and knows PING.
+        # A peer with a later major version downgrades (RFC 23 §3.2) and supports PING.
         self.speaks_ping = view[10] > _MAJOR or view[11] >= _MINOR
         self._state = _State.HELLO
         return _GREETING_BYTES
 
     def _read_header(self, view: memoryview, start: int) -> tuple[int, int, int]:
-        """The lengths of a frame's header and of its body, and its flags; zeros while not known."""
+        """Return a frame's header size, body size and flags, or zeros if it is incomplete."""
         there = len(view) - start
         if there < _SHORT_HEADER:
             return 0, 0, 0
@@ -265,7 +263,7 @@ class Session:
         if self._state is _State.MISFIT:
             self._advise(b"")
         elif self._state is _State.OPEN:
-            # RFC 26 has MESSAGE as a command; libzmq sends it without the flag. Both will do.
+            # RFC 26 defines MESSAGE as a command, but libzmq omits the flag. Accept both.
             self._take_message(body, messages)
         elif not flags & _COMMAND:
             raise ZmtpError(ZmtpViolation.FRAME, "a message before the handshake is done")
@@ -276,11 +274,13 @@ class Session:
             self._take_initiate(bytes(body))
 
     def _advise(self, *envelope: bytes) -> None:
-        """Say why, in a message that this kind of socket hands to its user; raises ZmtpError."""
+        """Send the wrong-socket-type message so that the peer can read it. Raises ZmtpError."""
         for part in envelope:
             self._queue_inner(_MORE, part)
         self._queue_inner(0, self._advice)
-        raise ZmtpError(ZmtpViolation.METADATA, "a client is a DEALER", is_advised=True)
+        raise ZmtpError(
+            ZmtpViolation.METADATA, "the client must be a DEALER socket", is_advised=True
+        )
 
     # The handshake
 
@@ -300,7 +300,7 @@ class Session:
         except CurveError as error:
             raise ZmtpError(ZmtpViolation.HANDSHAKE, str(error)) from error
         if not self._allows(client_key):
-            # 400, as a ZAP handler would have it (RFC 27): libzmq tells its user so.
+            # Send status 400 like a ZAP handler (RFC 27), which libzmq reports to its user.
             self._output.append(_frame(_COMMAND, b"\x05ERROR\x03400"))
             raise ZmtpError(ZmtpViolation.KEY, client_key.hex())
         kind = _properties(metadata).get(_SOCKET_TYPE)
@@ -332,13 +332,13 @@ class Session:
             raise ZmtpError(fault, f"flags {flags:#04x} in a MESSAGE")
 
     def _take_command(self, body: bytes) -> None:
-        """PING and PONG (RFC 37); a DEALER sends no other command."""
+        """Handle PING and PONG (RFC 37). A DEALER sends no other command."""
         if body.startswith(_PING) and 0 <= len(body) - 7 <= _MAX_CONTEXT_BYTES:
             ttl = int.from_bytes(body[5:7], "big")
             self.ttl_s = ttl / _TENTHS_PER_S if ttl else None
             self._queue_inner(_INNER_COMMAND, _PONG + body[7:])
         elif not body.startswith(_PONG) or len(body) - len(_PONG) > _MAX_CONTEXT_BYTES:
-            raise ZmtpError(ZmtpViolation.FRAME, "a command that a DEALER does not send")
+            raise ZmtpError(ZmtpViolation.FRAME, "unexpected command from a DEALER")
 
     def _queue_inner(self, flags: int, content: bytes) -> None:
         self._output.append(_frame(0, self._curve.message(bytes((flags,)) + content)))
@@ -351,7 +351,7 @@ def _frame(flags: int, body: bytes) -> bytes:
 
 
 def _properties(metadata: bytes) -> dict[bytes, bytes]:
-    """The properties of a handshake by their names, in lower case. Raises ZmtpError."""
+    """Parse handshake metadata into properties with lower-case names. Raises ZmtpError."""
     found: dict[bytes, bytes] = {}
     place = 0
     while place < len(metadata):
@@ -359,7 +359,7 @@ def _properties(metadata: bytes) -> dict[bytes, bytes]:
         value_start = name_end + 4
         value_end = value_start + int.from_bytes(metadata[name_end:value_start], "big")
         if name_end == place + 1 or value_end > len(metadata) or value_start > len(metadata):
-            raise ZmtpError(ZmtpViolation.METADATA, "a property that does not end")
+            raise ZmtpError(ZmtpViolation.METADATA, "a property is truncated")
         found[metadata[place + 1 : name_end].lower()] = metadata[value_start:value_end]
         place = value_end
     return found
