@@ -42,14 +42,14 @@ async def certificate_of(server, trusted, *, source="127.0.0.1"):
     ("files", "detail"),
     [
         ({"tls_certificate": "absent.pem"}, "absent.pem: tls_certificate: No such file"),
-        ({"tls_certificate": "access.toml"}, "access.toml: is no certificate in PEM"),
+        ({"tls_certificate": "access.toml"}, "access.toml: is not a PEM certificate"),
         (
             {"tls_certificate": "localhost.pem", "tls_key": "access.toml"},
-            "localhost.pem: .* or .*access.toml has no key",
+            "localhost.pem: .* or .*access.toml contains no key",
         ),
         ({"tls_certificate": "encrypted.pem"}, "is encrypted"),
         ({"tls_certificate": "weak.pem"}, "cannot be used: EE_KEY_TOO_SMALL"),
-        ({"tls_certificate": "localhost.pem", "tls_key": "renewed.pem"}, "is not the key of the"),
+        ({"tls_certificate": "localhost.pem", "tls_key": "renewed.pem"}, "does not match the"),
         ({"tls_certificate": "localhost.pem", "tls_key": "absent.pem"}, "tls_key: No such file"),
         ({"access_file": "absent.toml"}, "there is no such file"),
         ({"access_file": "localhost.pem"}, "is not TOML"),
@@ -123,7 +123,7 @@ def test_an_access_file_that_everybody_can_write_is_not_used(tmp_path):
     write_clients(file, {"mallory": frozenset({Right.ADMINISTER})})
     file.chmod(0o646)
     assert (False, known) == (credentials.refresh(), credentials.clients)
-    assert "let themselves in: chmod o-w it; what was there before" in (credentials.alarm or "")
+    assert "let themselves in: chmod o-w it; the previous contents" in (credentials.alarm or "")
     with pytest.raises(ConfigError, match="everybody on this machine can write it"):
         Credentials(config_for(tmp_path, access_file=file))
     file.chmod(0o644)  # anybody may read digests
@@ -257,7 +257,7 @@ async def test_the_client_speaks_tls_and_shows_its_token(tmp_path, monkeypatch):
         with pytest.raises(ValueError, match=r"ca_file: absent\.pem: No such file"):
             LedgerClient(server.url, ca_file="absent.pem")
         async with LedgerClient(server.url, ca_file=str(CERTIFICATE)) as ledger:
-            with pytest.raises(AccessError, match="a token is needed"):
+            with pytest.raises(AccessError, match="a token is required"):
                 await ledger.record_transaction(**new)
 
 
@@ -286,7 +286,7 @@ async def test_plain_http_client_is_told_to_use_tls(tmp_path):
         url = server.url.replace("https", "http")
         async with httpx.AsyncClient(trust_env=False) as http:
             response = await http.post(f"{url}/livez", content=bytes(4_000_000))
-    assert "ask it by https://" in problem_of(response, 400, "invalid-request")["detail"]
+    assert "use an https:// URL" in problem_of(response, 400, "invalid-request")["detail"]
 
 
 @pytest.mark.asyncio

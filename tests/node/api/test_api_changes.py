@@ -75,7 +75,7 @@ async def test_no_redirect_to_another_machines_loopback(stage):
     """There the client would find itself, or this very node again."""
     lead_elsewhere(stage, peer="10.0.0.2:7001", http="127.0.0.1:8001")
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
-    assert "node2 leads" in problem["detail"]
+    assert "the leader node2 accepts HTTP only on loopback" in problem["detail"]
 
 
 @pytest.mark.asyncio
@@ -83,7 +83,8 @@ async def test_no_redirect_to_the_nodes_own_address(stage):
     """Where the leader has this node's own address the client would come back at once."""
     lead_elsewhere(stage, http=stage.node.member.http)
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
-    expected = "node2 leads, but its address 127.0.0.1:8001 is this node's own; ask it with --node"
+    expected = "node2 is the leader, but its address 127.0.0.1:8001 is this node's own"
+    expected += "; specify the leader with --node"
     assert expected == problem["detail"]
 
 

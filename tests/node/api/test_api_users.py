@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from urllib.parse import quote
 from uuid import uuid4
 
@@ -84,7 +85,9 @@ async def record(http, user_id, **members):
 def forbidden(answer, path=None):
     """Check that an answer is 403 for want of a user; its detail."""
     problem = problem_of(answer, 403, "forbidden")
-    assert "held is held to" in problem["detail"]
+    assert re.search(
+        "held (is scoped to specific users|has no access to this user)", problem["detail"]
+    )
     if path is not None:
         assert [path] == [fault["path"] for fault in problem["errors"]]
     return problem["detail"]
@@ -112,7 +115,7 @@ async def test_the_refusal_of_a_stream_or_a_block_names_the_reason(http):
         assert "Set user_prefix" in problem_of(response, 403, "forbidden")["detail"]
     for path in ("blocks", "blocks/latest", "blocks/0"):
         detail = forbidden(await http.get(f"/api/v1/ledger/{path}", headers=HELD))
-        assert "this call tells of all" in detail
+        assert "may not use this endpoint" in detail
 
 
 @pytest.mark.asyncio
@@ -216,7 +219,7 @@ async def test_a_proof_is_of_its_users_transactions_or_tells_nothing(http):
     paths += [f"{path}?size=1" for path in paths]
     answers = [await http.get(path, headers=HELD) for path in paths]
     assert 1 == len({answer.content for answer in answers})
-    assert "no committed transaction of these has the id" in forbidden(answers[0])
+    assert "none of them has a committed transaction with this id" in forbidden(answers[0])
 
 
 @pytest.mark.asyncio

@@ -63,15 +63,20 @@ BAD_PAYLOADS = [
     (b"NaN", 400, "", "'NaN' is not JSON"),
     (b'{"amounts":[1,Infinity]}', 400, ".amounts[1]", "'Infinity' is not JSON"),
     (b"[-Infinity]", 400, "[0]", "'-Infinity' is not JSON"),
-    (b"1e999", 422, "", "64-bit floating-point"),
-    (b'{"a":[0,{"two words":-1e999}]}', 422, ".a[1]['two words']", "64-bit floating-point"),
+    (b"1e999", 422, "", "64-bit float"),
+    (b'{"a":[0,{"two words":-1e999}]}', 422, ".a[1]['two words']", "64-bit float"),
     (b"[1,18446744073709551616]", 422, "[1]", "2^64-1"),
     (b"-9223372036854775809", 422, "", "-2^63"),
     (b"9" * 5000, 422, "", "2^64-1"),
-    (b'{"a":1,"a":1}', 422, ".a", "twice"),
-    (b'{"x":[{"b":{"c":1,"d":2,"c":3}}]}', 422, ".x[0].b.c", "twice"),
-    (b'{"caf\\u00e9":1,"caf\xc3\xa9":2}', 422, ".caf\N{LATIN SMALL LETTER E WITH ACUTE}", "twice"),
-    (b'{"\\"a\\\\":"\\\\\\"","\\"a\\\\":2}', 422, "['\"a\\\\']", "twice"),
+    (b'{"a":1,"a":1}', 422, ".a", "duplicate"),
+    (b'{"x":[{"b":{"c":1,"d":2,"c":3}}]}', 422, ".x[0].b.c", "duplicate"),
+    (
+        b'{"caf\\u00e9":1,"caf\xc3\xa9":2}',
+        422,
+        ".caf\N{LATIN SMALL LETTER E WITH ACUTE}",
+        "duplicate",
+    ),
+    (b'{"\\"a\\\\":"\\\\\\"","\\"a\\\\":2}', 422, "['\"a\\\\']", "duplicate"),
     (b'{"memo":"\\ud800"}', 400, ".memo", "surrogate"),
     (b'{"memo":"\\udc00\\ud800"}', 400, ".memo", "surrogate"),
     (b'{"\\ud800":1}', 400, "", "surrogate"),
@@ -79,9 +84,9 @@ BAD_PAYLOADS = [
     (b'{"memo":"\xed\xa0\x80"}', 400, ".memo", "UTF-8"),
     (b'{"memo":"a\\u0000b"}', 422, ".memo", "NUL"),
     (b'{"me\\u0000mo":1}', 422, "", "NUL"),
-    (b'"a\tb"', 400, "", "forbids"),
-    (b'"\\x"', 400, "", "forbids"),
-    (b'"open', 400, "", "forbids"),
+    (b'"a\tb"', 400, "", "invalid character"),
+    (b'"\\x"', 400, "", "invalid character"),
+    (b'"open', 400, "", "invalid character"),
     (b"[" * 33 + b"1" + b"]" * 33, 422, "", "deep"),
     (b"[" * 100_000 + b"]" * 100_000, 422, "", "deep"),
     (b'{"a":' * 5_000 + b"1" + b"}" * 5_000, 422, "", "deep"),
@@ -111,12 +116,12 @@ BAD_MEMBERS = [
     (single(kind=b"[]"), 422, ".kind", "Expected str, got array"),
     (single(kind=b'""'), 422, ".kind", "empty"),
     (single(kind=b'"' + b"k" * 65 + b'"'), 422, ".kind", "64"),
-    (single(kind=b'"genesis"'), 422, ".kind", "cluster itself"),
-    (single(kind=b'"membership"'), 422, ".kind", "cluster itself"),
+    (single(kind=b'"genesis"'), 422, ".kind", "is reserved"),
+    (single(kind=b'"membership"'), 422, ".kind", "is reserved"),
     (single(id=b'"7"'), 422, ".id", "Invalid UUID"),
     (single(id=b"7"), 422, ".id", "Expected uuid | null, got int"),
-    (single(memo=b"1"), 422, ".memo", "not a known member"),
-    (b'{"user_id":"a","kind":"k","payload":1,"kind":"k"}', 422, ".kind", "twice"),
+    (single(memo=b"1"), 422, ".memo", "not a known field"),
+    (b'{"user_id":"a","kind":"k","payload":1,"kind":"k"}', 422, ".kind", "duplicate"),
     (b'{"kind":"k","payload":1}', 422, ".user_id", "missing"),
     (b'{"user_id":"a","payload":1}', 422, ".kind", "missing"),
     (b'{"user_id":"a","kind":"k"}', 422, ".payload", "missing"),
@@ -148,7 +153,7 @@ BAD_BODIES = [
     (b"hello", 400, "$", "'hello' is not JSON"),
     (b'{"user_id":"a"', 400, "$.user_id", "ends too early"),
     (b"\xef\xbb\xbf" + single(), 400, "$", "is not JSON"),
-    (single() + b"{}", 400, "$", "goes on"),
+    (single() + b"{}", 400, "$", "extra data"),
     (single() + b"x", 400, "$", "is not JSON"),
     (b'"a" "b"', 422, "$", "Expected object, got str"),
     (b'"a":1', 422, "$", "Expected object, got str"),
@@ -161,20 +166,20 @@ BAD_BODIES = [
     (b'{"transactions":null}', 422, "$.transactions", "Expected array, got null"),
     (b'{"transactions":[7]}', 422, "$.transactions[0]", "Expected object, got int"),
     (b'{"transactions":[[]]}', 422, "$.transactions[0]", "Expected object, got array"),
-    (b'{"transactions":[1],"kind":"k"}', 422, "$.kind", "must not stand beside"),
-    (b'{"transactions":[1],"x":1}', 422, "$.x", "not a known member"),
+    (b'{"transactions":[1],"kind":"k"}', 422, "$.kind", "must not be combined"),
+    (b'{"transactions":[1],"x":1}', 422, "$.x", "not a known field"),
     (batch(single())[:-1] + b',"transactions":[]}', 422, "$.transactions", "empty"),
     (
         batch(single())[:-1] + b',"transactions":[' + single() + b"]}",
         422,
         "$.transactions",
-        "twice",
+        "duplicate",
     ),
     (batch(*[b"1"] * (MAX_BATCH_TRANSACTIONS + 1)), 413, "$.transactions", "at most 10000"),
     # So many that they are not even counted.
     (batch(*[b"1"] * (MAX_TEXT_BYTES // 2)), 422, "$.transactions[0]", "Expected object"),
     (b" " * MAX_BODY_BYTES + b"1", 413, "$", "bytes"),
-    (single(b" " * MAX_TEXT_BYTES + b"1"), 413, "$", "one transaction"),
+    (single(b" " * MAX_TEXT_BYTES + b"1"), 413, "$", "per transaction"),
     (batch(single(b" " * MAX_TEXT_BYTES + b"1")), 413, "$.transactions[0]", "bytes of JSON"),
 ]
 
@@ -392,7 +397,7 @@ def duplicates_in(text):
 @example('{"\\\\":1,"\\\\\\\\":2}')
 @example('{"a":{"a":"a"},"b":["a","a"]}')
 def test_duplicate_keys_are_found_exactly(text):
-    """Refused for a key that is there twice when, and only when, one is."""
+    """Refused for a key that is a duplicate key when, and only when, one is."""
     body = single(text.encode())
     if not duplicates_in(text):
         assert 1 == len(read(body).transactions)
@@ -400,7 +405,7 @@ def test_duplicate_keys_are_found_exactly(text):
         return
     for bad in (body, batch(single(), body)):
         status, path, detail = refusal(bad)
-        assert (422, "is there twice") == (status, detail)
+        assert (422, "is a duplicate key") == (status, detail)
         assert "payload" in path
 
 

@@ -49,8 +49,8 @@ def test_a_line_of_another_user_takes_no_other_line_with_it(tmp_path):
         result = run_as("token", "submit", "--file", file, "--node", url)
     assert ExitCode.NOT_ALLOWED == result.code
     assert result.stdout.splitlines()[:2] == [
-        "line 4: shop is held to other users",
-        "line 9: shop is held to other users",
+        "line 4: shop has no access to this user",
+        "line 9: shop has no access to this user",
     ]
     assert sorted(recorded_ids(node)) == [1, 2, 3, 5, 6, 7, 8, 10, 11, 12]
 
@@ -63,7 +63,7 @@ def test_a_file_of_other_users_ends_soon(tmp_path):
         result = run_as("token", "submit", "--file", file, "--json", "--node", url)
     assert ExitCode.NOT_ALLOWED == result.code
     errors = [document["error"].partition(";")[0] for document in result.documents]
-    assert ["shop is held to other users"] * 20 == errors[:20]
+    assert ["shop has no access to this user"] * 20 == errors[:20]
     assert {"not sent, after 20 lines of users whom the token is not for"} == set(errors[20:])
 
 

@@ -39,7 +39,7 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
             await server.stop()
         assert [("node1", "leader"), ("node2", "refuses us")] == [row[:2] for row in seen.rows()]
         assert seen.headline().endswith(". No answer from node2")
-        with pytest.raises(CommandError, match="a token is needed") as caught:
+        with pytest.raises(CommandError, match="a token is required") as caught:
             await take_snapshot([refusing.url], timeout_s=1)
     assert ExitCode.NOT_ALLOWED == caught.value.exit_code
 

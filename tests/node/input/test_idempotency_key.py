@@ -112,7 +112,7 @@ async def test_an_id_in_the_body_keeps_its_rules(api):
 async def test_a_batch_needs_ids_of_its_own(api):
     node, post = api
     problem = problem_of(await post({"transactions": [new()]}, "1"), 400, "invalid-request")
-    assert "in a batch" in problem["detail"]
+    assert "In a batch" in problem["detail"]
     assert 0 == count_of(node)
     assert 201 == (await post({"transactions": [new(id=str(uuid4()))]}, "1")).status_code
 
@@ -134,7 +134,7 @@ REFUSED = [
     ("zoe\u00a0", "begin or end"),
     (".", "browsers"),
     ("..", "browsers"),
-    ("cluster", "the cluster records its own changes"),
+    ("cluster", "is reserved for the cluster"),
 ]
 
 
@@ -183,7 +183,7 @@ async def test_a_node_in_an_application_keeps_the_same_rules(tmp_path):
         identifier = uuid4()
         old = {"user_id": "cluster", "kind": "deposit", "payload": 1, "transaction_id": identifier}
         for named in (old, {**old, "transaction_id": None}):
-            with pytest.raises(InvalidTransactionError, match="use another one"):
+            with pytest.raises(InvalidTransactionError, match="use another user id"):
                 await node.record_transaction(**named)
         (first,) = await node.submit([new_transaction(**old)], timeout_s=10)
         assert first == await node.record_transaction(**old)

@@ -178,7 +178,7 @@ TWO = new_transaction_id()
         ([new_raw()[:-1]], "invalid-content", "$", "truncated"),
         ([new_raw() + b"\0"], "invalid-content", "$", "trailing"),
         ([new_raw(), new_raw() + b"\0"], "invalid-content", "$.transactions[1]", "trailing"),
-        ([new_raw(kind="membership")], "invalid-content", "$.kind", "cluster itself"),
+        ([new_raw(kind="membership")], "invalid-content", "$.kind", "is reserved"),
         (
             [new_raw(), new_raw(kind="genesis")],
             "invalid-content",
@@ -368,7 +368,7 @@ async def test_the_shortest_transaction_is_taken(stage):
     [
         (
             [2, [[1, 7, "committed", 1_000, []]]],
-            "$[0]: must be 1, the version that this node speaks",
+            "$[0]: must be 1, the protocol version that this node supports",
         ),
         ([1, [[1, 7, "soon", 1_000, []]]], "$[1][0][2]: Invalid enum value 'soon'"),
         ([1, [[1, 7, "committed", 0, []]]], "$[1][0][3]: Expected `int` >= 1"),

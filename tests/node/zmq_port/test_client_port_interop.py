@@ -168,7 +168,7 @@ async def test_another_kind_of_socket_hears_why(kind, immediate):
             context.term()
         assert stage.port.dropped["metadata"] > 0
     ((outcome,),) = [answer.outcomes for answer in decode_answers(message)]
-    assert "a client of this port is a ZeroMQ socket of type DEALER" == outcome.detail
+    assert "the client port requires a ZeroMQ DEALER socket" == outcome.detail
 
 
 async def test_the_pings_of_libzmq_are_answered(stage):
