@@ -43,7 +43,14 @@ from bitnexus.node.client.event_stream import EventReader, StreamError
 from bitnexus.node.client.retrying import RETRIED, failure_of
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.outcomes import Wait
-from bitnexus.node.zmq_port.messages import LookUp, Nothing, Recorded, Refused, Submit, Taken
+from bitnexus.node.zmq_port.messages import (
+    AcceptedResult,
+    LookUp,
+    NotFoundResult,
+    ProblemResult,
+    Recorded,
+    Submit,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -316,7 +323,7 @@ class Caller:
             return _ended(outcome, str(error))
         if isinstance(answer, Recorded):
             return _recorded(answer.index, answer.position, answer.block_hash.hex())
-        if isinstance(answer, Refused):
+        if isinstance(answer, ProblemResult):
             outcome = _PORT_OUTCOMES.get(answer.problem, Outcome.REFUSED)
             return _ended(outcome, f"{answer.problem}: {answer.detail}")
         return _ended(Outcome.UNKNOWN, f"unexpected response type {type(answer).__name__}")
@@ -342,11 +349,11 @@ class Caller:
             case Recorded():
                 place = (answer.index, answer.position)
                 return {"outcome": Outcome.OK, "status": "committed", "place": place}
-            case Taken():
+            case AcceptedResult():
                 return {"outcome": Outcome.OK, "status": "pending"}
-            case Nothing():
+            case NotFoundResult():
                 return {"outcome": Outcome.OK, "status": "unknown"}
-            case Refused():
+            case ProblemResult():
                 return _ended(Outcome.REFUSED, f"{answer.problem}: {answer.detail}")
 
     async def _get(

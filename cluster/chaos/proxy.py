@@ -25,7 +25,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from bitnexus.node.config import join_address, split_address
-from bitnexus.node.http.listening import Acceptor
+from bitnexus.node.http.listener import Acceptor
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -21,7 +21,7 @@ from bitnexus.node.outcomes import ReceiptStatus, TransactionState
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.transaction_decoder import Submission
     from bitnexus.node.runtime.node import Node
 
@@ -51,7 +51,7 @@ async def require_users(client: Client, submission: Submission) -> None:
 
 
 async def require_own_ids(
-    api: ApiContext, asked: Asked, submission: Submission, key: str | None, *, timeout_s: float
+    api: ApiContext, asked: ApiRequest, submission: Submission, key: str | None, *, timeout_s: float
 ) -> None:
     """Raise ProblemError if a client with strict ids sends an id that may be another user's.
 
@@ -135,7 +135,7 @@ class Access(Shape, frozen=True, kw_only=True):
     ]
 
 
-def read_access(_api: ApiContext, asked: Asked) -> Reply:
+def read_access(_api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with the name, rights and user scope of the request's token."""
     client = asked.client
     is_guarded = client is not ANYBODY

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
     from typing import TypeVar
 
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Reply
     from bitnexus.node.outcomes import ClusterStatus
@@ -52,7 +52,7 @@ _PROBE: Final = Member("probe", bytes(32), "probe:1", "probe:1")
 """A valid member, used to validate new addresses in isolation."""
 
 
-async def add_member(api: ApiContext, asked: Asked) -> Reply:
+async def add_member(api: ApiContext, asked: ApiRequest) -> Reply:
     """Add a learner, and respond with 201 and the member list."""
     new = _decode(asked.body, NewMember)
     member = Member(new.name, bytes.fromhex(new.public_key), new.peer, new.http)
@@ -61,19 +61,19 @@ async def add_member(api: ApiContext, asked: Asked) -> Reply:
     return await _make(api, asked, change, status=_CREATED)
 
 
-async def promote_member(api: ApiContext, asked: Asked) -> Reply:
+async def promote_member(api: ApiContext, asked: ApiRequest) -> Reply:
     """Promote a learner to voter."""
     change = api.node.administration.promote(asked.path["name"], **_terms(asked))
     return await _make(api, asked, change)
 
 
-async def remove_member(api: ApiContext, asked: Asked) -> Reply:
+async def remove_member(api: ApiContext, asked: ApiRequest) -> Reply:
     """Remove a member."""
     change = api.node.administration.remove(asked.path["name"], **_terms(asked))
     return await _make(api, asked, change)
 
 
-async def move_member(api: ApiContext, asked: Asked) -> Reply:
+async def move_member(api: ApiContext, asked: ApiRequest) -> Reply:
     """Change a member's addresses."""
     new = _decode(asked.body, NewAddresses)
     peer = None if new.peer is UNSET else new.peer
@@ -88,7 +88,7 @@ async def move_member(api: ApiContext, asked: Asked) -> Reply:
     return await _make(api, asked, change)
 
 
-async def transfer_leadership(api: ApiContext, asked: Asked) -> Reply:
+async def transfer_leadership(api: ApiContext, asked: ApiRequest) -> Reply:
     """Transfer leadership, and respond with the new leader."""
     to = _decode(asked.body, Handover).to if asked.body else UNSET
     try:
@@ -104,7 +104,7 @@ async def transfer_leadership(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def _make(
-    api: ApiContext, asked: Asked, change: Awaitable[CommittedChange], *, status: int = _OK
+    api: ApiContext, asked: ApiRequest, change: Awaitable[CommittedChange], *, status: int = _OK
 ) -> Reply:
     """Wait for a change to commit and respond with it, or redirect to the leader."""
     try:
@@ -114,7 +114,7 @@ async def _make(
     return json_reply(status, change_answer(made, api.node.status()))
 
 
-def _elsewhere(api: ApiContext, asked: Asked, error: ChangeError) -> Reply:
+def _elsewhere(api: ApiContext, asked: ApiRequest, error: ChangeError) -> Reply:
     """Redirect to the leader if the error is NOT_LEADER. Re-raise any other error."""
     if error.reason is not ChangeRefusal.NOT_LEADER:
         raise error
@@ -126,7 +126,7 @@ class _Terms(TypedDict):
     client: str
 
 
-def _terms(asked: Asked) -> _Terms:
+def _terms(asked: ApiRequest) -> _Terms:
     """Return the timeout and the client name that every change takes as arguments."""
     return {"timeout_s": asked.query.whole("timeout_ms") / 1000, "client": asked.client.name}
 
@@ -151,7 +151,7 @@ def _check(member: Member) -> None:
         raise fault_error(ProblemKind.INVALID_CONTENT, path, error.detail) from None
 
 
-def leader_reply(status: ClusterStatus, asked: Asked) -> Reply:
+def leader_reply(status: ClusterStatus, asked: ApiRequest) -> Reply:
     """Redirect a request to the leader with 307, or respond with 503 if none is reachable.
 
     The redirect uses the leader's HTTP address from the membership.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from bitnexus.node.api.decode_limiter import BodyDecodeLimiter
 from bitnexus.node.api.reply import Reply, StreamReply
-from bitnexus.node.api.request import Asked
+from bitnexus.node.api.request import ApiRequest
 from bitnexus.node.limits.fair_scheduling import FairScheduler, FairSemaphore
 from bitnexus.node.limits.step_limiter import StepLimiter
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.explorer import Explorer
     from bitnexus.node.runtime.node import Node
 
-__all__ = ["ApiContext", "Asked", "Handler"]
+__all__ = ["ApiContext", "ApiRequest", "Handler"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,4 +47,4 @@ class ApiContext:
     """Limits how many large reads wait for the leader, because they all resume at the same time."""
 
 
-Handler: TypeAlias = Callable[[ApiContext, Asked], Reply | Awaitable[Reply | StreamReply]]
+Handler: TypeAlias = Callable[[ApiContext, ApiRequest], Reply | Awaitable[Reply | StreamReply]]

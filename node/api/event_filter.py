@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
-    from bitnexus.node.api.request import Asked
+    from bitnexus.node.api.request import ApiRequest
 
 FILTER_PARAMETERS: Final = (
     TextParam(
@@ -64,7 +64,7 @@ class TransactionFilter:
         ]
 
 
-def read_filter(asked: Asked) -> TransactionFilter | None:
+def read_filter(asked: ApiRequest) -> TransactionFilter | None:
     """Return the filter of a request, or None for whole blocks. Raises ProblemError."""
     prefix, kind = asked.query.text("user_prefix"), asked.query.text("kind")
     if prefix is None and kind is None:

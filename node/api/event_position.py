@@ -14,7 +14,7 @@ from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, m
 from bitnexus.node.api.query import IntParam, TextParam
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.request import Asked
+    from bitnexus.node.api.request import ApiRequest
     from bitnexus.node.runtime.node import Node
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
@@ -62,7 +62,7 @@ class StreamPosition:
         return True
 
 
-def read_position(asked: Asked, *, last_index: int) -> StreamPosition:
+def read_position(asked: ApiRequest, *, last_index: int) -> StreamPosition:
     """Return the position of a request; the default follows `last_index`. Raises ProblemError."""
     start = asked.query.optional_whole("from")
     first = last_index + 1 if start is None else start

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.event_position import StreamPosition
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
-    from bitnexus.node.api.request import Asked
+    from bitnexus.node.api.request import ApiRequest
     from bitnexus.node.api.shapes import Problem
     from bitnexus.node.runtime.node import Node
 
@@ -425,7 +425,7 @@ class HasEvents(Protocol):
         """The node's event feed."""
 
 
-async def follow_blocks(api: HasEvents, asked: Asked) -> StreamReply:
+async def follow_blocks(api: HasEvents, asked: ApiRequest) -> StreamReply:
     """Stream blocks from the requested position until the node stops."""
     feed = api.events
     wanted = read_filter(asked)

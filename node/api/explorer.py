@@ -22,7 +22,7 @@ from bitnexus.node.api.problems import ProblemError, ProblemKind, make_problem
 from bitnexus.node.api.reply import Reply
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.request import Asked
+    from bitnexus.node.api.request import ApiRequest
 
 WEB_FOLDER: Final = Path(__file__).resolve().parent.parent / "web"
 
@@ -117,12 +117,12 @@ def make_checker(folder: Path = WEB_FOLDER) -> bytes:
     return page.replace('content="POLICY"', f'content="{policy}"').encode()
 
 
-def read_page(api: HasExplorer, _asked: Asked) -> Reply:
+def read_page(api: HasExplorer, _asked: ApiRequest) -> Reply:
     """Respond with the explorer page."""
     return api.explorer.page
 
 
-def read_file(api: HasExplorer, asked: Asked) -> Reply:
+def read_file(api: HasExplorer, asked: ApiRequest) -> Reply:
     """Respond with an asset of the explorer. Raises ProblemError if it does not exist."""
     name = asked.path["name"]
     reply = api.explorer.files.get(name)
@@ -131,7 +131,7 @@ def read_file(api: HasExplorer, asked: Asked) -> Reply:
     return reply
 
 
-def read_checker(_api: HasExplorer, _asked: Asked) -> Reply:
+def read_checker(_api: HasExplorer, _asked: ApiRequest) -> Reply:
     """Respond with the checker as a download, so that it does not run in this node's origin."""
     headers = (
         (b"content-disposition", f'attachment; filename="{CHECKER_FILE}"'.encode()),

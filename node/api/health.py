@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.runtime.histogram import Histogram
     from bitnexus.node.runtime.node import Node
 
@@ -80,14 +80,14 @@ class _HistogramCollector(Collector):
         yield round_trips
 
 
-def read_live(api: ApiContext, _asked: Asked) -> Reply:
+def read_live(api: ApiContext, _asked: ApiRequest) -> Reply:
     """Respond with 200 unless the node has stopped after a fatal error."""
     if api.node.failed is None:
         return json_reply(_OK, Health(status="live"))
     return _not_healthy(f"the node stopped after a fatal error: {api.node.failed}")
 
 
-def read_ready(api: ApiContext, _asked: Asked) -> Reply:
+def read_ready(api: ApiContext, _asked: ApiRequest) -> Reply:
     """Respond with 200 if the node has a leader, is up to date and has no stalled dependency."""
     node = api.node
     if node.failed is not None:
@@ -97,7 +97,7 @@ def read_ready(api: ApiContext, _asked: Asked) -> Reply:
     return json_reply(_OK, Health(status="ready"))
 
 
-def read_metrics(api: ApiContext, _asked: Asked) -> Reply:
+def read_metrics(api: ApiContext, _asked: ApiRequest) -> Reply:
     """Respond with the node's metrics in Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
     numbers = {

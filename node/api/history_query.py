@@ -24,7 +24,7 @@ from bitnexus.node.outcomes import Selection
 from bitnexus.storage.index.recent import MAX_POSITION, Place
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.context import Asked
+    from bitnexus.node.api.context import ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.runtime.node import Node
 
@@ -71,7 +71,7 @@ class HistoryQuery(msgspec.Struct, frozen=True):
         return Selection(self.user_id, self.newest_first, after, until, self.kind)
 
 
-def parse_history_query(asked: Asked, *, newest_first: bool) -> HistoryQuery:
+def parse_history_query(asked: ApiRequest, *, newest_first: bool) -> HistoryQuery:
     """Parse the path and query of a history or totals request. Raises ProblemError."""
     user_id, query = asked.path["user_id"], asked.query
     _check_user_id(user_id)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.node.api.query import Parameter
-    from bitnexus.node.api.routes import Answer, Route
+    from bitnexus.node.api.routes import ResponseSpec, Route
 
 _REF_TEMPLATE: Final = "#/components/schemas/{name}"
 _RETRY_STATUSES: Final = frozenset({429, 503, 507})
@@ -123,7 +123,7 @@ def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, A
     return operation
 
 
-def _response(answer: Answer, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
+def _response(answer: ResponseSpec, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
     schema = _schema_of(answer.shapes, schemas) if answer.shapes else {}
     response: dict[str, Any] = {
         "description": answer.description,

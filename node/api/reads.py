@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.limits.fair_scheduling import FairSemaphore
     from bitnexus.node.outcomes import ReceiptStatus
     from bitnexus.node.runtime.node import Node
@@ -159,7 +159,7 @@ CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
 )
 
 
-async def read_history(api: ApiContext, asked: Asked) -> Reply:
+async def read_history(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with a page of a user's transactions."""
     query = asked.query
     question = parse_history_query(asked, newest_first=query.choice("order") == "desc")
@@ -185,7 +185,7 @@ async def read_history(api: ApiContext, asked: Asked) -> Reply:
         return json_reply(_OK, page)
 
 
-async def read_receipt(api: ApiContext, asked: Asked) -> Reply:
+async def read_receipt(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with the status of a transaction, and its receipt if it is committed."""
     identifier = read_id(asked.path)
     await barrier(api.node, asked.query)
@@ -193,12 +193,12 @@ async def read_receipt(api: ApiContext, asked: Asked) -> Reply:
     return receipt_reply(await own_status(asked.client, api.node, status))
 
 
-async def read_transaction_by_id(api: ApiContext, asked: Asked) -> Reply:
+async def read_transaction_by_id(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with the committed transaction that has the id in the path."""
     return await _transaction_reply(api, asked, read_id(asked.path), asked.client.users)
 
 
-async def read_transaction_by_key(api: ApiContext, asked: Asked) -> Reply:
+async def read_transaction_by_key(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with the transaction that the user in the path recorded under an idempotency key."""
     user_id, key = asked.path["user_id"], asked.query.text("key")
     if not key:
@@ -207,7 +207,7 @@ async def read_transaction_by_key(api: ApiContext, asked: Asked) -> Reply:
 
 
 async def _transaction_reply(
-    api: ApiContext, asked: Asked, identifier: bytes, users: Users | set[str] | None
+    api: ApiContext, asked: ApiRequest, identifier: bytes, users: Users | set[str] | None
 ) -> Reply:
     """Return a transaction of one of `users`. Any other id gets the response of an unused id."""
     await barrier(api.node, asked.query)
@@ -233,7 +233,7 @@ def receipt_reply(status: ReceiptStatus) -> Reply:
     return json_reply(_OK, lookup_answer(status))
 
 
-async def read_block(api: ApiContext, asked: Asked) -> Reply:
+async def read_block(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with one block and its transactions."""
     async with slot(api.pages, asked):
         block = await _find_block(api.node, asked.path["index"])
@@ -258,7 +258,7 @@ async def _find_block(node: Node, text: str) -> Block:
     return block
 
 
-async def read_blocks(api: ApiContext, asked: Asked) -> Reply:
+async def read_blocks(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with consecutive blocks in ascending order, without their transactions."""
     last_index = api.node.applied_index
     limit = asked.query.whole("limit")
@@ -271,12 +271,12 @@ async def read_blocks(api: ApiContext, asked: Asked) -> Reply:
         return json_reply(_OK, BlockPage(blocks=blocks, last_index=last_index))
 
 
-def read_cluster(api: ApiContext, _asked: Asked) -> Reply:
+def read_cluster(api: ApiContext, _asked: ApiRequest) -> Reply:
     """Respond with this node's view of the cluster status."""
     return json_reply(_OK, cluster_answer(api.node.status()))
 
 
-def read_members(api: ApiContext, _asked: Asked) -> Reply:
+def read_members(api: ApiContext, _asked: ApiRequest) -> Reply:
     """Respond with this node's view of the members."""
     return json_reply(_OK, members_answer(api.node.status()))
 
@@ -318,7 +318,7 @@ async def refuse_other_spelling(node: Node, user_id: str) -> None:
 
 @asynccontextmanager
 async def slot(
-    slots: FairSemaphore, asked: Asked, timeout_ms: int = DEFAULT_TIMEOUT_MS
+    slots: FairSemaphore, asked: ApiRequest, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> AsyncIterator[None]:
     """Hold one of `slots` while building a large response. Raises ProblemError on timeout."""
     try:
@@ -367,7 +367,7 @@ def _count_in_page(raws: list[bytes]) -> int:
 
 async def _make_each(
     api: ApiContext,
-    asked: Asked,
+    asked: ApiRequest,
     make: Callable[[Source], msgspec.Struct],
     sources: Sequence[Source],
     raws: Sequence[bytes],
@@ -396,7 +396,7 @@ class _UserRange(NamedTuple):
     is_whole: bool
 
 
-async def read_users(api: ApiContext, asked: Asked) -> Reply:
+async def read_users(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with a page of users. For a scoped token, search only within its scope."""
     query = asked.query
     prefix, after = _read_name(asked, "prefix"), _read_name(asked, "after")
@@ -414,7 +414,7 @@ async def read_users(api: ApiContext, asked: Asked) -> Reply:
     return json_reply(_OK, UserPage(users=users, next=following, read_index=read_index))
 
 
-def _read_name(asked: Asked, parameter: str) -> str:
+def _read_name(asked: ApiRequest, parameter: str) -> str:
     text = asked.query.text(parameter) or ""
     if "\0" in text or len(text.encode()) > MAX_USER_ID_BYTES:
         detail = f"must have at most {MAX_USER_ID_BYTES} bytes, and no NUL character"
@@ -457,7 +457,7 @@ async def _find_users(
     return names
 
 
-async def read_totals(api: ApiContext, asked: Asked) -> Reply:
+async def read_totals(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with a user's totals by kind and currency, up to and including `read_index`."""
     question = parse_history_query(asked, newest_first=False)
     query, user_id = asked.query, question.user_id
@@ -522,14 +522,14 @@ def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
         totals.add(transaction.kind, _PAYLOAD_DECODER.decode(transaction.payload))
 
 
-async def read_head(api: ApiContext, asked: Asked) -> Reply:
+async def read_head(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with a signed head for the requested number of blocks."""
     size = await _size(api, asked, "size", began_s=time.monotonic())
     note = await api.node.proving.head(size)
     return Reply(_OK, note.encode(), HEAD_TYPE.encode("ascii"))
 
 
-async def read_proof(api: ApiContext, asked: Asked) -> Reply:
+async def read_proof(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with the inclusion proof of a committed transaction."""
     began_s = time.monotonic()
     identifier = read_id(asked.path)
@@ -552,7 +552,7 @@ async def read_proof(api: ApiContext, asked: Asked) -> Reply:
         return json_reply(_OK, await api.node.proving.transaction(status.receipt, size))
 
 
-async def read_consistency(api: ApiContext, asked: Asked) -> Reply:
+async def read_consistency(api: ApiContext, asked: ApiRequest) -> Reply:
     """Respond with a proof that the chain at size `from` is a prefix of the chain at size `to`."""
     old_size = asked.query.optional_whole("from")
     if old_size is None:
@@ -568,7 +568,7 @@ async def read_consistency(api: ApiContext, asked: Asked) -> Reply:
     return json_reply(_OK, await api.node.proving.consistency(old_size, new_size))
 
 
-async def _size(api: ApiContext, asked: Asked, name: str, *, began_s: float) -> int:
+async def _size(api: ApiContext, asked: ApiRequest, name: str, *, began_s: float) -> int:
     """Wait until the size in parameter `name` is applied and return it. Default to the latest."""
     size = asked.query.optional_whole(name)
     latest = api.node.applied_index + 1
@@ -579,7 +579,7 @@ async def _size(api: ApiContext, asked: Asked, name: str, *, began_s: float) -> 
     return size
 
 
-async def _wait_applied(api: ApiContext, asked: Asked, size: int, *, began_s: float) -> int:
+async def _wait_applied(api: ApiContext, asked: ApiRequest, size: int, *, began_s: float) -> int:
     """Wait until `size` blocks are applied and return the applied size. Raises BehindError."""
     ends_s = began_s + asked.query.whole("timeout_ms") / 1000
     left_s = max(0.0, ends_s - time.monotonic())

@@ -12,7 +12,7 @@ def _keep() -> None:
     """Do nothing. The default for a request without a connection."""
 
 
-class Asked(msgspec.Struct, frozen=True):
+class ApiRequest(msgspec.Struct, frozen=True):
     """A routed and authenticated request, with decoded path parameters and a parsed query."""
 
     path: Mapping[str, str]

@@ -53,7 +53,7 @@ from bitnexus.node.api.submit import SUBMIT_PARAMETERS, record_batch, record_tra
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.context import ApiContext, Asked, Handler
+    from bitnexus.node.api.context import ApiContext, ApiRequest, Handler
     from bitnexus.node.api.query import Parameter
 
 _LEDGER: Final = "/api/v1/ledger/"
@@ -69,7 +69,7 @@ TO_KNOW: Final = frozenset(Right)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ResponseSpec:
     """One documented response of a route. `shapes` are the possible types of a JSON body."""
 
     status: int
@@ -89,7 +89,7 @@ class Route:
     operation_id: str
     summary: str
     handler: Handler
-    answers: tuple[Answer, ...]
+    answers: tuple[ResponseSpec, ...]
     method: str = "GET"
     parameters: tuple[Parameter, ...] = ()
     path_parameters: tuple[tuple[str, str], ...] = ()
@@ -101,9 +101,9 @@ class Route:
     """True if tokens that are scoped to specific users may call this route."""
 
 
-def refusal(status: int, description: str, *more_shapes: type) -> Answer:
+def refusal(status: int, description: str, *more_shapes: type) -> ResponseSpec:
     """Describe an error response whose body is problem details."""
-    return Answer(status, description, (shapes.Problem, *more_shapes), _PROBLEM)
+    return ResponseSpec(status, description, (shapes.Problem, *more_shapes), _PROBLEM)
 
 
 _open_route: Final = partial(Route, needs=frozenset())
@@ -111,7 +111,7 @@ _open_route: Final = partial(Route, needs=frozenset())
 _change_route: Final = partial(Route, parameters=CHANGE_PARAMETERS, needs=TO_ADMINISTER)
 
 
-def _changed(*own: Answer) -> tuple[Answer, ...]:
+def _changed(*own: ResponseSpec) -> tuple[ResponseSpec, ...]:
     """Return `own` plus the error responses of every cluster change, sorted by status."""
     return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda answer: answer.status))
 
@@ -126,7 +126,7 @@ _NO_LEADER: Final = refusal(503, "No leader confirmed the read in time. See Retr
 _NOT_NOW: Final = refusal(503, "The node is temporarily unavailable. `detail` has the cause")
 _UNABLE: Final = "This node is behind, no leader confirmed the read, or a required block is damaged"
 _ONE_TRANSACTION: Final = (
-    Answer(200, "The transaction", (shapes.HistoryItem,)),
+    ResponseSpec(200, "The transaction", (shapes.HistoryItem,)),
     _BAD_REQUEST,
     refusal(404, "No such transaction is committed, or it is outside the token's scope"),
     _NO_LEADER,
@@ -136,7 +136,7 @@ _LATE_BODY: Final = refusal(408, "The body did not arrive in time")
 _NO_JSON: Final = refusal(415, "Content-Type is not application/json")
 _NEEDLESS_BODY: Final = refusal(400, "A parameter is invalid, or the request has a body")
 _NO_MEMBER: Final = refusal(404, "There is no such member")
-_MADE: Final = Answer(200, "The change is committed", (shapes.MembersChanged,))
+_MADE: Final = ResponseSpec(200, "The change is committed", (shapes.MembersChanged,))
 _OF_ALL_CHANGES: Final = (
     refusal(307, "This node is not the leader. Repeat the request at the URL in Location"),
     refusal(403, "The request is cross-origin, or the token lacks the `administer` right"),
@@ -153,11 +153,11 @@ _OF_ALL_CHANGES: Final = (
 )
 
 
-def _read_openapi(api: ApiContext, _asked: Asked) -> Reply:
+def _read_openapi(api: ApiContext, _asked: ApiRequest) -> Reply:
     return Reply(200, api.openapi)
 
 
-def _submit_answers(problem: type, *successes: Answer) -> tuple[Answer, ...]:
+def _submit_answers(problem: type, *successes: ResponseSpec) -> tuple[ResponseSpec, ...]:
     """Return the responses of a submit route. `problem` is the shape of a failed outcome."""
     return (
         *successes,
@@ -202,8 +202,8 @@ SUBMIT_ROUTE: Final = Route(
     for_users=True,
     answers=_submit_answers(
         shapes.Problem,
-        Answer(201, "Committed. A retry returns the first receipt", (shapes.Receipt,)),
-        Answer(202, "Queued, with `wait=accepted`", (shapes.Pending,)),
+        ResponseSpec(201, "Committed. A retry returns the first receipt", (shapes.Receipt,)),
+        ResponseSpec(202, "Queued, with `wait=accepted`", (shapes.Pending,)),
     ),
 )
 
@@ -219,13 +219,13 @@ BATCH_ROUTE: Final = replace(
     body=(shapes.NewBatch,),
     answers=_submit_answers(
         shapes.BatchRefusal,
-        Answer(
+        ResponseSpec(
             201,
             "All are committed. Receipts are in request order. A repeated id has its first receipt",
             (shapes.BatchAnswer,),
         ),
-        Answer(202, "All are queued, with `wait=accepted`", (shapes.BatchAnswer,)),
-        Answer(
+        ResponseSpec(202, "All are queued, with `wait=accepted`", (shapes.BatchAnswer,)),
+        ResponseSpec(
             207,
             "Some transactions failed, or all failed for different reasons. Their entries have a"
             " `type`",
@@ -249,7 +249,9 @@ ROUTES: Final[tuple[Route, ...]] = (
         "List a user's transactions in pages, newest first by default",
         read_history,
         (
-            Answer(200, "One page, empty if the user has no transactions", (shapes.HistoryPage,)),
+            ResponseSpec(
+                200, "One page, empty if the user has no transactions", (shapes.HistoryPage,)
+            ),
             _BAD_REQUEST,
             _NOT_FOUND,
             _NO_LEADER,
@@ -284,7 +286,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "Get the exact totals of a user's amounts by kind and currency",
         read_totals,
         (
-            Answer(200, "The totals, empty if the user has no amounts", (shapes.TotalsPage,)),
+            ResponseSpec(200, "The totals, empty if the user has no amounts", (shapes.TotalsPage,)),
             _BAD_REQUEST,
             _NOT_FOUND,
             _NO_LEADER,
@@ -299,7 +301,9 @@ ROUTES: Final[tuple[Route, ...]] = (
         "List users in pages, optionally filtered by prefix",
         read_users,
         (
-            Answer(200, "One page. A scoped token gets only its own users", (shapes.UserPage,)),
+            ResponseSpec(
+                200, "One page. A scoped token gets only its own users", (shapes.UserPage,)
+            ),
             _BAD_REQUEST,
             refusal(503, "The user index is not ready, or no leader confirmed the read in time"),
         ),
@@ -311,7 +315,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "findReceipt",
         "Get a transaction's status. A transaction reported as unknown may still commit later",
         read_receipt,
-        (Answer(200, "The status", (shapes.ReceiptLookup,)), _BAD_REQUEST, _NO_LEADER),
+        (ResponseSpec(200, "The status", (shapes.ReceiptLookup,)), _BAD_REQUEST, _NO_LEADER),
         path_parameters=_ID,
         parameters=READ_PARAMETERS,
         needs=TO_LOOK_UP,
@@ -322,7 +326,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "listBlocks",
         "List consecutive blocks in ascending order, without their transactions",
         read_blocks,
-        (Answer(200, "The blocks", (shapes.BlockPage,)), _BAD_REQUEST, _NOT_NOW),
+        (ResponseSpec(200, "The blocks", (shapes.BlockPage,)), _BAD_REQUEST, _NOT_NOW),
         parameters=BLOCKS_PARAMETERS,
     ),
     Route(
@@ -330,7 +334,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "readBlock",
         "Get a committed block with its transactions",
         read_block,
-        (Answer(200, "The block", (shapes.BlockDetail,)), _BAD_REQUEST, _NOT_FOUND, _NOT_NOW),
+        (ResponseSpec(200, "The block", (shapes.BlockDetail,)), _BAD_REQUEST, _NOT_FOUND, _NOT_NOW),
         path_parameters=(("index", "The block's index, its hash in hex, or `latest`"),),
     ),
     Route(
@@ -339,7 +343,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "Stream committed blocks as server-sent events, in order and without duplicates",
         follow_blocks,
         (
-            Answer(
+            ResponseSpec(
                 200,
                 "Each event has a block's index as its id. Its data is a BlockDetail, or a"
                 " BlockSummary with `transactions=false`. With `user_prefix` or `kind`, the data"
@@ -366,7 +370,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "readHead",
         "Get the head of the chain as a C2SP tlog-checkpoint, signed by this node",
         read_head,
-        (Answer(200, "The head", (), HEAD_TYPE), _BAD_REQUEST, refusal(503, _UNABLE)),
+        (ResponseSpec(200, "The head", (), HEAD_TYPE), _BAD_REQUEST, refusal(503, _UNABLE)),
         parameters=HEAD_PARAMETERS,
         for_users=True,
     ),
@@ -376,7 +380,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "Get an inclusion proof for a transaction, which can be verified offline",
         read_proof,
         (
-            Answer(200, "The proof", (Proof,)),
+            ResponseSpec(200, "The proof", (Proof,)),
             _BAD_REQUEST,
             refusal(404, "There is no such transaction, or it is not committed"),
             refusal(503, f"{_UNABLE}. Also returned if this node was not a member at that size"),
@@ -390,7 +394,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "proveConsistency",
         "Get a consistency proof, which shows that an older chain is a prefix of a newer one",
         read_consistency,
-        (Answer(200, "The proof", (Consistency,)), _BAD_REQUEST, refusal(503, _UNABLE)),
+        (ResponseSpec(200, "The proof", (Consistency,)), _BAD_REQUEST, refusal(503, _UNABLE)),
         parameters=CONSISTENCY_PARAMETERS,
         for_users=True,
     ),
@@ -399,7 +403,10 @@ ROUTES: Final[tuple[Route, ...]] = (
         "readAccess",
         "Get the name, rights and scope of the request's token",
         read_access,
-        (Answer(200, "The client's rights", (Access,)), refusal(400, "A parameter is unknown")),
+        (
+            ResponseSpec(200, "The client's rights", (Access,)),
+            refusal(400, "A parameter is unknown"),
+        ),
         needs=TO_KNOW,
         for_users=True,
     ),
@@ -408,7 +415,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "readCluster",
         "Get the cluster status as reported by this node",
         read_cluster,
-        (Answer(200, "The cluster status", (shapes.Cluster,)), _BAD_REQUEST),
+        (ResponseSpec(200, "The cluster status", (shapes.Cluster,)), _BAD_REQUEST),
         needs=TO_KNOW,
         for_users=True,
     ),
@@ -417,7 +424,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "listMembers",
         "List the members and the leader as reported by this node",
         read_members,
-        (Answer(200, "The members", (shapes.MemberList,)), _BAD_REQUEST),
+        (ResponseSpec(200, "The members", (shapes.MemberList,)), _BAD_REQUEST),
         needs=TO_KNOW,
         for_users=True,
     ),
@@ -426,7 +433,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "addMember",
         "Add a member as a learner. It is promoted to voter once it has caught up",
         add_member,
-        _changed(Answer(201, _MADE.description, _MADE.shapes), _BAD_BODY),
+        _changed(ResponseSpec(201, _MADE.description, _MADE.shapes), _BAD_BODY),
         method="POST",
         body=(shapes.NewMember,),
     ),
@@ -463,7 +470,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "transferLeadership",
         "Transfer leadership to the given voter, or to the most up-to-date voter",
         transfer_leadership,
-        _changed(Answer(200, "The new leader", (shapes.NewLeader,)), _BAD_BODY, _NO_MEMBER),
+        _changed(ResponseSpec(200, "The new leader", (shapes.NewLeader,)), _BAD_BODY, _NO_MEMBER),
         method="POST",
         body=(shapes.Handover,),
         is_body_required=False,
@@ -473,49 +480,49 @@ ROUTES: Final[tuple[Route, ...]] = (
         "readLive",
         "Check that the node is running",
         read_live,
-        (Answer(200, "The node is running", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
+        (ResponseSpec(200, "The node is running", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
     ),
     _open_route(
         "/readyz",
         "readReady",
         "Check that the node has a leader, is up to date and has no stalled dependency",
         read_ready,
-        (Answer(200, "The node is ready", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
+        (ResponseSpec(200, "The node is ready", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
     ),
     Route(
         "/metrics",
         "readMetrics",
         "Get the node's metrics in Prometheus text format",
         read_metrics,
-        (Answer(200, "The metrics", (), CONTENT_TYPE_LATEST), _BAD_REQUEST),
+        (ResponseSpec(200, "The metrics", (), CONTENT_TYPE_LATEST), _BAD_REQUEST),
     ),
     _open_route(
         "/openapi.json",
         "readOpenApi",
         "Get this OpenAPI document",
         _read_openapi,
-        (Answer(200, "An OpenAPI 3.1 document"), _BAD_REQUEST),
+        (ResponseSpec(200, "An OpenAPI 3.1 document"), _BAD_REQUEST),
     ),
     _open_route(
         "/",
         "readExplorer",
         "Get the explorer web page, which prompts for a token if the API requires one",
         read_page,
-        (Answer(200, "The page", (), HTML), _BAD_REQUEST),
+        (ResponseSpec(200, "The page", (), HTML), _BAD_REQUEST),
     ),
     _open_route(
         "/checker.html",
         "readChecker",
         "Get a self-contained web page that verifies proofs offline",
         read_checker,
-        (Answer(200, "The page", (), HTML), _BAD_REQUEST),
+        (ResponseSpec(200, "The page", (), HTML), _BAD_REQUEST),
     ),
     _open_route(
         "/web/{name}",
         "readExplorerFile",
         "Get a static file of the explorer",
         read_file,
-        (Answer(200, "The file", (), "*/*"), _BAD_REQUEST, _NOT_FOUND),
+        (ResponseSpec(200, "The file", (), "*/*"), _BAD_REQUEST, _NOT_FOUND),
         path_parameters=(("name", "The versioned file name, as linked from the explorer page"),),
     ),
 )

@@ -34,7 +34,7 @@ from bitnexus.node.outcomes import Receipt as NodeReceipt
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.node.api.context import ApiContext, Asked
+    from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.transaction_decoder import Submission
     from bitnexus.node.outcomes import Outcome
@@ -60,7 +60,7 @@ _MULTI_STATUS: Final = 207
 _OBJECT_OTHER_THAN_BATCH: Final = re.compile(rb'\s*+\{\s*+(?:\}|"(?!transactions"))')
 
 
-async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
+async def record_transactions(api: ApiContext, asked: ApiRequest) -> Reply:
     """Record the transactions in a request body and respond with their outcomes.
 
     Raises ProblemError if the whole request is rejected, in which case nothing is recorded.
@@ -89,7 +89,7 @@ async def record_transactions(api: ApiContext, asked: Asked) -> Reply:
     return submit_reply(submission, outcomes)
 
 
-async def record_batch(api: ApiContext, asked: Asked) -> Reply:
+async def record_batch(api: ApiContext, asked: ApiRequest) -> Reply:
     """Record a batch. Unlike `record_transactions`, reject a single transaction."""
     if _OBJECT_OTHER_THAN_BATCH.match(asked.body):
         detail = (

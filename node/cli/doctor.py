@@ -37,7 +37,7 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.file_modes import open_files
 from bitnexus.node.http.credentials import read_clients
-from bitnexus.node.http.listening import ListenError, listen
+from bitnexus.node.http.listener import ListenError, listen
 from bitnexus.node.http.tls import tls_context
 from bitnexus.node.identity import IdentityError
 from bitnexus.node.offline.backup import open_to_read

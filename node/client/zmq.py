@@ -31,12 +31,12 @@ from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.zmq_port.messages import (
     CLUSTER_ID_LOOK_UP,
+    AcceptedResult,
     LookUp,
-    Nothing,
+    NotFoundResult,
+    ProblemResult,
     Recorded,
-    Refused,
     Submit,
-    Taken,
 )
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ class Ports(NodePicker):
 
         while True:
             (outcome,) = _exactly(1, await self._ask(make, attempts))
-            if not isinstance(outcome, Refused):
+            if not isinstance(outcome, ProblemResult):
                 return _lookup(outcome)
             await attempts.go_on(_failure(_problem(outcome)))
 
@@ -128,7 +128,7 @@ class Ports(NodePicker):
             first = answer[0] if answer else None
             if (
                 len(answer) == 1
-                and isinstance(first, Refused)
+                and isinstance(first, ProblemResult)
                 and first.problem != ProblemKind.CONFLICT
             ):
                 # The request as a whole, or the one transaction of it.
@@ -185,12 +185,12 @@ def _exactly(count: int, outcomes: tuple[PortOutcome, ...]) -> tuple[PortOutcome
 def _outcome(outcome: PortOutcome) -> Receipt | Problem:
     if isinstance(outcome, Recorded):
         return receipt_answer(outcome)
-    if isinstance(outcome, Refused):
+    if isinstance(outcome, ProblemResult):
         return _problem(outcome)
     raise ProtocolError("a transaction that was to be committed is pending")
 
 
-def _problem(refused: Refused) -> Problem:
+def _problem(refused: ProblemResult) -> Problem:
     try:
         kind = ProblemKind(refused.problem)
     except ValueError as error:
@@ -202,11 +202,11 @@ def _problem(refused: Refused) -> Problem:
     return make_problem(kind, refused.detail, retry_after_s=refused.retry_after_s)
 
 
-def _lookup(outcome: Recorded | Taken | Nothing) -> ReceiptLookup:
+def _lookup(outcome: Recorded | AcceptedResult | NotFoundResult) -> ReceiptLookup:
     match outcome:
         case Recorded():
             return ReceiptLookup(status="committed", receipt=receipt_answer(outcome))
-        case Taken():
+        case AcceptedResult():
             return ReceiptLookup(status="pending")
-        case Nothing():
+        case NotFoundResult():
             return ReceiptLookup(status="unknown")

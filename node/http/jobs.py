@@ -21,7 +21,7 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from bitnexus.node.aio.failure_guard import Guard
-from bitnexus.node.api.context import Asked
+from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
     ProblemKind,
@@ -229,7 +229,7 @@ class SubmitBatch(BatchJob):
                 single = SingleJob(
                     self._service, connection, connection.source, stopping=self.stopping
                 )
-                asked = Asked({}, self._query, body, source=connection.source)
+                asked = ApiRequest({}, self._query, body, source=connection.source)
                 single.start(partial(record_transactions, self._service.api, asked))
             else:
                 stay.append(connection)
@@ -304,7 +304,7 @@ class SingleJob(Job):
         self._connections.append(connection)
         connection.work = self
 
-    def begin(self, handler: Handler, asked: Asked) -> None:
+    def begin(self, handler: Handler, asked: ApiRequest) -> None:
         """Schedule a handler. A coroutine handler runs in a task."""
         answer = partial(handler, self._service.api, asked)
         if _waits(handler):

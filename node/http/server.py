@@ -12,7 +12,7 @@ from bitnexus.node.config import join_address
 from bitnexus.node.http.authentication import Authentication
 from bitnexus.node.http.connection import HttpConnection
 from bitnexus.node.http.handshakes import HandshakeLimiter
-from bitnexus.node.http.listening import Acceptor, listen
+from bitnexus.node.http.listener import Acceptor, listen
 from bitnexus.node.http.service import Service
 from bitnexus.node.http.sources import SourceResolver
 from bitnexus.node.limits.buffer_limits import unread_beyond

@@ -15,7 +15,7 @@ import structlog
 
 from bitnexus.node.access import ANYBODY, Client
 from bitnexus.node.api.authorization import STRANGER, require_user
-from bitnexus.node.api.context import ApiContext, Asked
+from bitnexus.node.api.context import ApiContext, ApiRequest
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
 from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
@@ -309,14 +309,14 @@ class Service:
             fields, client, refusal, name, has_key, self._cors.response_fields(fields)
         )
 
-    def _ask(self, connection: Requester, head: RequestHead, body: bytes) -> Asked:
+    def _ask(self, connection: Requester, head: RequestHead, body: bytes) -> ApiRequest:
         """Build the request object for a handler."""
         call, sender = head.call, head.sender
         line, headers = call.line, sender.fields.headers
         if line.authority is not None:  # An absolute URL overrides the Host header.
             others = (field for field in headers if field[0] != b"host")
             headers = (*others, (b"host", line.authority))
-        return Asked(
+        return ApiRequest(
             call.path,
             call.query,
             body,

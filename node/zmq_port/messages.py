@@ -99,13 +99,13 @@ class Recorded(_Part, tag=_RECEIPT, frozen=True):
     timestamp_us: Number
 
 
-class Taken(_Part, tag=_ACCEPTED, frozen=True):
+class AcceptedResult(_Part, tag=_ACCEPTED, frozen=True):
     """A transaction that is queued but not yet known to be committed."""
 
     id: TransactionId
 
 
-class Refused(_Part, tag=_REFUSED, frozen=True):
+class ProblemResult(_Part, tag=_REFUSED, frozen=True):
     """A failure. `problem` is a `ProblemKind` value, and `path` locates the invalid field."""
 
     problem: str
@@ -114,11 +114,11 @@ class Refused(_Part, tag=_REFUSED, frozen=True):
     retry_after_s: Number | None
 
 
-class Nothing(_Part, tag=_NOTHING, frozen=True):
+class NotFoundResult(_Part, tag=_NOTHING, frozen=True):
     """A look-up did not find the id on this node."""
 
 
-PortOutcome: TypeAlias = Recorded | Taken | Refused | Nothing
+PortOutcome: TypeAlias = Recorded | AcceptedResult | ProblemResult | NotFoundResult
 
 
 class PortResponse(_Part, frozen=True):

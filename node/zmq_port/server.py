@@ -23,7 +23,7 @@ import structlog
 from bitnexus.node.aio.failure_guard import Guard
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.config import join_address
-from bitnexus.node.http.listening import Acceptor, listen
+from bitnexus.node.http.listener import Acceptor, listen
 from bitnexus.node.limits.buffer_limits import ByteBudget, source_of, unread_beyond
 from bitnexus.node.zmq_port.connection import PortConnection
 from bitnexus.node.zmq_port.curve import KeyPair

@@ -5,7 +5,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.api.context import Asked
+from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.events import EVENT_PARAMETERS, follow_blocks
 from bitnexus.node.api.problems import HANDLED_ERRORS, error_reply
 from bitnexus.node.api.query import parse_query
@@ -51,7 +51,7 @@ class Consumer:
         """Do as a connection does."""
         try:
             wanted = parse_query(query, EVENT_PARAMETERS)
-            asked = Asked({}, wanted, headers=headers, source=source, cut=self._cut)
+            asked = ApiRequest({}, wanted, headers=headers, source=source, cut=self._cut)
             reply = await follow_blocks(SimpleNamespace(events=feed), asked)
         except HANDLED_ERRORS as error:
             self.replies.append(error_reply(error))

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from bitnexus.consensus.block import Header, encode_transaction
 from bitnexus.node import VERSION
 from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body, time_text
-from bitnexus.node.api.context import Asked
+from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.history_query import CursorError, decode_cursor, encode_cursor
 from bitnexus.node.api.query import parse_query
 from bitnexus.node.api.reads import HISTORY_PARAMETERS, MAX_PAGE_BYTES, read_block, read_history
@@ -458,7 +458,7 @@ async def test_a_large_page_does_not_hold_the_loop(stage, monkeypatch):
         return HistoryPart([HistoryRow(Place(index, 0), raw, index) for index in range(12)], None)
 
     monkeypatch.setattr(stage.node, "select", select)
-    asked = Asked({"user_id": "a"}, parse_query(b"", HISTORY_PARAMETERS))
+    asked = ApiRequest({"user_id": "a"}, parse_query(b"", HISTORY_PARAMETERS))
     turns, page = await turns_of_the_loop_during(read_history(stage.server.service.api, asked))
     assert turns >= 12
     assert list(range(12)) == [row["index"] for row in page["transactions"]]
@@ -473,7 +473,7 @@ async def test_a_large_block_does_not_hold_the_loop(stage):
         for n in range(12)
     ]
     stage.node.seal(raws)
-    asked = Asked({"index": "1"}, parse_query(b"", ()))
+    asked = ApiRequest({"index": "1"}, parse_query(b"", ()))
     turns, block = await turns_of_the_loop_during(read_block(stage.server.service.api, asked))
     assert turns >= 12
     assert [str(uuid.UUID(bytes=bytes([n] * 16))) for n in range(12)] == [

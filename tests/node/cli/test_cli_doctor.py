@@ -13,7 +13,7 @@ from bitnexus.node.cli import doctor
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config
 from bitnexus.node.http.credentials import Credentials
-from bitnexus.node.http.listening import listen
+from bitnexus.node.http.listener import listen
 from bitnexus.node.outcomes import MemberHealth, MemberState, MemberStatus, Verdict, VerdictState
 from bitnexus.node.rights import Right
 from bitnexus.node.runtime.node import Node

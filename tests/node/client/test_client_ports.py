@@ -29,7 +29,7 @@ from bitnexus.node.client.ledger import (
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink, _Connection
 from bitnexus.node.input.uuid7 import uuid7
 from bitnexus.node.outcomes import NodeFailedError, Refusal, RefusalReason
-from bitnexus.node.zmq_port.messages import LookUp, Nothing
+from bitnexus.node.zmq_port.messages import LookUp, NotFoundResult
 from tests.node.client.test_client_retries import ID, record
 from tests.node.port_stage import DEADLINE_S, IDENTITY, port_stage
 
@@ -96,7 +96,7 @@ async def test_a_connection_that_is_there_just_after_a_look_is_not_missed(stage,
     link = new_link(stage.port.url)
     answers = await asyncio.gather(*(link.ask(look_up, DEADLINE_S) for _ in range(3)))
     link.close()
-    assert [(Nothing(),)] * 3 == answers
+    assert [(NotFoundResult(),)] * 3 == answers
     assert missed
 
 

@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from bitnexus.node.http import server as server_module
-from bitnexus.node.http.listening import ListenError
+from bitnexus.node.http.listener import ListenError
 from bitnexus.node.http.server import HttpServer
 from tests.node.api_fixture import stage
 from tests.node.fake_ledger import FakeNode

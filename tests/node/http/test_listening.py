@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import uvloop
 
-from bitnexus.node.http.listening import Acceptor, listen
+from bitnexus.node.http.listener import Acceptor, listen
 
 BURST = 100
 
@@ -56,7 +56,7 @@ def test_all_who_wait_are_accepted_at_once():
 
 def test_a_flood_is_taken_in_parts(monkeypatch):
     """Thousands who come at one moment must not keep heartbeats waiting for the last of them."""
-    monkeypatch.setattr("bitnexus.node.http.listening._AT_ONCE", 5)
+    monkeypatch.setattr("bitnexus.node.http.listener._AT_ONCE", 5)
     assert uvloop.run(turns_of_a_burst()) >= BURST / 5
 
 

@@ -17,12 +17,12 @@ from bitnexus.node.input.uuid7 import new_transaction_id
 from bitnexus.node.outcomes import NodeFailedError, Refusal, RefusalReason, Wait
 from bitnexus.node.zmq_port.messages import (
     MIN_TRANSACTION_BYTES,
+    AcceptedResult,
     LookUp,
-    Nothing,
+    NotFoundResult,
+    ProblemResult,
     Recorded,
-    Refused,
     Submit,
-    Taken,
     encode_requests,
 )
 from bitnexus.node.zmq_port.validation import BatchValidator
@@ -57,7 +57,7 @@ async def outcomes_of(stage, request):
 async def refusal_of(stage, request):
     """The one refusal that a client hears."""
     (outcome,) = await outcomes_of(stage, request)
-    assert isinstance(outcome, Refused)
+    assert isinstance(outcome, ProblemResult)
     return outcome
 
 
@@ -90,7 +90,9 @@ async def test_a_batch_has_an_outcome_for_each_in_its_order(stage):
 async def test_accepted_is_answered_without_a_receipt(stage):
     """It is on its way."""
     raw = new_raw()
-    assert (Taken(raw[3:19]),) == await outcomes_of(stage, submit(1, raw, wait=Wait.ACCEPTED))
+    assert (AcceptedResult(raw[3:19]),) == await outcomes_of(
+        stage, submit(1, raw, wait=Wait.ACCEPTED)
+    )
 
 
 async def test_look_ups_tell_recorded_pending_and_unknown(stage):
@@ -100,8 +102,8 @@ async def test_look_ups_tell_recorded_pending_and_unknown(stage):
     stage.node.pending.add(pending)
     for wanted, expected in (
         (raw[3:19], receipt),
-        (pending, (Taken(pending),)),
-        (bytes(16), (Nothing(),)),
+        (pending, (AcceptedResult(pending),)),
+        (bytes(16), (NotFoundResult(),)),
     ):
         for is_linearizable in (True, False):
             request = LookUp(1, wanted, is_linearizable, 1_000)
@@ -114,7 +116,7 @@ async def test_a_linearizable_look_up_without_a_leader_is_refused(stage):
     refused = await refusal_of(stage, LookUp(1, bytes(16), is_linearizable=True, timeout_ms=20))
     assert ("no-leader", 1) == (refused.problem, refused.retry_after_s)
     local = LookUp(1, bytes(16), is_linearizable=False, timeout_ms=20)
-    assert (Nothing(),) == await outcomes_of(stage, local)
+    assert (NotFoundResult(),) == await outcomes_of(stage, local)
 
 
 async def test_a_full_node_examines_nothing(stage):
@@ -160,7 +162,7 @@ async def test_a_node_that_does_not_run_refuses(stage):
         await client.shake_hands()
         client.request(submit(1, new_raw()), submit(2, new_raw(), new_raw()))
         answers = await client.answers_to(2)
-        expected = (Refused("unavailable", "the disk is gone", None, 1),)
+        expected = (ProblemResult("unavailable", "the disk is gone", None, 1),)
         assert [expected, expected] == [answers[number].outcomes for number in (1, 2)]
         stage.node.fault = None
         client.request(submit(3, new_raw()))

@@ -17,7 +17,7 @@ from bitnexus.node.input.uuid7 import new_transaction_id
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.zmq_port.messages import (
     LookUp,
-    Nothing,
+    NotFoundResult,
     Submit,
     decode_answers,
     encode_requests,
@@ -82,7 +82,7 @@ async def test_an_ordinary_dealer_records_and_looks_up(stage):
         while len(answers) < len(requests):
             message = await asyncio.wait_for(socket.recv(), DEADLINE_S)
             answers |= {one.number: one.outcomes for one in decode_answers(message)}
-    assert (Nothing(),) == answers[3]
+    assert (NotFoundResult(),) == answers[3]
     for raw, outcome in zip(raws, (*answers[1], *answers[2]), strict=True):
         block = stage.node.blocks[outcome.index]
         assert (raw, block.hash) == (block.transactions[outcome.position], outcome.block_hash)
