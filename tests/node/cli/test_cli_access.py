@@ -97,7 +97,7 @@ def test_tls_failure_names_its_cause(tmp_path):
         other = run_as("x", *status, "https://" + insecure.removeprefix("http://"))
         untrusted = run_as("x", *status, url, SSL_CERT_FILE="")
         absent = run_as("x", *status, url, SSL_CERT_FILE="absent.pem")
-    assert "ask it by https://" in plain.error
+    assert "use an https:// URL" in plain.error
     assert "SSL_CERT_FILE names the certificates to trust" in untrusted.error
     assert "ask it by http://" in other.error
     assert ExitCode.UNREACHABLE == plain.code == untrusted.code == other.code

@@ -321,7 +321,7 @@ def test_without_a_leader_nothing_is_changed(stage):
     stage.node.leader = None
     result = stage.run("member", "remove", "node2", "--timeout", 0.2)
     assert ExitCode.UNREACHABLE == result.code
-    assert "no leader is known" in result.error
+    assert "this node has no leader" in result.error
 
 
 @pytest.mark.parametrize(
