@@ -50,7 +50,7 @@ async def test_silence_has_a_reason(tmp_path):
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         with pytest.raises(CommandError, match=r"no node answers at https.*VERIFY_FAILED"):
             await take_snapshot([server.url], timeout_s=0.5)
-        with pytest.raises(CommandError, match=r"no node answers at http:.*by https"):
+        with pytest.raises(CommandError, match=r"no node answers at http:.*use an https"):
             await take_snapshot([server.url.replace("https", "http")], timeout_s=0.5)
 
 
