@@ -124,6 +124,10 @@ def test_no_circle_of_imports() -> None:
     expect_none(house_rules.import_circles(sources()))
 
 
+def test_the_directories_of_node_import_in_one_direction():
+    expect_none([breach for one in sources() for breach in house_rules.node_import_order(one)])
+
+
 @pytest.mark.parametrize(
     ("path", "text", "expected"),
     [

@@ -14,8 +14,8 @@ from bitnexus.consensus.block import SIGNATURE_BYTES, block_from_parts, encode_t
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.proof_shapes import Proof as ProofDocument
 from bitnexus.node.api.shapes import BlockSummary, Receipt
+from bitnexus.node.proofs.shapes import Proof as ProofDocument
 from bitnexus.node.proofs.verify import ProofError, verify_proof
 
 if TYPE_CHECKING:

@@ -22,7 +22,6 @@ from bitnexus.node.api.event_position import LAST_EVENT_ID
 from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, follow_blocks
 from bitnexus.node.api.explorer import HTML, read_checker, read_file, read_page
 from bitnexus.node.api.health import read_live, read_metrics, read_ready
-from bitnexus.node.api.proof_shapes import Consistency, Proof
 from bitnexus.node.api.reads import (
     BLOCKS_PARAMETERS,
     CONSISTENCY_PARAMETERS,
@@ -50,6 +49,7 @@ from bitnexus.node.api.reads import (
 )
 from bitnexus.node.api.reply import JSON, PROBLEM_JSON, Reply
 from bitnexus.node.api.submit import SUBMIT_PARAMETERS, record_batch, record_transactions
+from bitnexus.node.proofs.shapes import Consistency, Proof
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:

@@ -679,7 +679,7 @@ class LedgerClient:
         `old` can also be the text of a signed head, as `bitnexus head` and HTTP return it.
         Raises ProtocolError where that is not proved; keys are as of `head`.
         """
-        from bitnexus.node.api.proof_shapes import Consistency
+        from bitnexus.node.proofs.shapes import Consistency
         from bitnexus.node.proofs.signed_head import Head, HeadError, SignedHead, parse_head
         from bitnexus.node.proofs.verify import ProofError, check_consistency
 

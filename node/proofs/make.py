@@ -17,8 +17,8 @@ import msgspec
 
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import inclusion_proof, leaf_hash
-from bitnexus.node.api.proof_shapes import Consistency, MembersBlock, Proof, SealedHeader
 from bitnexus.node.outcomes import LedgerError
+from bitnexus.node.proofs.shapes import Consistency, MembersBlock, Proof, SealedHeader
 from bitnexus.node.proofs.signed_head import Head, origin_of
 from bitnexus.node.proofs.verify import FORMAT, signers_of
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError

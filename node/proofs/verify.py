@@ -33,8 +33,8 @@ from bitnexus.consensus.membership.changes import holds_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_consistency, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.proof_shapes import Consistency, Proof
 from bitnexus.node.input.identifiers import HashLike, to_hash
+from bitnexus.node.proofs.shapes import Consistency, Proof
 from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block, Transaction
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.api.proof_shapes import SealedHeader
+    from bitnexus.node.proofs.shapes import SealedHeader
     from bitnexus.node.proofs.signed_head import SignedHead
 
 FORMAT: Final = "bitnexus-proof/1"

@@ -11,13 +11,13 @@ from zmq.utils.z85 import Z85CHARS
 
 from bitnexus.consensus import block
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.api.proof_shapes import Consistency, Proof
 from bitnexus.node.api.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.identity import curve_public_z85
 from bitnexus.node.offline.backup import BackupManifest
 from bitnexus.node.outcomes import Receipt, RefusalReason, Wait
+from bitnexus.node.proofs.shapes import Consistency, Proof
 from bitnexus.node.proofs.signed_head import key_id, origin_of
 from bitnexus.node.zmq_port.limits import PortLimits
 from bitnexus.node.zmq_port.messages import (
