@@ -353,7 +353,7 @@ class Raft:
         self._advance_commit()
         self._release_messages()
 
-    def note_room(self, *, is_disk_full: bool) -> None:
+    def set_disk_full(self, *, is_disk_full: bool) -> None:
         """Record the result of a disk check, and allow held-back blocks to be saved again.
 
         A disk counts as full while a margin is left, so blocks that are already sealed may still
@@ -366,7 +366,7 @@ class Raft:
         """Report that `save` wrote nothing because the disk is full.
 
         Its blocks stay in memory, unsaved and unacknowledged. User blocks are not retried until
-        `note_room`. A leader must not discard them in order to hand over leadership, because
+        `set_disk_full`. A leader must not discard them in order to hand over leadership, because
         followers that saved them could still commit them, and the ledger would fork.
         """
         self.is_disk_full = self._holds_back = True

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.simulation.members_watch import Watched
 from bitnexus.node.index.scrubber import Scrubber
-from bitnexus.node.member.block_repair import LookAgain
+from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.catchup import serve
 from bitnexus.node.member.channel import Channel
 from bitnexus.storage.chain.sealers import check_signed
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.node.member.driver import Driver
-    from bitnexus.node.member.effects import Effects, Recorded, Serving
+    from bitnexus.node.member.effects import Effects, RecordedRetry, ServeRequest
 
 IO_US: Final = 2_000
 """The longest duration of a read or a repair."""
@@ -83,7 +83,7 @@ class DiskReads:
         for serving in effects.servings:
             self._start(partial(self._serve, serving))
         for repair in effects.repairs:
-            if isinstance(repair, LookAgain):
+            if isinstance(repair, Reread):
                 self._start(partial(self._look_again, repair.index))
             else:
                 self._start(partial(self._repair, repair))
@@ -96,14 +96,14 @@ class DiskReads:
     def _start(self, work: Callable[[], None]) -> None:
         self._later(self._random.randrange(1, IO_US), work)
 
-    def _serve(self, serving: Serving) -> None:
+    def _serve(self, serving: ServeRequest) -> None:
         machine = self._machine
         machine.running.fetching.served(serving.target)
         reply = serve(machine.chain, serving, on_damage=self.damaged)
         self._watch.serves(machine, reply)
         machine.transmit(serving.target, Channel.BULK, reply)
 
-    def _read_recorded(self, recorded: Recorded) -> None:
+    def _read_recorded(self, recorded: RecordedRetry) -> None:
         block: Block | None = None
         try:
             block = self._machine.chain.block(recorded.place.index)
@@ -129,5 +129,5 @@ class DiskReads:
 
     def _scrub(self, scrubber: Scrubber) -> None:
         if not self._machine.is_paused:
-            scrubber.go_on(SCRUB_BYTES)
+            scrubber.step(SCRUB_BYTES)
         self._later(SCRUB_US, partial(self._scrub, scrubber))

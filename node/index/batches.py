@@ -110,7 +110,7 @@ class UserListBuilder:
             return None
         return max(0.0, self._paused_until_s - now_s)
 
-    def go_on(self, now_s: float, *, report: Callable[[str, int, str], None]) -> None:
+    def step(self, now_s: float, *, report: Callable[[str, int, str], None]) -> None:
         """Process one batch. Pause after a damaged block, which is reported, or on a full disk."""
         index = self._index
         try:

@@ -133,8 +133,8 @@ def _serve(
                 apply_through(source, index, request.target, report=_report)
                 is_first = False
             elif names_wait_s is not None and names_wait_s == min(waits):
-                names.go_on(now_s, report=_report)
-            elif scrub.go_on(time.monotonic):
+                names.step(now_s, report=_report)
+            elif scrub.step(time.monotonic):
                 _report("scrubbed", *scrub.numbers)
 
 

@@ -66,10 +66,10 @@ class ScrubClock:
             self._due_s = now_s + min(FIRST_PAUSE_S, self._pace.pause_s)
         return max(0.0, self._due_s - now_s)
 
-    def go_on(self, clock: Callable[[], float]) -> bool:
+    def step(self, clock: Callable[[], float]) -> bool:
         """Scrub one slice and schedule the next. Return True if a progress report is due."""
         started_s = clock()
-        size_bytes = self._scrubber.go_on()
+        size_bytes = self._scrubber.step()
         now_s = clock()
         rest_s = size_bytes / _MEGABYTE / self._pace.mb_per_s if size_bytes else self._pace.pause_s
         self._due_s = now_s + max(rest_s, RESTS * (now_s - started_s), LEAST_REST_S)

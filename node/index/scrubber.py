@@ -83,7 +83,7 @@ class Scrubber:
         """The current progress."""
         return ScrubPass(self._next, self._checked, self._passes)
 
-    def go_on(self, max_bytes: int = SLICE_BYTES) -> int:
+    def step(self, max_bytes: int = SLICE_BYTES) -> int:
         """Check the next slice and return its size in bytes, or 0 at the end of a pass.
 
         After a damaged block, the history tree cannot be checked until the next pass.

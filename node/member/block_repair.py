@@ -36,7 +36,7 @@ MAX_NAMED: Final = 8
 """The maximum number of blocks that the alarm lists."""
 
 
-class LookAgain(NamedTuple):
+class Reread(NamedTuple):
     """An instruction to reread the damaged block at `index` and offer it if it now verifies."""
 
     index: int  # type: ignore[assignment]  # hides the unused tuple.index()
@@ -77,7 +77,7 @@ class BlockRepair:
         self._held = held
         self._random = random
         self._damaged: dict[int, _Damage] = {}
-        self._repairs: list[Block | LookAgain] = []
+        self._repairs: list[Block | Reread] = []
 
     @property
     def is_idle(self) -> bool:
@@ -115,7 +115,7 @@ class BlockRepair:
         self.found += 1
         return True
 
-    def go_on(
+    def step(
         self, now_us: int, peers: AbstractSet[MemberId], *, last_index: int
     ) -> list[tuple[MemberId, RepairRequest]]:
         """Return the repair requests that are due, each with its target.
@@ -170,7 +170,7 @@ class BlockRepair:
         self._repairs.append(block)
         return True
 
-    def take_repairs(self) -> tuple[Block | LookAgain, ...]:
+    def take_repairs(self) -> tuple[Block | Reread, ...]:
         """Return and clear the blocks to write and the blocks to reread."""
         repairs, self._repairs = tuple(self._repairs), []
         return repairs
@@ -209,7 +209,7 @@ class BlockRepair:
             damage.asked.clear()
             pause_us = min(FIRST_PAUSE_US << min(damage.rounds, 16), LONGEST_PAUSE_US)
             damage.rounds += 1
-            self._repairs.append(LookAgain(index))
+            self._repairs.append(Reread(index))
             damage.due_us = now_us + pause_us
             return []
         damage.target = self._random.choice(others)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.member.effects import Serving
+    from bitnexus.node.member.effects import ServeRequest
     from bitnexus.storage.chain.contract import Chain
 
 MAX_RANGE_BLOCKS: Final = 64
@@ -39,15 +39,15 @@ ANSWER_TIMEOUT_US: Final = 2_000_000
 """The time after which a request counts as lost and another member is asked."""
 FIRST_TIMEOUT_US: Final = 500_000
 """The timeout of a member's first reply. Many members in an invitation may be gone."""
-SHUN_US: Final = 1_000_000
+BACKOFF_US: Final = 1_000_000
 """The backoff for a member that does not have the requested blocks."""
-SILENCE_SHUN_US: Final = 2 * ANSWER_TIMEOUT_US
+TIMEOUT_BACKOFF_US: Final = 2 * ANSWER_TIMEOUT_US
 """The initial backoff for a member that did not reply. It doubles each time.
 
 It exceeds the request timeout. Otherwise requests could alternate between two dead members forever
 and never reach the leader.
 """
-MAX_SHUN_US: Final = 64_000_000
+MAX_BACKOFF_US: Final = 64_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class CatchUp:
         self._asked: dict[int, _RangeRequest] = {}
         self._late: dict[tuple[int, MemberId], int] = {}
         self._arrived: dict[int, FetchedRange] = {}
-        self._shunned: dict[MemberId, int] = {}
+        self._backoff_until: dict[MemberId, int] = {}
         self._silent: dict[MemberId, int] = {}
         self._alive: set[MemberId] = set()
         self._unreached: set[MemberId] = set()
@@ -92,7 +92,7 @@ class CatchUp:
         self._block_bytes: int | None = None
         self._orphan_since_us: int | None = None
 
-    def rests(self, commit_index: int, fetch_through: int, leader: MemberId | None) -> bool:
+    def is_idle(self, commit_index: int, fetch_through: int, leader: MemberId | None) -> bool:
         """Return True if there is nothing to request or wait for, which is the usual case."""
         if leader is None or self._asked or self._arrived:
             return False
@@ -110,7 +110,7 @@ class CatchUp:
         """Return the requests to send now, each with its target."""
         self._forget_lost(now_us, commit_index)
         if self.target_index <= commit_index:
-            return self._ask_around(now_us, commit_index, leader, peers)
+            return self._poll_without_leader(now_us, commit_index, leader, peers)
         asked = []
         for first, through in self._open_ranges(commit_index):
             target = self._choose(now_us, leader, peers)
@@ -122,7 +122,7 @@ class CatchUp:
     def wake_us(self, now_us: int) -> int:
         """Return the time at which the next timeout or backoff expires."""
         times_us = [asked.due_us for asked in self._asked.values()]
-        times_us += self._shunned.values()
+        times_us += self._backoff_until.values()
         if self._orphan_since_us is not None:
             times_us.append(self._orphan_since_us + self._election_max_us)
         return min((due_us for due_us in times_us if due_us > now_us), default=NEVER_US)
@@ -134,25 +134,25 @@ class CatchUp:
             return False
         self._answered.add(source)
         self._unreached.discard(source)
-        self.heard(source)
+        self.mark_alive(source)
         self.target_index = max(self.target_index, reply.commit_index)
         # A late reply to a repair request may contain an uncommitted block.
         through = min(through, reply.commit_index)
         blocks = reply.blocks[: max(0, through - reply.first + 1)]
         if not blocks:
-            self.shun(source, now_us)
+            self.back_off(source, now_us)
             return False
         self._block_bytes = max(1, sum(map(len, blocks)) // len(blocks))
         self._arrived[reply.first] = FetchedRange(source, reply.term, reply.first, blocks)
         return True
 
-    def shun(self, member: MemberId, now_us: int) -> None:
+    def back_off(self, member: MemberId, now_us: int) -> None:
         """Avoid a member for a while because it sent no blocks or wrong blocks."""
-        self._shunned[member] = now_us + SHUN_US
+        self._backoff_until[member] = now_us + BACKOFF_US
         for first in [first for first, one in self._arrived.items() if one.source == member]:
             del self._arrived[first]
 
-    def heard(self, member: MemberId) -> None:
+    def mark_alive(self, member: MemberId) -> None:
         """Record that a member is alive, so that it is preferred, and end its timeout backoff.
 
         The backoff stays if the member sends messages but ignores requests, because this node may
@@ -162,12 +162,12 @@ class CatchUp:
         if member in self._unreached:
             return
         if self._silent.pop(member, None) is not None:
-            self._shunned.pop(member, None)
+            self._backoff_until.pop(member, None)
 
     def reachable(self, member: MemberId) -> None:
         """Record that a connection to a member was established."""
         self._unreached.discard(member)
-        self.heard(member)
+        self.mark_alive(member)
 
     def unreachable(self, member: MemberId) -> None:
         """Cancel the pending requests to a member whose connection broke."""
@@ -213,16 +213,16 @@ class CatchUp:
         while len(self._late) > MAX_LATE:
             del self._late[next(iter(self._late))]
         for target in sorted({self._asked.pop(first).target for first in lost}):
-            shun_us, longest_us = SILENCE_SHUN_US, MAX_SHUN_US
+            backoff_us, longest_us = TIMEOUT_BACKOFF_US, MAX_BACKOFF_US
             if target in self._alive:
                 # The member is alive, so use a shorter backoff.
                 self._unreached.add(target)
-                shun_us, longest_us = SHUN_US, SILENCE_SHUN_US
+                backoff_us, longest_us = BACKOFF_US, TIMEOUT_BACKOFF_US
             self._alive.discard(target)
             self._answered.discard(target)
-            length_us = min(2 * self._silent.get(target, shun_us // 2), longest_us)
+            length_us = min(2 * self._silent.get(target, backoff_us // 2), longest_us)
             self._silent[target] = length_us
-            self._shunned[target] = now_us + length_us
+            self._backoff_until[target] = now_us + length_us
         for known in (self._asked, self._arrived):
             for first in [first for first in known if first <= commit_index]:
                 del known[first]
@@ -257,7 +257,7 @@ class CatchUp:
         beyond = [known for known in (*self._asked, *self._arrived) if known > first]
         return min(beyond, default=self.target_index + 1)
 
-    def _ask_around(
+    def _poll_without_leader(
         self,
         now_us: int,
         commit_index: int,
@@ -294,7 +294,7 @@ class CatchUp:
         are probed in parallel.
         """
         busy = {asked.target for asked in self._asked.values()} - self._answered
-        willing = sorted(p for p in peers - busy if self._shunned.get(p, 0) <= now_us)
+        willing = sorted(p for p in peers - busy if self._backoff_until.get(p, 0) <= now_us)
         alive = [peer for peer in willing if peer in self._alive and peer != leader]
         leading = [peer for peer in willing if peer == leader]
         choice = alive or leading or willing
@@ -302,7 +302,7 @@ class CatchUp:
 
 
 def serve(
-    chain: Chain, serving: Serving, *, on_damage: Callable[[DamagedBlockError], None]
+    chain: Chain, serving: ServeRequest, *, on_damage: Callable[[DamagedBlockError], None]
 ) -> BlocksReply:
     """Read the blocks that a peer requested, up to the first block that is damaged here.
 

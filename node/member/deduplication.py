@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES, transaction_ids
-from bitnexus.node.member.effects import Recorded
+from bitnexus.node.member.effects import RecordedRetry
 from bitnexus.node.member.forward_checks import valid_transactions
 from bitnexus.storage.index.recent import ids_of
 
@@ -37,7 +37,7 @@ class Deduplicator:
         self._mempool = mempool
         self.unapplied: set[bytes] = set()
         """The ids in the leader's unapplied blocks. Empty on a follower."""
-        self.retries: list[Recorded] = []
+        self.retries: list[RecordedRetry] = []
         """Retries that cannot be settled until their block has been read from disk."""
 
     def reset(self, *, is_leader: bool) -> None:
@@ -71,7 +71,7 @@ class Deduplicator:
 
     def settle_retry(self, submission: Submission, slot: int, place: Place) -> None:
         """Settle a retry with the original receipt, or with a conflict if its content differs."""
-        retry = Recorded(submission, slot, place)
+        retry = RecordedRetry(submission, slot, place)
         block = self._log.recent_block(place.index)
         if block is None:
             self.retries.append(retry)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.consensus.ready import Save
-    from bitnexus.node.member.block_repair import LookAgain
+    from bitnexus.node.member.block_repair import Reread
     from bitnexus.node.member.channel import Channel
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.storage.index.recent import Place
@@ -29,7 +29,7 @@ class Envelope(NamedTuple):
     message: AnyMessage
 
 
-class Recorded(NamedTuple):
+class RecordedRetry(NamedTuple):
     """A retry of a recorded transaction whose block must be read to settle it."""
 
     submission: Submission
@@ -64,7 +64,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Serving:
+class ServeRequest:
     """A peer's request for up to `count` committed blocks, starting at index `first`.
 
     If `hash` is set, the peer needs exactly that block for a repair, even if it is uncommitted.
@@ -93,8 +93,8 @@ class Effects(NamedTuple):
 
     envelopes: tuple[Envelope, ...]
     save: Save | None
-    recorded: tuple[Recorded, ...]
-    servings: tuple[Serving, ...]
-    repairs: tuple[Block | LookAgain, ...]
+    recorded: tuple[RecordedRetry, ...]
+    servings: tuple[ServeRequest, ...]
+    repairs: tuple[Block | Reread, ...]
     has_new_members: bool
     more: bool

@@ -10,7 +10,7 @@ from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.catchup import MAX_RANGE_BLOCKS, RANGES_IN_FLIGHT, CatchUp
 from bitnexus.node.member.channel import Channel
-from bitnexus.node.member.effects import Envelope, Serving
+from bitnexus.node.member.effects import Envelope, ServeRequest
 from bitnexus.node.member.peer_discovery import find_members, former_places
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
     from bitnexus.consensus.raft import Raft
-    from bitnexus.node.member.block_repair import LookAgain
+    from bitnexus.node.member.block_repair import Reread
 
 MAX_UNSAVED_BLOCKS: Final = MAX_RANGE_BLOCKS * RANGES_IN_FLIGHT
 """Fetching pauses at this many unsaved blocks, because the disk is then the bottleneck."""
@@ -33,7 +33,7 @@ MAX_FORMER: Final = 9
 """The number of most recently removed members that stay connected to learn of their removal."""
 
 
-class Fetching:
+class BlockFetcher:
     """Requests blocks from other members and serves their requests."""
 
     def __init__(self, raft: Raft, seeds: Mapping[MemberId, Member], seeds_index: int) -> None:
@@ -48,7 +48,7 @@ class Fetching:
             expected_hash=raft.log.expected_hash, held=raft.log.recent_block, random=raft.random
         )
         self._envelopes: list[Envelope] = []
-        self._servings: list[Serving] = []
+        self._servings: list[ServeRequest] = []
 
     @property
     def peers(self) -> dict[MemberId, Member]:
@@ -73,12 +73,12 @@ class Fetching:
         return self._raft.log.commit_index < self._seeds_index
 
     @property
-    def rests(self) -> bool:
+    def is_idle(self) -> bool:
         """True if there is nothing to fetch, repair or serve, which is the usual case."""
         raft = self._raft
         if self._envelopes or self._servings or not self.block_repair.is_idle:
             return False
-        return self._catch_up.rests(raft.log.commit_index, raft.fetch_through, raft.leader)
+        return self._catch_up.is_idle(raft.log.commit_index, raft.fetch_through, raft.leader)
 
     def note_members(self) -> bool:
         """Return True if the latest or the committed membership changed since the last call."""
@@ -88,10 +88,10 @@ class Fetching:
             self._memberships.append(log.roster.at(log.commit_index))
         return self._memberships != before
 
-    def go_on(self, now_us: int) -> bool:
+    def step(self, now_us: int) -> bool:
         """Append a slice of received blocks and request more. Return True if more may be ready."""
         log, catch_up = self._raft.log, self._catch_up
-        if self._raft.alarm is not None or self._catch_up.rests(
+        if self._raft.alarm is not None or self._catch_up.is_idle(
             log.commit_index, self._raft.fetch_through, self._raft.leader
         ):
             return False
@@ -99,7 +99,7 @@ class Fetching:
         if fetched is not None:
             self._raft.take_fetched(fetched.term, fetched.first, fetched.blocks)
             if log.commit_index < fetched.last_index:
-                catch_up.shun(fetched.source, now_us)
+                catch_up.back_off(fetched.source, now_us)
         catch_up.target_index = max(catch_up.target_index, self._raft.fetch_through)
         has_room = (
             log.last_index - log.saved_index < MAX_UNSAVED_BLOCKS and not self._raft.is_disk_full
@@ -114,7 +114,7 @@ class Fetching:
         due_us = NEVER_US if self.block_repair.is_idle else self.block_repair.wake_us(now_us)
         if raft.alarm is not None or raft.leadership is not None:
             return due_us
-        if self._catch_up.rests(log.commit_index, raft.fetch_through, raft.leader):
+        if self._catch_up.is_idle(log.commit_index, raft.fetch_through, raft.leader):
             return due_us
         return min(due_us, self._catch_up.wake_us(now_us))
 
@@ -148,7 +148,7 @@ class Fetching:
         elif self._reading[source] < MAX_SERVINGS:
             self._reading[source] += 1
             count = min(count, MAX_RANGE_BLOCKS)
-            self._servings.append(Serving(source, request.first, count, term, through))
+            self._servings.append(ServeRequest(source, request.first, count, term, through))
 
     def on_repair_request(self, source: MemberId, request: RepairRequest) -> None:
         """Serve one block by hash. It may be uncommitted, because the hash identifies it."""
@@ -161,7 +161,9 @@ class Fetching:
             self._envelopes.append(Envelope(source, Channel.CONTROL, reply))
             return
         self._reading[source] += 1
-        self._servings.append(Serving(source, request.index, 1, term, commit_index, request.hash))
+        self._servings.append(
+            ServeRequest(source, request.index, 1, term, commit_index, request.hash)
+        )
 
     def served(self, target: MemberId) -> None:
         """Record that a read for `target` has ended, successfully or not."""
@@ -173,9 +175,9 @@ class Fetching:
             return
         self._catch_up.arrived(source, reply, now_us)
 
-    def heard(self, peer: MemberId) -> None:
+    def mark_alive(self, peer: MemberId) -> None:
         """Record that a message from `peer` arrived."""
-        self._catch_up.heard(peer)
+        self._catch_up.mark_alive(peer)
 
     def reachable(self, peer: MemberId) -> None:
         """Record that a connection to `peer` was established."""
@@ -185,12 +187,12 @@ class Fetching:
         """Record that the connection to `peer` broke."""
         self._catch_up.unreachable(peer)
 
-    def take_repairs(self, now_us: int) -> tuple[Block | LookAgain, ...]:
+    def take_repairs(self, now_us: int) -> tuple[Block | Reread, ...]:
         """Queue the due repair requests, and return the blocks to write or reread."""
         if self.block_repair.is_idle:
             return ()
         peers = self._members - {self._raft.member}
-        for target, request in self.block_repair.go_on(
+        for target, request in self.block_repair.step(
             now_us, peers, last_index=self._raft.log.last_index
         ):
             self._envelopes.append(Envelope(target, Channel.CONTROL, request))
@@ -201,7 +203,7 @@ class Fetching:
         envelopes, self._envelopes = self._envelopes, []
         return envelopes
 
-    def take_servings(self) -> tuple[Serving, ...]:
+    def take_servings(self) -> tuple[ServeRequest, ...]:
         """Return and clear the ranges to read and send to peers."""
         servings, self._servings = tuple(self._servings), []
         return servings

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
 
-MAX_FORMER_PLACES: Final = 3
+MAX_FORMER_ADDRESSES: Final = 3
 """The number of previous addresses that are tried for a member that has moved."""
 
 
@@ -53,7 +53,7 @@ def former_places(roster: Roster, peers: Mapping[MemberId, Member]) -> dict[Memb
     """
     taken = {member.peer for member in peers.values()}
     places = {
-        key: [address for address in addresses if address not in taken][:MAX_FORMER_PLACES]
+        key: [address for address in addresses if address not in taken][:MAX_FORMER_ADDRESSES]
         for key, addresses in roster.places().items()
         if key in peers
     }

@@ -27,7 +27,7 @@ from bitnexus.node.member.build_outcome import no_space, queue_full, unavailable
 from bitnexus.node.member.channel import Channel, channel_of
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.effects import Effects, Envelope, Load
-from bitnexus.node.member.fetching import Fetching
+from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.member.forward_checks import settle_refusal, valid_transactions
 from bitnexus.node.member.forward_queue import ForwardQueue
 from bitnexus.node.member.mempool import Mempool, QueueLimits
@@ -110,7 +110,7 @@ class Replica:
         self._now_us = self._pumped_us = 0
         self._envelopes: list[Envelope] = []
         self._barriers = ReadBarriers(timeout_us=raft.config.election_min_us)
-        self.fetching = Fetching(raft, seeds or {}, seeds_index)
+        self.fetching = BlockFetcher(raft, seeds or {}, seeds_index)
         self.block_repair = self.fetching.block_repair
 
     @property
@@ -153,7 +153,7 @@ class Replica:
             return False
         if (raft.leader, raft.term) != (self._leader, self._leader_term):
             return False
-        return not (self._pending or self._barriers) and self.fetching.rests
+        return not (self._pending or self._barriers) and self.fetching.is_idle
 
     @property
     def halt_reason(self) -> str | None:
@@ -191,7 +191,7 @@ class Replica:
 
     def receive(self, source: MemberId, message: AnyMessage) -> None:
         """Process a decoded message from an authenticated member."""
-        self.fetching.heard(source)
+        self.fetching.mark_alive(source)
         match message:
             case Forward():
                 self._on_forward(source, message)
@@ -316,13 +316,13 @@ class Replica:
     def refused(self, save: Save, error: NoSpaceError) -> None:
         """Record that `save` wrote nothing because the disk is full."""
         self.saves_refused += 1
-        self.note_room(error)
+        self.set_disk_status(error)
         self.raft.refused(save)
 
-    def note_room(self, error: NoSpaceError | None) -> None:
+    def set_disk_status(self, error: NoSpaceError | None) -> None:
         """Record the result of a disk check. `error` is None if there is enough free space."""
         self._no_space_reason = f"NOSPACE: {error}" if error else ""
-        self.raft.note_room(is_disk_full=error is not None)
+        self.raft.set_disk_full(is_disk_full=error is not None)
 
     def unreachable(self, peer: MemberId) -> None:
         """Record that the connection to `peer` broke."""
@@ -359,7 +359,7 @@ class Replica:
         self._ask_read()
         # Pause fetching while the index is behind.
         if self._recent.transactions < RECENT_TRANSACTIONS:
-            has_more = self.fetching.go_on(self._now_us) or has_more
+            has_more = self.fetching.step(self._now_us) or has_more
         repairs = self.fetching.take_repairs(self._now_us)
         ready = self.raft.ready()
         for block in ready.committed:
@@ -465,8 +465,8 @@ class Replica:
                 due_us = self._pace.due_us(
                     self._now_us,
                     queued=len(self._mempool),
-                    on_their_way=len(self._dedup.unapplied),
-                    under_way=log.last_index - log.commit_index + to_apply,
+                    unapplied=len(self._dedup.unapplied),
+                    blocks_in_flight=log.last_index - log.commit_index + to_apply,
                     decoding=self._decoding(),
                 )
                 if due_us > self._now_us:

@@ -73,19 +73,19 @@ class SealingPace:
         self._expected = self._due_back = 0
 
     def due_us(
-        self, now_us: int, *, queued: int, on_their_way: int, under_way: int, decoding: int = 0
+        self, now_us: int, *, queued: int, unapplied: int, blocks_in_flight: int, decoding: int = 0
     ) -> int:
         """Return the time at which to seal a partial block, if nothing changes before then.
 
-        `queued` counts unsealed transactions, `on_their_way` sealed but unapplied transactions, and
-        `decoding` received transactions that are about to be queued. `under_way` counts the blocks
-        that are uncommitted or about to be applied.
+        `queued` counts unsealed transactions, `unapplied` sealed but unapplied transactions, and
+        `decoding` received transactions that are about to be queued. `blocks_in_flight` counts the
+        blocks that are uncommitted or about to be applied.
         """
         if queued > LARGE_BATCH and decoding > LARGE_BATCH:
             return max(now_us, self._sealed_us + FILL_US)
         due_back = self._due_back if now_us < self._gather_until_us else 0
-        if queued + on_their_way + due_back < MANY_WAITING:
+        if queued + unapplied + due_back < MANY_WAITING:
             return now_us
-        if under_way:
+        if blocks_in_flight:
             return max(now_us, self._sealed_us + APART_US)
         return self._gather_until_us if due_back > self._expected // ENOUGH else now_us

@@ -120,7 +120,7 @@ class Administration:
         try:
             async with asyncio.timeout(timeout_s):
                 while (leader := raft.leader) in {None, raft.member}:
-                    await self._loop.wait_leader_news()
+                    await self._loop.wait_leader_change()
         except TimeoutError as error:
             raise NoLeaderError(f"no other member became leader within {timeout_s:g} s") from error
         # The new leader may be missing from this node's latest membership.

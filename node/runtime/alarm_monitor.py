@@ -78,11 +78,11 @@ class AlarmMonitor:
         loop = asyncio.get_running_loop()
         while True:
             if self._certificate is not None:
-                await asyncio.to_thread(self._certificate.look, time.time())
+                await asyncio.to_thread(self._certificate.check, time.time())
             if self._copy is not None:
-                self._copy.look(loop.time())
+                self._copy.check(loop.time())
             if free_bytes := self._free_bytes():  # 0 before the first disk check
-                self._pace.look(loop.time(), free_bytes)
+                self._pace.check(loop.time(), free_bytes)
             await asyncio.sleep(PAUSE_S)
 
 
@@ -98,7 +98,7 @@ class CheckpointLagMonitor:
         """The age of the oldest committed block that is missing from PostgreSQL."""
         self.failing_s = 0
 
-    def look(self, now_s: float) -> None:
+    def check(self, now_s: float) -> None:
         """Update `lag_s` and `failing_s` from the checkpointer's state."""
         copied = self._checkpointer.checkpointed_index
         self._uncopied.append((now_s, copied + self._checkpointer.lag))
@@ -139,7 +139,7 @@ class DiskFillForecast:
         self.hours_left = NEVER
         """Hours until the disk is full; -1 if it is not filling or was sampled for under 1 h."""
 
-    def look(self, now_s: float, free_bytes: int) -> None:
+    def check(self, now_s: float, free_bytes: int) -> None:
         """Record the free space, at most once every ten minutes, and update `hours_left`."""
         if self._free and now_s - self._free[-1][0] < SAMPLE_S:
             return

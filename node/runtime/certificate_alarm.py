@@ -51,7 +51,7 @@ class CertificateMonitor:
         self.ends_s = 0
         """The expiry time, or 0 if the file is unreadable, which a separate alarm reports."""
 
-    def look(self, now_s: float) -> None:
+    def check(self, now_s: float) -> None:
         """Reload the file if it has changed, and log a warning at each of `WARNING_DAYS`."""
         try:
             status = self._file.stat()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.member.effects import Recorded, Serving
+    from bitnexus.node.member.effects import RecordedRetry, ServeRequest
     from bitnexus.storage.chain.contract import Chain
 
 
@@ -42,7 +42,7 @@ class ChainReads:
         self._reader = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
         self._server = ThreadPoolExecutor(max_workers=1, thread_name_prefix="server")
 
-    def serve(self, serving: Serving, on_served: Callable[[bytes | None], None]) -> None:
+    def serve(self, serving: ServeRequest, on_served: Callable[[bytes | None], None]) -> None:
         """Read, verify and encode the blocks for a peer. `on_served` receives None on failure."""
         loop = asyncio.get_running_loop()
         on_damage = partial(self._damaged_in_thread, loop)
@@ -51,10 +51,10 @@ class ChainReads:
         )
         work.add_done_callback(partial(self._on_served, on_served))
 
-    def answer(self, recorded: Sequence[Recorded]) -> None:
+    def answer(self, recorded: Sequence[RecordedRetry]) -> None:
         """Settle retries of old transactions, reading and verifying each block once."""
         loop = asyncio.get_running_loop()
-        by_index: defaultdict[int, list[Recorded]] = defaultdict(list)
+        by_index: defaultdict[int, list[RecordedRetry]] = defaultdict(list)
         for one in recorded:
             by_index[one.place.index].append(one)
         for index in sorted(by_index):
@@ -62,7 +62,7 @@ class ChainReads:
             work = loop.run_in_executor(self._reader, self._read_block, loop, index, asked)
             work.add_done_callback(partial(self._on_read_block, asked))
 
-    def look_again(self, index: int, on_sound: Callable[[Block], None]) -> None:
+    def reread(self, index: int, on_sound: Callable[[Block], None]) -> None:
         """Read a damaged block again, and pass it to `on_sound` if it now verifies."""
         work = asyncio.get_running_loop().run_in_executor(self._reader, self._read_again, index)
         work.add_done_callback(partial(self._on_read_again, on_sound))
@@ -84,7 +84,7 @@ class ChainReads:
             self._on_failure(error)
 
     def _read_block(
-        self, loop: asyncio.AbstractEventLoop, index: int, asked: Sequence[Recorded]
+        self, loop: asyncio.AbstractEventLoop, index: int, asked: Sequence[RecordedRetry]
     ) -> Block | None:
         """Read a block, unless all its callers have given up. Otherwise a backlog never clears."""
         if all(one.submission.is_done for one in asked):
@@ -116,7 +116,9 @@ class ChainReads:
     def _damaged_in_thread(self, loop: asyncio.AbstractEventLoop, error: DamagedBlockError) -> None:
         loop.call_soon_threadsafe(self._on_damage, error)
 
-    def _on_read_block(self, recorded: list[Recorded], done: asyncio.Future[Block | None]) -> None:
+    def _on_read_block(
+        self, recorded: list[RecordedRetry], done: asyncio.Future[Block | None]
+    ) -> None:
         if done.cancelled():
             return
         error = done.exception()

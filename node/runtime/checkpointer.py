@@ -123,15 +123,15 @@ class Checkpointer:
                 async with store:
                     await self._follow(store)
             except (psycopg.OperationalError, psycopg.InterfaceError) as error:
-                await self._wait_to_pass("postgres_unavailable", error)
+                await self._back_off("postgres_unavailable", error)
             except DamagedBlockError as error:  # the node repairs it and raises its own alarm
-                await self._wait_to_pass("checkpoint_waits_for_repair", error)
+                await self._back_off("checkpoint_waits_for_repair", error)
             except (StorageError, psycopg.Error) as error:
                 await self._wait_for_repair(error)
 
     async def _follow(self, store: CheckpointStore) -> NoReturn:
         """Copy blocks over one connection until it breaks."""
-        await self._look(store)
+        await self._read_progress(store)
         while True:
             if self.lag == 0:
                 last_index = self._source.commit_index
@@ -140,7 +140,7 @@ class Checkpointer:
                 await self._source.wait_committed(last_index)
                 if self.lag == 0:  # another node has copied further
                     await self._sleep(STAND_BY_S)
-                await self._look(store)
+                await self._read_progress(store)
             else:
                 try:
                     await self._copy_all(store)
@@ -153,7 +153,7 @@ class Checkpointer:
         while self.lag > 0 and self.checkpointed_index != before:
             before = self.checkpointed_index
             await self._sleep(STAND_BY_S)
-            await self._look(store)
+            await self._read_progress(store)
 
     async def _copy_all(self, store: CheckpointStore) -> None:
         """Copy blocks until the database has caught up.
@@ -163,7 +163,7 @@ class Checkpointer:
         try:
             await store.ensure_schema()
             self.is_writer = True
-            await self._look(store)
+            await self._read_progress(store)
             while self.lag > 0:
                 commit_index = self._source.commit_index
                 first = self.checkpointed_index + 1
@@ -175,7 +175,7 @@ class Checkpointer:
         finally:
             self.is_writer = False
 
-    async def _look(self, store: CheckpointStore) -> None:
+    async def _read_progress(self, store: CheckpointStore) -> None:
         """Read the index of the last block in the database."""
         progress = await store.progress()
         self.checkpointed_index = -1 if progress is None else progress.index
@@ -215,7 +215,7 @@ class Checkpointer:
         self.errors += 1
         self.last_error = text
 
-    async def _wait_to_pass(self, event: str, error: Exception) -> None:
+    async def _back_off(self, event: str, error: Exception) -> None:
         """Record a transient error and sleep with exponential backoff and jitter."""
         if self.last_error is None:
             _log.warning(event, error=_one_line(error))

@@ -56,7 +56,7 @@ class ClockLog:
         self._raft = raft
         self._logged: frozenset[bytes] = frozenset()
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Log the clocks that have become wrong since the last call."""
         wrong = frozenset(self._raft.wrong_clocks)
         if wrong - self._logged:

@@ -20,7 +20,7 @@ from bitnexus.storage.errors import ChainMistakenError, IndexMistakenError
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from bitnexus.node.member.fetching import Fetching
+    from bitnexus.node.member.fetching import BlockFetcher
     from bitnexus.node.runtime.loop import MemberLoop
     from bitnexus.storage.chain.derived import Row
     from bitnexus.storage.chain.store import ChainStore
@@ -48,9 +48,9 @@ class DamageHandler:
         self._early: set[int] = set()
         self._mistaken: ChainMistakenError | None = None
         self._loop: MemberLoop | None = None
-        self._fetching: Fetching | None = None
+        self._fetching: BlockFetcher | None = None
 
-    def attach(self, loop: MemberLoop, fetching: Fetching) -> None:
+    def attach(self, loop: MemberLoop, fetching: BlockFetcher) -> None:
         """Start repairing through `loop`, beginning with the damage found during startup."""
         self._loop, self._fetching = loop, fetching
         for index in self.take_early():

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 _log = structlog.get_logger("room")
 
-LOOK_S: Final = 1.0
-LOOK_BYTES: Final = 1 << 20
+CHECK_INTERVAL_S: Final = 1.0
+CHECK_BYTES: Final = 1 << 20
 """Bytes saved that trigger an early check. One second of writes can exceed the margin."""
 AHEAD_BYTES: Final = 24 << 20
 """Free space needed above the reserve: enough for all blocks that can be sealed but unsaved."""
@@ -72,7 +72,7 @@ class ChainDiskSpace:
             "Check the system log, and repair or replace the disk"
         )
 
-    def look(self, was_full: bool) -> Room:  # noqa: FBT001 - a callback
+    def check(self, was_full: bool) -> Room:  # noqa: FBT001 - a callback
         """Check the free space. If the disk `was_full`, first reload the limit from `node.toml`.
 
         The file may be read in the middle of an edit, so once the limit has changed, every later
@@ -80,11 +80,11 @@ class ChainDiskSpace:
         """
         self.check_started_s = time.monotonic()
         try:
-            return self._look(was_full=was_full)
+            return self._check(was_full=was_full)
         finally:
             self.check_started_s = None
 
-    def _look(self, *, was_full: bool) -> Room:
+    def _check(self, *, was_full: bool) -> Room:
         if was_full or self._is_edited:
             self._read_limit()
         if time.monotonic() >= self._probe_due_s:
@@ -131,31 +131,31 @@ class DiskSpaceMonitor:
 
     def __init__(
         self,
-        look: Callable[[], Room],
+        check: Callable[[], Room],
         *,
         on_room: Callable[[Room], None],
         on_failure: Callable[[BaseException], None],
-        look_s: float = LOOK_S,
+        interval_s: float = CHECK_INTERVAL_S,
     ) -> None:
-        """`look` runs in a thread; its result goes to `on_room`, its error to `on_failure`."""
-        self._look = look
+        """`check` runs in a thread; its result goes to `on_room`, its error to `on_failure`."""
+        self._check = check
         self._on_room = on_room
         self._on_failure = on_failure
-        self._look_s = look_s
+        self._interval_s = interval_s
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="room")
         self._timer: asyncio.TimerHandle | None = None
         self._saved_bytes = 0
         self._is_closed = False
 
     def start(self) -> None:
-        """Check now, and then every `look_s` seconds."""
+        """Check now, and then every `interval_s` seconds."""
         self._loop = asyncio.get_running_loop()
         self._ask()
 
     def note_saved(self, size_bytes: int) -> None:
-        """Count saved bytes, and start an early check after `LOOK_BYTES`. Does not block."""
+        """Count saved bytes, and start an early check after `CHECK_BYTES`. Does not block."""
         self._saved_bytes += size_bytes
-        if self._saved_bytes >= LOOK_BYTES and self._timer is not None:
+        if self._saved_bytes >= CHECK_BYTES and self._timer is not None:
             self._ask()
 
     async def close(self) -> None:
@@ -172,7 +172,7 @@ class DiskSpaceMonitor:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        asked = self._loop.run_in_executor(self._thread, self._look)
+        asked = self._loop.run_in_executor(self._thread, self._check)
         asked.add_done_callback(self._on_answer)
 
     def _on_answer(self, asked: asyncio.Future[Room]) -> None:
@@ -183,4 +183,4 @@ class DiskSpaceMonitor:
             self._on_failure(error)
             return
         self._on_room(asked.result())
-        self._timer = self._loop.call_later(self._look_s, self._ask)
+        self._timer = self._loop.call_later(self._interval_s, self._ask)

@@ -18,7 +18,7 @@ from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.messages import InvalidMessageError, decode_message, encode_message
 from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.aio.futures import Waiters
-from bitnexus.node.member.block_repair import LookAgain
+from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.driver import Driver
 from bitnexus.node.outcomes import NodeFailedError
@@ -74,7 +74,7 @@ class MemberLoop:
             chain: the block store. Only this object writes to it.
             look_for_room: checks the free disk space, given whether the disk was full before.
             on_applied: receives the applied index each time it rises.
-            on_members: called when `Fetching.peers` may have changed.
+            on_members: called when `BlockFetcher.peers` may have changed.
             on_repaired: called when a damaged block is readable again.
             on_failure: receives the exception that must stop the node.
             admission: decides when new transactions would wait too long.
@@ -150,7 +150,7 @@ class MemberLoop:
         """Start a leadership transfer; see `Raft.transfer_leadership`. Raises ChangeError."""
         self._call(lambda: self._replica.raft.transfer_leadership(target))
 
-    async def wait_leader_news(self) -> None:
+    async def wait_leader_change(self) -> None:
         """Wait until the term or the leader changes."""
         await self._leader_waiters.wait()
 
@@ -252,8 +252,8 @@ class MemberLoop:
         """Start a pump's reads and repairs in threads, and notify the rest of the node."""
         replica = self._replica
         for repair in effects.repairs:
-            if isinstance(repair, LookAgain):
-                self._reads.look_again(repair.index, self.offer)
+            if isinstance(repair, Reread):
+                self._reads.reread(repair.index, self.offer)
             else:
                 self._saver.repair(repair)
         if effects.recorded:
@@ -297,8 +297,8 @@ class MemberLoop:
                 _log.error("disk_full", shortage=str(room.shortage))
             else:
                 _log.info("disk_has_room", free_bytes=room.free_bytes)
-        self._run(lambda: self._replica.note_room(room.shortage))
-        self._clocks.look()
+        self._run(lambda: self._replica.set_disk_status(room.shortage))
+        self._clocks.check()
 
     def _on_block_repaired(self, index: int, is_repaired: bool) -> None:  # noqa: FBT001 - a callback
         self._run(lambda: self._replica.block_repair.written(index, is_repaired=is_repaired))

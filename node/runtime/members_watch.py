@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _log = structlog.get_logger("members")
 
-LOOK_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 SILENT_S: Final = 3.0
 """The time without a report after which a connected member counts as silent."""
 GONE_S: Final = 1.5
@@ -93,7 +93,7 @@ class MemberMonitor:
         self._peers: dict[MemberId, _PeerState] = {}
         self._committed = self._committed_before = 0
         """The highest commit index reported by any member: now, and at the previous check."""
-        self._looked_s: float | None = None
+        self._checked_s: float | None = None
         self._leaderless_s = 0.0
         self._rates: deque[float] = deque(maxlen=RATES)
         self._counted = 0
@@ -103,18 +103,20 @@ class MemberMonitor:
     def start(self) -> None:
         """Check the members and send a report, now and then every second."""
         loop = asyncio.get_running_loop()
-        self.look(loop.time())
-        self._timer = loop.call_later(LOOK_S, self.start)
+        self.check(loop.time())
+        self._timer = loop.call_later(CHECK_INTERVAL_S, self.start)
 
     def stop(self) -> None:
         """Stop checking and reporting. Safe to call more than once."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def look(self, now_s: float) -> None:
+    def check(self, now_s: float) -> None:
         """Advance the silence timers and send this member's report to the other members."""
-        passed_s = 0.0 if self._looked_s is None else min(now_s - self._looked_s, 2 * LOOK_S)
-        self._looked_s = now_s
+        passed_s = (
+            0.0 if self._checked_s is None else min(now_s - self._checked_s, 2 * CHECK_INTERVAL_S)
+        )
+        self._checked_s = now_s
         others = [one for one in self._members if one.public_key != self._raft.member]
         self._peers = {
             one.public_key: self._peers.get(one.public_key) or _PeerState() for one in others
@@ -146,7 +148,7 @@ class MemberMonitor:
             # Count only blocks that were committed at least a second ago as lag.
             peer.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
-            peer.stalled_s |= dict.fromkeys(report.stalls, self._looked_s or 0.0)
+            peer.stalled_s |= dict.fromkeys(report.stalls, self._checked_s or 0.0)
             now_us = self._clock_us()
             peer.clock_offset_us = report.sent_us - now_us if report.sent_us else None
             if 0 < report.echo_us <= now_us:
@@ -161,7 +163,7 @@ class MemberMonitor:
         therefore does not circulate among members that share a stall. A member with a full disk
         does not qualify, because it would transfer leadership back.
         """
-        since_s = (self._looked_s or 0.0) - STALL_MEMORY_S
+        since_s = (self._checked_s or 0.0) - STALL_MEMORY_S
         return [
             member
             for member in self._members
@@ -342,7 +344,7 @@ class MemberMonitor:
         applied = self._replica.transactions_applied
         if self._counted_s is None:
             self._counted, self._counted_s = applied, now_s
-        elif (passed_s := now_s - self._counted_s) > RATE_S - LOOK_S / 2:
+        elif (passed_s := now_s - self._counted_s) > RATE_S - CHECK_INTERVAL_S / 2:
             self._rates.append(round((applied - self._counted) / passed_s, 1))
             self._counted, self._counted_s = applied, now_s
 

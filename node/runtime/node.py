@@ -66,7 +66,7 @@ from bitnexus.node.runtime.queries import QueryService
 from bitnexus.node.runtime.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.status import (
-    COPY_LOOK_S,
+    CHECKPOINT_POLL_S,
     AppliedBlocks,
     alarms_of,
     checkpoint_metrics,
@@ -532,7 +532,7 @@ class Node:
         self._loop = MemberLoop(
             replica=self._replica,
             chain=self._chain,
-            look_for_room=self._disk_space.look,
+            look_for_room=self._disk_space.check,
             on_applied=self._indexer.request,
             on_members=self._connect_peers,
             on_repaired=lambda: self._indexer.request(self.applied_index),
@@ -638,7 +638,7 @@ class Node:
                     self._loop,
                     self._chain,
                     on_damage=self._loop.damaged,
-                    timeout_s=COPY_LOOK_S,
+                    timeout_s=CHECKPOINT_POLL_S,
                 ),
                 cluster_id=self.cluster_id,
                 random=self._random,

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.members_watch import MemberMonitor
     from bitnexus.storage.chain.contract import Chain
 
-COPY_LOOK_S: Final = 3.0
+CHECKPOINT_POLL_S: Final = 3.0
 """How often an idle checkpointer checks PostgreSQL."""
 
 

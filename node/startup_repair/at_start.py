@@ -32,7 +32,7 @@ from bitnexus.consensus.messages import (
 from bitnexus.node.aio.futures import cancelled
 from bitnexus.node.bootstrap import lost_chain, open_chain
 from bitnexus.node.index.process_handle import IndexDiskFailedError, IndexerFailedError
-from bitnexus.node.member.block_repair import BlockRepair, LookAgain
+from bitnexus.node.member.block_repair import BlockRepair, Reread
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.peer_discovery import find_members, former_places
 from bitnexus.node.member.replica import PIPELINE_BLOCKS, RECENT_TRANSACTIONS
@@ -395,7 +395,7 @@ class _BlockFetcher:
 
     def _write_repairs(self) -> None:
         for repair in self._block_repair.take_repairs():
-            if isinstance(repair, LookAgain):
+            if isinstance(repair, Reread):
                 self._reread(repair.index)
             else:
                 self._damaged.put(repair)
@@ -435,7 +435,7 @@ class _BlockFetcher:
         for index in self._wanted:
             self._block_repair.note(index, "required for startup")
         now_us = time.monotonic_ns() // 1_000
-        requests = self._block_repair.go_on(now_us, self._peers.keys(), last_index=_NO_END)
+        requests = self._block_repair.step(now_us, self._peers.keys(), last_index=_NO_END)
         for target, request in requests:
             self._transport.send(target, Channel.CONTROL, encode_message(request))
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from bitnexus.node.member.fetching import Fetching
+from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import Load, Town, key_of, until
 
@@ -18,7 +18,7 @@ async def test_far_behind_it_fetches_from_others_than_the_leader(tmp_path, monke
     """Nothing is in the leader's memory; status says how far to go; nobody holds an election."""
     served = Counter()
     targets = set()
-    ask, on_reply = Fetching._ask, Fetching.on_reply
+    ask, on_reply = BlockFetcher._ask, BlockFetcher.on_reply
 
     def asked(self, now_us):
         """Not before all can answer: the leader alone, if it is there first, is quick enough."""
@@ -43,8 +43,8 @@ async def test_far_behind_it_fetches_from_others_than_the_leader(tmp_path, monke
         await town.start(*(name for name in town.configs if name != away))
         lead = town.nodes[await town.leader()]
         height, term = await lead.read_barrier(timeout_s=5), lead._raft.term
-        monkeypatch.setattr(Fetching, "_ask", asked)
-        monkeypatch.setattr(Fetching, "on_reply", noted)
+        monkeypatch.setattr(BlockFetcher, "_ask", asked)
+        monkeypatch.setattr(BlockFetcher, "on_reply", noted)
         behind = Node(town.configs[away])
         await behind.start()
         town.nodes[away] = behind

@@ -45,7 +45,7 @@ def set_full(network, name, *, is_disk_full=True):
     """Somebody has looked at the disk of a member."""
     network.advance(name)
     with network.event(name) as raft:
-        raft.note_room(is_disk_full=is_disk_full)
+        raft.set_disk_full(is_disk_full=is_disk_full)
 
 
 def beat(network, name="a"):

@@ -105,12 +105,12 @@ def test_a_damaged_block_keeps_the_list_of_users_waiting(tmp_path, author, chain
 
         with monkeypatch.context() as patch:
             patch.setattr(ChainStore, "block", damaged)
-            names.go_on(100.0, report=report)  # what comes before it
+            names.step(100.0, report=report)  # what comes before it
             assert 0 == index.named_index
-            names.go_on(100.0, report=report)
+            names.step(100.0, report=report)
         assert [("damaged", 1)] == told
         assert 4.0 == names.wait_s(101.0)
-        names.go_on(105.0, report=report)
+        names.step(105.0, report=report)
         assert names.wait_s(105.0) is None
         assert ["ada", "bob"] == index.users("", after="", limit=2)
 

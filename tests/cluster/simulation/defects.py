@@ -359,7 +359,7 @@ DEFECTS = (
     ),
     Defect(
         "a damaged block is asked of nobody",
-        ((BlockRepair, "go_on", replaced(lambda *_given, **_named: [])),),
+        ((BlockRepair, "step", replaced(lambda *_given, **_named: [])),),
         "still damaged after healing|at some node",
         "disk",
         first_seed=1,

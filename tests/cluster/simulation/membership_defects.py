@@ -8,7 +8,7 @@ from bitnexus.consensus.learners import Round
 from bitnexus.consensus.membership.changes import ChangeRefusal, Membership
 from bitnexus.consensus.raft import Raft
 from bitnexus.node.member.catchup import CatchUp
-from bitnexus.node.member.fetching import Fetching
+from bitnexus.node.member.fetching import BlockFetcher
 from tests.cluster.simulation.defects import Defect, replaced
 from tests.cluster.simulation.membership_plants import (
     asks_at_once,
@@ -129,7 +129,7 @@ MEMBERSHIP_DEFECTS = (
     ),
     defect(
         "blocks are served that are not committed",
-        (Fetching, "on_request", serves_saved),
+        (BlockFetcher, "on_request", serves_saved),
         found_by="not committed",
         seeds=60,
         first_seed=1,
@@ -170,7 +170,7 @@ MEMBERSHIP_DEFECTS = (
     ),
     defect(
         "a node that joins trusts the addresses of its genesis",
-        (Fetching, "peers", believes_its_genesis),
+        (BlockFetcher, "peers", believes_its_genesis),
         found_by="membership has not converged",
         seeds=60,
         first_seed=55,

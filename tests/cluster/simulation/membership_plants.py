@@ -6,7 +6,7 @@ As `plants.py` beside it; relies on the insides of `consensus` and `node.member.
 from bitnexus.consensus.block import decode_block, tip_after
 from bitnexus.consensus.membership.changes import ChangeError, holds_change
 from bitnexus.consensus.quorum import majority_index
-from bitnexus.node.member.catchup import MAX_SHUN_US
+from bitnexus.node.member.catchup import MAX_BACKOFF_US
 
 # Changes
 
@@ -199,7 +199,7 @@ def believes_in_lost_leader(right):
 
 def forgets_who_was_silent(self, now_us, leader, peers):
     """Of those that are gone one or another is always asked before the leader."""
-    able = sorted(p for p in peers if self._shunned.get(p, 0) <= now_us + MAX_SHUN_US)
+    able = sorted(p for p in peers if self._backoff_until.get(p, 0) <= now_us + MAX_BACKOFF_US)
     others = [peer for peer in able if peer != leader]
     return self._random.choice(others or able) if able else None
 

@@ -52,7 +52,7 @@ class Found:
             on_rows=self.rows.extend,
         )
         self.slices = 0
-        while self.scrubber.go_on(max_bytes):
+        while self.scrubber.step(max_bytes):
             self.slices += 1
 
 
@@ -132,15 +132,15 @@ def test_the_pace_is_kept(store, blocks):
     )
     clock = ScrubClock(scrubber, ScrubPace(mb_per_s=0.001, pause_s=7))
     assert 7 == clock.wait_s(100)
-    assert clock.go_on(lambda: 107)
+    assert clock.step(lambda: 107)
     size_bytes = sum(block.size_bytes for block in blocks[: LAST + 1])
     assert pytest.approx(size_bytes / 1_000) == clock.wait_s(107)
-    assert clock.go_on(lambda: 200), "the end of a pass is told at once"
+    assert clock.step(lambda: 200), "the end of a pass is told at once"
     assert 7 == clock.wait_s(200)
     assert ScrubClock(scrubber, ScrubPace()).wait_s(0) is None
     hasty = ScrubClock(scrubber, ScrubPace(mb_per_s=1e9, pause_s=0))
     assert 0 == hasty.wait_s(0)
-    hasty.go_on(lambda: 0)
+    hasty.step(lambda: 0)
     assert pytest.approx(LEAST_REST_S) == hasty.wait_s(0)
 
 
@@ -151,7 +151,7 @@ def test_the_search_has_a_small_share_of_the_time(store):
     )
     clock = ScrubClock(scrubber, ScrubPace(mb_per_s=1e9, pause_s=0))
     times = iter([10.0, 10.2])
-    clock.go_on(lambda: next(times))
+    clock.step(lambda: next(times))
     assert pytest.approx(0.2 * RESTS) == clock.wait_s(10.2)
 
 

@@ -13,7 +13,7 @@ from bitnexus.node.member.block_repair import (
     LONGEST_PAUSE_US,
     MAX_ASKED,
     BlockRepair,
-    LookAgain,
+    Reread,
 )
 from tests.storage.builders import Author
 
@@ -48,9 +48,9 @@ def test_a_block_is_asked_for_by_its_hash_and_put_back(blocks):
     repair = repair_of(blocks)
     assert repair.note(5, "rot")
     assert not repair.note(5, "rot"), "that is no news"
-    ((target, request),) = repair.go_on(0, PEERS, last_index=LAST)
+    ((target, request),) = repair.step(0, PEERS, last_index=LAST)
     assert RepairRequest(5, blocks[5].hash) == request
-    assert [] == repair.go_on(1, PEERS, last_index=LAST)
+    assert [] == repair.step(1, PEERS, last_index=LAST)
     assert "cannot read block 5" in str(repair.alarm(()))
 
     assert repair.arrived(target, reply(blocks[5], first=5))
@@ -70,7 +70,7 @@ def test_block_in_memory_is_repaired_without_a_peer(blocks):
     """The nearest sound copy is this member's own."""
     repair = repair_of(blocks, held=blocks[5])
     repair.note(5, "rot")
-    assert [] == repair.go_on(0, PEERS, last_index=LAST)
+    assert [] == repair.step(0, PEERS, last_index=LAST)
     assert (blocks[5],) == repair.take_repairs()
 
 
@@ -84,10 +84,10 @@ def test_only_the_very_block_is_taken(blocks):
     for raw in (other.encode(), unsigned.encode(), msgspec.msgpack.encode(emptied), b"garbage"):
         repair = repair_of(blocks)
         repair.note(5, "rot")
-        ((first, _),) = repair.go_on(0, PEERS, last_index=LAST)
+        ((first, _),) = repair.step(0, PEERS, last_index=LAST)
         assert repair.arrived(first, BlocksReply(1, 5, LAST, (raw,)))
         assert () == repair.take_repairs()
-        ((second, _),) = repair.go_on(1, PEERS, last_index=LAST)
+        ((second, _),) = repair.step(1, PEERS, last_index=LAST)
         assert {ONE, TWO} == {first, second}
         assert repair.arrived(second, reply(right, first=5))
         assert (right,) == repair.take_repairs()
@@ -97,7 +97,7 @@ def test_answers_that_nobody_asked_for_are_another_ones(blocks):
     """Catching up has its own answers; who was not asked is not heard."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
-    ((target, _),) = repair.go_on(0, PEERS, last_index=LAST)
+    ((target, _),) = repair.step(0, PEERS, last_index=LAST)
     (stranger,) = PEERS - {target}
     assert not repair.arrived(stranger, reply(blocks[5], first=5))
     assert not repair.arrived(target, reply(blocks[6], first=6))
@@ -110,17 +110,17 @@ def test_block_that_no_peer_has_is_named_and_requested_again(blocks):
     now_us, asked = 0, []
     for _ in range(4):
         for _ in PEERS:
-            ((target, _),) = repair.go_on(now_us, PEERS, last_index=LAST)
+            ((target, _),) = repair.step(now_us, PEERS, last_index=LAST)
             asked.append(target)
             now_us += ANSWER_TIMEOUT_US
-        assert [] == repair.go_on(now_us, PEERS, last_index=LAST)
+        assert [] == repair.step(now_us, PEERS, last_index=LAST)
         assert [5] == repair.missed
         now_us += FIRST_PAUSE_US << 4
     assert {ONE: 4, TWO: 4} == {peer: asked.count(peer) for peer in PEERS}
     alarm = str(repair.alarm(("node2", "node3")))
     assert "no intact copy of block 5" in alarm
     assert "node2, node3" in alarm
-    assert (LookAgain(5),) * 4 == repair.take_repairs(), "its own copy, once in each round"
+    assert (Reread(5),) * 4 == repair.take_repairs(), "its own copy, once in each round"
     assert repair.offer(blocks[5]), "it comes from elsewhere"
     assert (blocks[5],) == repair.take_repairs()
 
@@ -130,9 +130,9 @@ def test_the_last_member_looks_at_its_own_copy_again(blocks):
     repair = repair_of(blocks)
     repair.note(5, "the disk did not answer")
     for now_us in (0, FIRST_PAUSE_US, 3 * FIRST_PAUSE_US):
-        assert [] == repair.go_on(now_us, frozenset(), last_index=LAST)
-        assert (LookAgain(5),) == repair.take_repairs()
-        assert [] == repair.go_on(now_us + 1, frozenset(), last_index=LAST)
+        assert [] == repair.step(now_us, frozenset(), last_index=LAST)
+        assert (Reread(5),) == repair.take_repairs()
+        assert [] == repair.step(now_us + 1, frozenset(), last_index=LAST)
         assert () == repair.take_repairs()
 
 
@@ -141,14 +141,14 @@ def test_few_blocks_are_asked_for_at_one_time(blocks):
     repair = repair_of(blocks)
     for index in range(1, LAST + 1):
         repair.note(index, "rot")
-    assert MAX_ASKED == len(repair.go_on(0, PEERS, last_index=LAST))
+    assert MAX_ASKED == len(repair.step(0, PEERS, last_index=LAST))
 
 
 def test_truncated_block_is_not_requested(blocks):
     """A lawful truncation ends the search for a block that was damaged."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
-    assert [] == repair.go_on(0, PEERS, last_index=4)
+    assert [] == repair.step(0, PEERS, last_index=4)
     assert [] == repair.damaged
 
 
@@ -156,11 +156,11 @@ def test_a_repair_without_room_is_tried_again(blocks):
     """The block stays damaged, and is asked for again after a while."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
-    ((target, _),) = repair.go_on(0, PEERS, last_index=LAST)
+    ((target, _),) = repair.step(0, PEERS, last_index=LAST)
     assert repair.arrived(target, reply(blocks[5], first=5))
     assert (blocks[5],) == repair.take_repairs()
     repair.unwritten(5, 1)
     repair.unwritten(6, 1)
-    assert [] == repair.go_on(LONGEST_PAUSE_US, PEERS, last_index=LAST)
-    ((_, request),) = repair.go_on(LONGEST_PAUSE_US + 1, PEERS, last_index=LAST)
+    assert [] == repair.step(LONGEST_PAUSE_US, PEERS, last_index=LAST)
+    ((_, request),) = repair.step(LONGEST_PAUSE_US + 1, PEERS, last_index=LAST)
     assert RepairRequest(5, blocks[5].hash) == request

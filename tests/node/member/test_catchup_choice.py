@@ -9,7 +9,7 @@ from bitnexus.consensus.messages import BlocksReply
 from bitnexus.node.member.catchup import (
     ANSWER_TIMEOUT_US,
     FIRST_TIMEOUT_US,
-    SILENCE_SHUN_US,
+    TIMEOUT_BACKOFF_US,
     CatchUp,
 )
 
@@ -49,7 +49,7 @@ def test_requests_to_a_silent_peer_back_off(catch_up):
         if target == ONE
     ]
     pauses = [later - earlier - FIRST_TIMEOUT_US for earlier, later in itertools.pairwise(asked_at)]
-    assert [SILENCE_SHUN_US << times for times in range(len(pauses))] == pauses
+    assert [TIMEOUT_BACKOFF_US << times for times in range(len(pauses))] == pauses
     assert len(pauses) >= 3
 
 
@@ -60,7 +60,7 @@ def test_an_answer_makes_up_for_silence(catch_up):
         assert [ONE] == sole(catch_up, now_us)
         now_us += ANSWER_TIMEOUT_US
         assert [] == sole(catch_up, now_us)
-        now_us += SILENCE_SHUN_US
+        now_us += TIMEOUT_BACKOFF_US
         assert [ONE] == sole(catch_up, now_us)
         reply = BlocksReply(1, first=1, commit_index=1_000, blocks=(b"block",))
         assert catch_up.arrived(ONE, reply, now_us)
@@ -75,15 +75,15 @@ def sole(catch_up, now_us):
 
 def test_connected_peer_is_asked_first(catch_up):
     """Nobody waits for an answer from those that are known to be away."""
-    catch_up.heard(TWO)
-    catch_up.heard(LEADER)
+    catch_up.mark_alive(TWO)
+    catch_up.mark_alive(LEADER)
     assert [TWO] == asked(catch_up, 0)
 
 
 def test_request_on_a_broken_connection_goes_to_another_peer(catch_up):
     """At once, not only after the time for an answer is over."""
-    catch_up.heard(ONE)
-    catch_up.heard(LEADER)
+    catch_up.mark_alive(ONE)
+    catch_up.mark_alive(LEADER)
     assert [ONE] == asked(catch_up, 0)
     assert [] == asked(catch_up, 1)
     catch_up.unreachable(ONE)
@@ -116,7 +116,7 @@ def test_nothing_is_kept_of_who_sent_a_bad_block(catch_up):
             taken = catch_up.take(0, 1 << 20)
             commit_index = taken.last_index
     slice_ = catch_up.take(commit_index, 1)
-    catch_up.shun(slice_.source, 50)
+    catch_up.back_off(slice_.source, 50)
     requests = catch_up.requests(now_us=50, commit_index=commit_index, leader=None, peers={TWO})
     assert commit_index + 1 in {request.first for _, request in requests}
 
@@ -128,7 +128,7 @@ def test_requests_back_off_from_a_peer_that_speaks_but_does_not_answer(catch_up)
     """
     seen = []
     for now_us in range(0, 4 * ANSWER_TIMEOUT_US, STEP_US):
-        catch_up.heard(ONE)
+        catch_up.mark_alive(ONE)
         seen += [
             target
             for target, _ in catch_up.requests(
@@ -144,18 +144,18 @@ def test_peer_that_speaks_but_does_not_answer_is_asked_again_soon(catch_up):
     """Where it was only the way there that was cut, however long."""
     asked_at = []
     for now_us in range(0, 30 * ANSWER_TIMEOUT_US, STEP_US):
-        catch_up.heard(ONE)
+        catch_up.mark_alive(ONE)
         asked_at += [now_us] * len(sole(catch_up, now_us))
     pauses = [later - earlier for earlier, later in itertools.pairwise(asked_at)]
-    assert FIRST_TIMEOUT_US + SILENCE_SHUN_US == max(pauses)
+    assert FIRST_TIMEOUT_US + TIMEOUT_BACKOFF_US == max(pauses)
 
 
 def test_an_answer_shows_that_a_member_is_reached(catch_up):
     """However late it comes, hearing that member counts again."""
-    catch_up.heard(ONE)
+    catch_up.mark_alive(ONE)
     assert [ONE] == sole(catch_up, 0)
     assert [] == sole(catch_up, ANSWER_TIMEOUT_US)
-    catch_up.heard(ONE)
+    catch_up.mark_alive(ONE)
     assert [] == sole(catch_up, ANSWER_TIMEOUT_US)
     assert catch_up.arrived(ONE, BlocksReply(1, 1, 1_000, (b"block",)), ANSWER_TIMEOUT_US)
     assert [ONE] == sole(catch_up, ANSWER_TIMEOUT_US)
@@ -165,7 +165,7 @@ def test_a_connection_ends_being_passed_over(catch_up):
     """Nothing got there for a while, and now it does: it must not be waited for longer."""
     now_us = 0
     for now_us in range(0, 30 * ANSWER_TIMEOUT_US, STEP_US):
-        catch_up.heard(ONE)
+        catch_up.mark_alive(ONE)
         catch_up.requests(now_us=now_us, commit_index=0, leader=None, peers={ONE})
     catch_up.reachable(ONE)
     assert [ONE] == sole(catch_up, now_us + ANSWER_TIMEOUT_US)

@@ -10,7 +10,7 @@ from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import BlocksReply, BlocksRequest, Forward
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.member.catchup import FIRST_RANGE_BLOCKS, RANGES_IN_FLIGHT, CatchUp
-from bitnexus.node.member.fetching import MAX_UNSAVED_BLOCKS, SLICE_BYTES, Fetching
+from bitnexus.node.member.fetching import MAX_UNSAVED_BLOCKS, SLICE_BYTES, BlockFetcher
 from tests.consensus.raft_network import Network
 from tests.node.replica_network import ReplicaNetwork, transaction
 
@@ -37,16 +37,16 @@ def test_seeds_come_first_until_the_chain_has_come_as_far(network):
     leader = network.leader.raft.member
     moved = Member("moved", leader, "127.0.0.1:9", "127.0.0.1:9")
     index = follower.log.commit_index
-    assert moved == Fetching(follower, {leader: moved}, index + 1).peers[leader]
-    assert moved != Fetching(follower, {leader: moved}, index).peers[leader]
+    assert moved == BlockFetcher(follower, {leader: moved}, index + 1).peers[leader]
+    assert moved != BlockFetcher(follower, {leader: moved}, index).peers[leader]
 
 
 def test_seeds_are_kept_for_when_nobody_leads(network):
     """A chain may end before all that it names have gone: whom the invitation names is asked."""
     follower = network.followers()[0].raft
-    fetching = Fetching(follower, {SEED.public_key: SEED}, 0)
+    fetching = BlockFetcher(follower, {SEED.public_key: SEED}, 0)
     assert fetching.peers[SEED.public_key] == SEED
-    assert follower.member not in Fetching(follower, {follower.member: SEED}, 9_999).peers
+    assert follower.member not in BlockFetcher(follower, {follower.member: SEED}, 9_999).peers
     follower.fetch_through = follower.log.commit_index + 9
     assert SEED.public_key not in _asked(fetching)
     follower.leader = None
@@ -60,18 +60,18 @@ def test_seeds_that_were_removed_are_not_asked(network):
     network.leader.change_membership(Change(ChangeKind.REMOVE, seeds[gone.member]), print)
     network.run_for(100_000)
     follower.leader = None
-    assert {SEED.public_key, network.leader.raft.member} == _asked(Fetching(follower, seeds, 0))
+    assert {SEED.public_key, network.leader.raft.member} == _asked(BlockFetcher(follower, seeds, 0))
 
 
 def test_seeds_that_are_gone_or_whose_place_is_taken_are_not_connected_to(network):
     """A node that was removed, and one whose address is another member's by now."""
     gone, leader = network.followers()[0].raft, network.leader
     taken = Member("old", SEED.public_key, _member(network, leader.raft.member).peer, "h:1")
-    assert SEED.public_key not in Fetching(gone, {SEED.public_key: taken}, 0).peers
+    assert SEED.public_key not in BlockFetcher(gone, {SEED.public_key: taken}, 0).peers
     leader.change_membership(Change(ChangeKind.REMOVE, _member(network, gone.member)), print)
     network.settle()
     seed = Member("gone", gone.member, "127.0.0.1:9", "127.0.0.1:9")
-    known = Fetching(leader.raft, {gone.member: seed}, 0).peers[gone.member]
+    known = BlockFetcher(leader.raft, {gone.member: seed}, 0).peers[gone.member]
     assert known.peer != seed.peer
 
 
@@ -124,7 +124,7 @@ def test_former_members_fetch_and_do_nothing_else(network):
 
 def test_no_peer_has_more_than_its_share_read(network):
     """Whoever asks for more asks again; another peer is not kept waiting."""
-    fetching = Fetching(network.leader.raft, {}, 0)
+    fetching = BlockFetcher(network.leader.raft, {}, 0)
     one, other = (replica.raft.member for replica in network.followers())
     for _ in range(10):
         fetching.on_request(one, BlocksRequest(1, 5))
@@ -142,13 +142,13 @@ def test_an_alarmed_member_fetches_nothing(network):
     """It could take none of it."""
     follower = network.followers()[0].raft
     follower.fetch_through = follower.log.commit_index + 100
-    assert not Fetching(follower, {}, 0).go_on(0)
-    asking = Fetching(follower, {}, 0)
-    asking.go_on(0)
+    assert not BlockFetcher(follower, {}, 0).step(0)
+    asking = BlockFetcher(follower, {}, 0)
+    asking.step(0)
     assert len(asking.take_envelopes()) == 1
     follower.alarm = "CORRUPT: planted"
-    silent = Fetching(follower, {}, 0)
-    assert not silent.go_on(0)
+    silent = BlockFetcher(follower, {}, 0)
+    assert not silent.step(0)
     assert [] == silent.take_envelopes()
 
 
@@ -189,7 +189,7 @@ def test_commit_index_is_told_with_the_term_it_is_known_by():
     learner = network["c"]
     assert (4, 2) < (learner.term, learner.log.commit_index)
     asked = BlocksRequest(2, 2)
-    fetching = Fetching(learner, {}, 0)
+    fetching = BlockFetcher(learner, {}, 0)
     fetching.on_request(network["b"].member, asked)
     assert () == fetching.take_servings()
     network.finish_save("c")
@@ -222,6 +222,6 @@ def _asked(fetching):
     """Whom a member asks for blocks in two minutes without an answer."""
     asked = set()
     for now_us in range(0, 120_000_000, 100_000):
-        fetching.go_on(now_us)
+        fetching.step(now_us)
         asked |= {envelope.target for envelope in fetching.take_envelopes()}
     return asked

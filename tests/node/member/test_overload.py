@@ -71,7 +71,7 @@ class Committing:
         """What is not answered."""
         return Load(0, self._given, 0)
 
-    def note_room(self, shortage):
+    def set_disk_status(self, shortage):
         """There is room."""
 
     def wake_us(self):

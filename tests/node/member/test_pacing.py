@@ -26,25 +26,25 @@ def pace_after(answered, *, took_us=TOOK_US):
 
 
 @pytest.mark.parametrize(
-    ("queued", "on_their_way"), [(1, 0), (1, MANY_WAITING - 2), (MANY_WAITING - 1, 0)]
+    ("queued", "unapplied"), [(1, 0), (1, MANY_WAITING - 2), (MANY_WAITING - 1, 0)]
 )
-def test_few_are_sealed_at_once(queued, on_their_way):
+def test_few_are_sealed_at_once(queued, unapplied):
     """Beside a block that is under way, too."""
     pace = SealingPace()
     pace.sealed(NOW_US)
-    due_us = pace.due_us(NOW_US, queued=queued, on_their_way=on_their_way, under_way=1)
+    due_us = pace.due_us(NOW_US, queued=queued, unapplied=unapplied, blocks_in_flight=1)
     assert due_us == NOW_US
 
 
-@pytest.mark.parametrize(("queued", "on_their_way"), [(1, MANY_WAITING - 1), (MANY_WAITING, 0)])
-def test_many_clients_have_one_block_under_way(queued, on_their_way):
+@pytest.mark.parametrize(("queued", "unapplied"), [(1, MANY_WAITING - 1), (MANY_WAITING, 0)])
+def test_many_clients_have_one_block_under_way(queued, unapplied):
     """The next one waits for it, but not for a slow one."""
     pace = SealingPace()
     pace.sealed(NOW_US)
-    due_us = pace.due_us(NOW_US + 1, queued=queued, on_their_way=on_their_way, under_way=1)
+    due_us = pace.due_us(NOW_US + 1, queued=queued, unapplied=unapplied, blocks_in_flight=1)
     assert due_us == NOW_US + APART_US
     late_us = NOW_US + APART_US + 7
-    assert late_us == pace.due_us(late_us, queued=queued, on_their_way=on_their_way, under_way=1)
+    assert late_us == pace.due_us(late_us, queued=queued, unapplied=unapplied, blocks_in_flight=1)
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_a_batch_waits_for_one_that_is_being_decoded(queued, decoding, since_us,
     """But not for long, and neither a small call for a batch nor a batch for a small call."""
     pace = SealingPace()
     pace.sealed(NOW_US - since_us)
-    due_us = pace.due_us(NOW_US, queued=queued, on_their_way=0, under_way=0, decoding=decoding)
+    due_us = pace.due_us(NOW_US, queued=queued, unapplied=0, blocks_in_flight=0, decoding=decoding)
     assert due_us == NOW_US + waits
 
 
@@ -68,24 +68,24 @@ def test_the_first_to_come_back_waits_for_the_others():
     """Else it would have a block for itself, and all others would wait for that."""
     pace = pace_after(64)
     pace.arrived(1)
-    assert pace.due_us(NOW_US + 1, queued=1, on_their_way=0, under_way=0) == NOW_US + TOOK_US
+    assert pace.due_us(NOW_US + 1, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US + TOOK_US
     pace.arrived(64 - 1 - 64 // ENOUGH)
-    assert pace.due_us(NOW_US + 2, queued=62, on_their_way=0, under_way=0) == NOW_US + 2
+    assert pace.due_us(NOW_US + 2, queued=62, unapplied=0, blocks_in_flight=0) == NOW_US + 2
 
 
 def test_a_few_who_were_answered_are_not_waited_for():
     """A second client is not held up for the first one."""
     pace = pace_after(MANY_WAITING - 2)
-    assert pace.due_us(NOW_US + 1, queued=1, on_their_way=0, under_way=0) == NOW_US + 1
+    assert pace.due_us(NOW_US + 1, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US + 1
 
 
 def test_nobody_is_waited_for_longer_than_a_block_takes():
     """Nor for very long where it took long."""
     pace = pace_after(100)
     later_us = NOW_US + TOOK_US
-    assert pace.due_us(later_us, queued=1, on_their_way=0, under_way=0) == later_us
+    assert pace.due_us(later_us, queued=1, unapplied=0, blocks_in_flight=0) == later_us
     pace = pace_after(100, took_us=2 * GATHER_US)
-    assert pace.due_us(NOW_US, queued=1, on_their_way=0, under_way=0) == NOW_US + GATHER_US
+    assert pace.due_us(NOW_US, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US + GATHER_US
 
 
 def test_absent_clients_are_not_waited_for_twice():
@@ -94,7 +94,7 @@ def test_absent_clients_are_not_waited_for_twice():
     later_us = NOW_US + TOOK_US
     pace.answered(1, later_us)
     pace.arrived(1)
-    assert pace.due_us(later_us, queued=MANY_WAITING, on_their_way=0, under_way=0) == later_us
+    assert pace.due_us(later_us, queued=MANY_WAITING, unapplied=0, blocks_in_flight=0) == later_us
 
 
 def test_answers_that_follow_each_other_are_waited_for_together():
@@ -102,14 +102,14 @@ def test_answers_that_follow_each_other_are_waited_for_together():
     pace = pace_after(50)
     pace.answered(50, NOW_US + 100)
     pace.arrived(50)
-    due_us = pace.due_us(NOW_US + 200, queued=50, on_their_way=0, under_way=0)
+    due_us = pace.due_us(NOW_US + 200, queued=50, unapplied=0, blocks_in_flight=0)
     assert due_us == NOW_US + 100 + TOOK_US + 100
 
 
 def test_nobody_waits_for_those_who_sent_batches():
     """A client beside an import would wait for the importer's next batch."""
     pace = pace_after(LARGE_BATCH + 1)
-    assert pace.due_us(NOW_US, queued=1, on_their_way=0, under_way=0) == NOW_US
+    assert pace.due_us(NOW_US, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US
 
 
 def waits_of(pace, blocks, *, come_back):
@@ -119,7 +119,7 @@ def waits_of(pace, blocks, *, come_back):
     for _ in range(blocks):
         pace.answered(64, now_us)
         pace.arrived(1)
-        due_us = pace.due_us(now_us, queued=1, on_their_way=0, under_way=0)
+        due_us = pace.due_us(now_us, queued=1, unapplied=0, blocks_in_flight=0)
         waits.append(due_us > now_us)
         pace.arrived(come_back - 1)
         pace.sealed(due_us)

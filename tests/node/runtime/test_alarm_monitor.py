@@ -34,7 +34,7 @@ def test_a_certificate_is_told_of_30_and_7_days_before_it_ends(tmp_path):
     found = []
     with capture_logs() as lines:
         for days in (31, 29, 28, 6, -1):
-            watch.look(end_s - days * DAY_S)
+            watch.check(end_s - days * DAY_S)
             found.append(watch.alarm(end_s - days * DAY_S))
     assert watch.ends_s == pytest.approx(end_s, abs=60)
     assert found[0] is None
@@ -48,13 +48,13 @@ def test_a_renewed_certificate_ends_the_alarm(tmp_path):
     signer = Authority.create("test")
     file.write_text(signer.certify("node1", "127.0.0.1"))
     watch = CertificateMonitor(file)
-    watch.look(0)
+    watch.check(0)
     file.write_text("no certificate")
-    watch.look(0)
+    watch.check(0)
     assert (0, None) == (watch.ends_s, watch.alarm(10.0**10))
     new.write_text(signer.certify("node1", "127.0.0.1"))
     os.replace(new, file)  # noqa: PTH105 - as a renewal does it
-    watch.look(0)
+    watch.check(0)
     assert watch.ends_s > 0
 
 
@@ -80,38 +80,38 @@ def test_a_copy_that_lags_or_is_gone_is_told():
     for now_s in range(0, LAG_S + 20, 10):
         copy.checkpointed_index += 5  # it works, and new blocks come as quickly
         copy.lag = 20
-        watch.look(now_s)
+        watch.check(now_s)
     assert watch.lag_s <= 40
     assert watch.alarm is None
     for now_s in range(LAG_S + 20, 2 * LAG_S + 80, 10):
         copy.lag += 5  # it stands still
-        watch.look(now_s)
+        watch.check(now_s)
     assert watch.lag_s >= LAG_S
     assert "11 min behind" in str(watch.alarm)
     copy.last_error = "connection refused"
-    watch.look(5_000)
-    watch.look(5_000 + OUTAGE_ALARM_S)
+    watch.check(5_000)
+    watch.check(5_000 + OUTAGE_ALARM_S)
     assert "has been failing for 10 s (connection refused)" in str(watch.alarm)
     copy.checkpointed_index += copy.lag
     copy.last_error, copy.lag = None, 0
-    watch.look(6_000)
+    watch.check(6_000)
     assert (0, None) == (watch.lag_s, watch.alarm)
 
 
 def test_a_disk_that_fills_within_three_days_is_told():
     gib = 1 << 30
     pace = DiskFillForecast()
-    pace.look(0, 100 * gib)
-    pace.look(SAMPLE_S, 10 * gib)
+    pace.check(0, 100 * gib)
+    pace.check(SAMPLE_S, 10 * gib)
     assert (NEVER, None) == (pace.hours_left, pace.alarm)  # ten minutes tell no pace
     pace = DiskFillForecast()
     for hour in range(11):
-        pace.look(hour * HOUR_S, (100 - hour) * gib)
+        pace.check(hour * HOUR_S, (100 - hour) * gib)
     assert (90, None) == (pace.hours_left, pace.alarm)
     for hour in range(11, 31):
-        pace.look(hour * HOUR_S, (100 - hour) * gib)
+        pace.check(hour * HOUR_S, (100 - hour) * gib)
     assert "will be full in 70 h" in str(pace.alarm)
-    pace.look(31 * HOUR_S, 200 * gib)
+    pace.check(31 * HOUR_S, 200 * gib)
     assert (NEVER, None) == (pace.hours_left, pace.alarm)
 
 

@@ -27,10 +27,10 @@ def test_a_wrong_clock_is_an_alarm_and_one_line_of_the_log():
     assert (text,) == alarms()
     log = ClockLog(raft)
     with capture_logs() as lines:
-        log.look()
-        log.look()
+        log.check()
+        log.check()
         network.clock_errors_us = {}
         network.run(SECOND_US)
-        log.look()
+        log.check()
     assert () == alarms()
     assert [text] == [line["reason"] for line in lines]

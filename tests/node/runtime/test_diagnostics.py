@@ -20,7 +20,7 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.fixture(autouse=True)
 def frequent_reports(monkeypatch):
-    monkeypatch.setattr(members_watch, "LOOK_S", 0.1)
+    monkeypatch.setattr(members_watch, "CHECK_INTERVAL_S", 0.1)
 
 
 async def test_timeouts_and_readiness_name_a_lost_majority(tmp_path):

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
 from bitnexus.node.runtime import disk_space
 from bitnexus.node.runtime.disk_probe import sync_time_us
-from bitnexus.node.runtime.disk_space import LOOK_BYTES, PROBE_S, ChainDiskSpace, DiskSpaceMonitor
+from bitnexus.node.runtime.disk_space import CHECK_BYTES, PROBE_S, ChainDiskSpace, DiskSpaceMonitor
 from bitnexus.node.runtime.writer import WriterThread
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.store import ChainStore
@@ -80,18 +80,18 @@ def test_only_a_full_node_reads_its_limit_again_and_only_from_a_whole_file(tmp_p
         {"name": "n1", "http_port": 0, "reserve_bytes": MIB, "max_map_bytes": 64 * MIB}
     )
     with capture_logs() as logs:
-        assert room.look(was_full=True).shortage is not None
+        assert room.check(was_full=True).shortage is not None
         assert [] == logs
         file.write_text(text[:-4] + "_")
-        assert [True] * 3 == [room.look(was_full=True).shortage is not None for _ in range(3)]
+        assert [True] * 3 == [room.check(was_full=True).shortage is not None for _ in range(3)]
         assert ["limit_not_read"] == [line["event"] for line in logs]
         file.write_text(text)
-        assert room.look(was_full=False).shortage is not None
-        assert room.look(was_full=True).shortage is None
-        assert room.look(was_full=True).shortage is None
+        assert room.check(was_full=False).shortage is not None
+        assert room.check(was_full=True).shortage is None
+        assert room.check(was_full=True).shortage is None
         assert ["limit_not_read", "limit_changed"] == [line["event"] for line in logs]
         file.write_text(text.replace(str(64 * MIB), "0"))
-        assert room.look(was_full=True).free_bytes > 64 * MIB
+        assert room.check(was_full=True).free_bytes > 64 * MIB
     chain.close()
 
 
@@ -100,9 +100,9 @@ def test_a_limit_seen_half_way_through_an_edit_is_not_the_last(tmp_path):
     chain, room = small_chain(tmp_path)
     settings = {"name": "n1", "http_port": 0, "reserve_bytes": MIB}
     (tmp_path / NODE_FILE).write_text(dump_toml(settings))
-    assert room.look(was_full=True).shortage is None
+    assert room.check(was_full=True).shortage is None
     (tmp_path / NODE_FILE).write_text(dump_toml(settings | {"max_map_bytes": 3 * MIB}))
-    assert room.look(was_full=False).shortage is not None
+    assert room.check(was_full=False).shortage is not None
     chain.close()
 
 
@@ -114,13 +114,13 @@ async def test_a_look_that_ends_after_the_close_is_the_last():
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _loop, context: faults.append(context))
 
-    def look():
+    def check():
         looks[0] += 1
         assert may_end.wait(10)
         return Room(1, None)
 
     heard = []
-    watch = DiskSpaceMonitor(look, on_room=heard.append, on_failure=faults.append, look_s=0)
+    watch = DiskSpaceMonitor(check, on_room=heard.append, on_failure=faults.append, interval_s=0)
     watch.start()
     closing = asyncio.create_task(watch.close())
     await asyncio.sleep(0)
@@ -138,15 +138,15 @@ async def test_a_save_that_ends_after_the_close_asks_for_no_look():
     looks, heard = [0], asyncio.Event()
     faults = []
 
-    def look():
+    def check():
         looks[0] += 1
         return Room(1, None)
 
-    watch = DiskSpaceMonitor(look, on_room=lambda _room: heard.set(), on_failure=faults.append)
+    watch = DiskSpaceMonitor(check, on_room=lambda _room: heard.set(), on_failure=faults.append)
     watch.start()
     await asyncio.wait_for(heard.wait(), 10)
     await watch.close()
-    watch.note_saved(LOOK_BYTES)
+    watch.note_saved(CHECK_BYTES)
     assert ([], [1]) == (faults, looks)
 
 
@@ -165,7 +165,7 @@ def test_a_disk_that_no_longer_writes_is_an_alarm(tmp_path, monkeypatch):
     found = []
     for error in (0, errno.EIO, errno.ENOSPC, errno.EROFS, 0):  # noqa: B007 - `sync` reads it
         now_s += PROBE_S
-        room.look(was_full=False)
+        room.check(was_full=False)
         found.append(room.alarm)
     chain.close()
     assert [None, None, None] == [found[0], found[2], found[4]]

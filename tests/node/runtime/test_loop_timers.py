@@ -47,7 +47,7 @@ class Gathering:
         self.pumps = self.seals = self.committed = 0
         self._now_us = 0
 
-    def note_room(self, shortage):
+    def set_disk_status(self, shortage):
         """There is room."""
 
     def wake_us(self):
@@ -231,7 +231,9 @@ async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
 async def test_cancelled_waiter_leaves_nothing_behind():
     """Nothing may be applied for hours, and one leader may lead for months."""
     loop = member_loop(Gathering())
-    tasks = [asyncio.create_task(wait) for wait in (loop.wait_applied(0), loop.wait_leader_news())]
+    tasks = [
+        asyncio.create_task(wait) for wait in (loop.wait_applied(0), loop.wait_leader_change())
+    ]
     await asyncio.sleep(0)
     assert (1, 1) == (len(loop._applied_waiters), len(loop._leader_waiters))
     for task in tasks:

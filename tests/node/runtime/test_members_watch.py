@@ -39,13 +39,13 @@ class Stage:
             send=lambda member, _lane, raw: self.sent.append((member, raw)) is None,
             clock_us=lambda: round(self.now_s * 1_000_000),
         )
-        self.watch.look(self.now_s)
+        self.watch.check(self.now_s)
 
     def pass_time(self, seconds, **reports):
         """Looks each second; those members report after each."""
         for _ in range(seconds):
             self.now_s += 1
-            self.watch.look(self.now_s)
+            self.watch.check(self.now_s)
             for name, report in reports.items():
                 self.watch.receive(name.encode() * 32, encode_report(report))
 
@@ -107,7 +107,7 @@ def test_own_standstill_is_nobodys_silence():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.now_s += 3_600
-    stage.watch.look(stage.now_s)
+    stage.watch.check(stage.now_s)
     assert "healthy: All 3 nodes in sync" == stage.words
 
 

@@ -57,7 +57,7 @@ def test_transfer_skips_a_refused_member_and_pauses_between_attempts():
 def manual_checks(monkeypatch):
     """Only the test runs checks, so that no result depends on the speed of the machine."""
     monkeypatch.setattr(StallMonitor, "run", lambda _: asyncio.Event().wait())
-    monkeypatch.setattr(members_watch, "LOOK_S", 0.1)
+    monkeypatch.setattr(members_watch, "CHECK_INTERVAL_S", 0.1)
 
 
 def check(node, count=STALL_CHECKS + 1, *, only="index"):

@@ -150,7 +150,7 @@ async def test_a_pump_tells_of_a_new_leader_once():
     replica = Gathering()
     async with running(replica) as loop:
         for leader, is_news in ((b"a", True), (b"a", False), (None, True)):
-            news = asyncio.create_task(loop.wait_leader_news())
+            news = asyncio.create_task(loop.wait_leader_change())
             await some_turns()
             replica.raft.leader = leader
             loop._driver._pump_once()

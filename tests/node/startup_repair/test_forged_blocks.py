@@ -8,7 +8,7 @@ import pytest
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.member.catchup import serve
-from bitnexus.node.member.effects import Serving
+from bitnexus.node.member.effects import ServeRequest
 from bitnexus.node.offline.backup import head_at, make_backup, open_to_read
 from bitnexus.node.offline.export import StoredSource, What, export
 from bitnexus.storage.chain.salvage import Salvage
@@ -75,7 +75,7 @@ def test_members_are_served_the_blocks_before_a_forged_one(folder):
     with closing(open_store(folder / "chain")) as chain:
         reply = serve(
             chain,
-            Serving(target=b"", first=10, count=30, hash=None, term=1, commit_index=40),
+            ServeRequest(target=b"", first=10, count=30, hash=None, term=1, commit_index=40),
             on_damage=lambda error: damaged.append(error.index),
         )
         assert list(range(10, FORGED)) == [
