@@ -46,7 +46,6 @@ from bitnexus.node.cli.submit_report import (
     try_ledger,
     unchecked,
 )
-from bitnexus.node.cli.submit_table import TableImport
 from bitnexus.node.client.errors import (
     AccessError,
     BatchError,
@@ -57,7 +56,6 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.imports.entries import Entry, Fault, batches, read_entries
 from bitnexus.node.imports.formats import open_file
 from bitnexus.node.imports.lookups import read_rights
-from bitnexus.node.imports.matching import match_entries
 from bitnexus.node.imports.options import FileOptions, file_options
 from bitnexus.node.imports.preview import Preview
 from bitnexus.node.imports.recorded import (
@@ -70,7 +68,6 @@ from bitnexus.node.imports.recorded import (
 )
 from bitnexus.node.imports.repeats import RepeatedIds
 from bitnexus.node.imports.series import ChangedError, Numbering, Series
-from bitnexus.node.imports.tables import Table
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -79,18 +76,19 @@ if TYPE_CHECKING:
 
     from bitnexus.node.cli.node_options import Nodes
     from bitnexus.node.cli.submit_options import ImportRequest
+    from bitnexus.node.cli.submit_table import TableImport
     from bitnexus.node.imports.json_texts import Text
 
     Step = tuple[list[Entry], bool]
-    """Transactions to send at once, and whether all before them must have their receipts."""
+    """A batch, and whether it must be sent alone, after all earlier batches have receipts."""
 
 Refused = LedgerClientError | InvalidTransactionError
 
 _JSON_IN_FLIGHT: Final = 8
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
-"""Which transaction of a batch a fault is in."""
+"""Extracts the position in a batch from an error path."""
 _SAMPLED: Final = 8
-"""The histories of the users of so many transactions, at the beginning and at the end, are read."""
+"""How many transactions at each end of the file select the histories to search."""
 _WORST_FIRST: Final = (
     ExitCode.UNKNOWN_FATE,
     ExitCode.LEDGER_FULL,
@@ -98,18 +96,18 @@ _WORST_FIRST: Final = (
     ExitCode.NOT_ALLOWED,
     ExitCode.REFUSED,
 )
-"""Of several codes the first gives the exit code: what is unknown must be asked again."""
+"""The priority of exit codes. An unknown outcome comes first because it requires a retry."""
 _LASTING: Final = frozenset({ExitCode.REFUSED})
-"""What ends like this ends so again when the same is sent."""
+"""The exit codes that a retry of the same input would produce again."""
 
 
 @dataclass(slots=True)
 class Summary:
-    """What became of all transactions. `codes` are those of the refusals."""
+    """The outcome of an import. `codes` has the exit codes of the failures."""
 
     recorded: int = 0
     before: int = 0
-    """How many of them were recorded before this run."""
+    """How many of the recorded transactions were committed before this run."""
     refused: int = 0
     unsent: int = 0
     known: int = 0
@@ -120,7 +118,7 @@ class Summary:
     codes: set[ExitCode] = field(default_factory=set)
 
     def note(self, outcome: Receipt | Refused, known_index: int) -> None:
-        """Count one outcome; what stands up to block `known_index` was there before."""
+        """Count one outcome. Blocks up to `known_index` existed before this run."""
         if not isinstance(outcome, Receipt):
             self.refused += 1
             self.codes.add(exit_code_of(outcome))
@@ -152,7 +150,7 @@ class Summary:
 
 @dataclass(slots=True)
 class Contents:
-    """What the first reading of a file has found."""
+    """The result of the first pass over a JSON file."""
 
     texts: Callable[[], Iterator[Text]]
     id_from: str | None
@@ -202,13 +200,15 @@ def submit_file(
             return
         with reading(file):
             opened = open_file(stream, file.name, options)
-        is_table = isinstance(opened, Table)
+        is_table = not callable(opened)
         unit = "row" if is_table else "line"
         report = Report(file, unit, as_json=nodes.as_json)
         run = Run(nodes, request.in_flight or (1 if is_table else _JSON_IN_FLIGHT), unit)
-        advice = f"to go on: {_command(request)}"
+        advice = f"to resume: {_command(request)}"
         try:
-            if isinstance(opened, Table):
+            if not callable(opened):
+                from bitnexus.node.cli.submit_table import TableImport
+
                 advice += " --rest" * (not opened.is_dated and not request.rest)
                 _submit_table(TableImport(opened, scratch, request, report), nodes, request, run)
             else:
@@ -256,9 +256,9 @@ def _submit_json(
 
 @contextmanager
 def _stopped_by_signals() -> Iterator[list[ExitCode]]:
-    """Let SIGTERM and SIGHUP interrupt a run as Ctrl-C does, so that it says how to go on.
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the run prints the command to resume.
 
-    Yields the codes of those that came.
+    Yields a list that collects the exit codes of the signals received.
     """
     stopped: list[ExitCode] = []
 
@@ -268,7 +268,7 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
         if callable(interrupt):
             interrupt(signal.SIGINT, frame)
             return
-        # It is ignored, as in the background of a script: end as though nothing was taken.
+        # SIGINT is ignored, as in a background job. Use the signal's default action.
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
 
@@ -308,6 +308,8 @@ def _read(contents: Contents, report: Report) -> Contents:
 
 def _preview_json(contents: Contents, nodes: Nodes, request: ImportRequest, report: Report) -> None:
     """Show what a JSON import would record. Raises the error that the import would end with."""
+    from bitnexus.node.imports.matching import match_entries
+
     known = Recorded(State.NEW, 1)
     found: set[bytes] = set()
 
@@ -347,7 +349,7 @@ def _preview_json(contents: Contents, nodes: Nodes, request: ImportRequest, repo
 async def _decide(
     ledger: LedgerClient, contents: Contents, request: ImportRequest, file: Path
 ) -> Recorded:
-    """Whether and how the file is to be recorded; raises CommandError where the user must say."""
+    """Return the progress of a JSON file. Raises CommandError if the user must decide."""
     is_anew = request.again and not request.rest
     needs_keys = bool((await read_rights(ledger)).users)
     known = await find_recorded(
@@ -356,14 +358,14 @@ async def _decide(
     if known.since is not None:
         place = f"since {known.since.timestamp} (block {known.since.index})"
         if known.state is State.COMPLETE and not (request.rest or request.dry_run):
-            detail = f"all of it is recorded already, {place}: nothing was recorded now"
-            advice = "--again records it once more"
+            detail = f"the file is already recorded, {place}; nothing was recorded"
+            advice = "--again records it a second time"
             raise CommandError(f"{file}: {detail}; {advice}", ExitCode.ALREADY_THERE)
         if known.state is State.BEGUN and not request.rest:
             begun = counted(known.recorded, "transaction")
-            detail = f"its beginning is recorded already, {begun}, {place}"
-            advice = "--rest records the others, --again records all of them anew"
-            detail = f"{detail}: nothing was recorded now; {advice}"
+            detail = f"the start of the file is already recorded, {begun}, {place}"
+            advice = "--rest records the others, --again records all of them"
+            detail = f"{detail}; nothing was recorded; {advice}"
             raise CommandError(f"{file}: {detail}", ExitCode.ALREADY_THERE)
     if known.state in {State.NEW, State.BEGUN} and not request.again:
         await _refuse_doubles(ledger, contents, known, file)
@@ -373,7 +375,7 @@ async def _decide(
 async def _refuse_doubles(
     ledger: LedgerClient, contents: Contents, known: Recorded, file: Path
 ) -> None:
-    """Raise CommandError where what seems new is recorded already, under other ids."""
+    """Raise CommandError if the seemingly new transactions are recorded under other ids."""
     recorded = await recent_of(ledger, [*contents.first, *contents.last])
     if not recorded:
         return
@@ -383,9 +385,11 @@ async def _refuse_doubles(
         found = find_renamed(recorded, contents.first)
     if found is not None:
         entry, item = found
-        detail = f"line {entry.line} is like a transaction of {item.timestamp} (block {item.index})"
-        cause = "was the file changed or sorted since, or read with other columns?"
-        advice = "nothing was recorded; --again records it all the same"
+        detail = (
+            f"line {entry.line} equals a transaction from {item.timestamp} (block {item.index})"
+        )
+        cause = "the file may have been edited or sorted after an import;"
+        advice = "nothing was recorded; --again records it anyway"
         raise CommandError(f"{file}: {detail}: {cause} {advice}", ExitCode.ALREADY_THERE)
 
 
@@ -395,10 +399,7 @@ async def _in_order(contents: Contents, known: Recorded) -> AsyncIterator[Step]:
 
 
 def _batches(contents: Contents, known: Recorded) -> Iterator[Step]:
-    """The transactions of a file, the first and the last without an id of their own by themselves.
-
-    Where the beginning was recorded as another file's the first one is left out.
-    """
+    """Yield the batches of a JSON file, without a first transaction that another file recorded."""
     is_first = True
     for entries, is_edge in contents.entries(known):
         if is_edge:
@@ -411,10 +412,10 @@ def _batches(contents: Contents, known: Recorded) -> Iterator[Step]:
 
 
 def _submit_pipe(run: Run, pipe: Pipe, id_from: str | None) -> None:
-    """Record lines as they come; the promise is another one, and the summary says it."""
+    """Record JSON lines as they arrive. Lines without an id are not deduplicated."""
     advice = (
-        "what stands before it is recorded. Standard input is recorded as it comes: sent again,"
-        " lines without an id are recorded twice (--rest reads all of it first, and goes on)"
+        "the earlier lines are recorded. If you send the input again, lines without an id are"
+        " recorded twice. With --rest, the whole input is validated first and can be resumed"
     )
     try:
         run.submit((batch, False) async for batch in piped_batches(pipe, id_from))
@@ -424,16 +425,16 @@ def _submit_pipe(run: Run, pipe: Pipe, id_from: str | None) -> None:
 
 
 def _command(request: ImportRequest) -> str:
-    """The command that goes on with a file, as it is typed."""
+    """Return the shell command that resumes the import."""
     words = sys.argv[1:]
     if request.again and not request.rest:
-        # Said once more it would mean another time, if this one should be complete after all.
+        # If this copy did complete, repeating --again would record another copy.
         words = [word for word in words if word != "--again"]
     return " ".join(["bitnexus", *map(_typed, words)])
 
 
 def _typed(word: str) -> str:
-    """A word as it is typed in a shell, also where this terminal could not show it."""
+    """Quote a word for the shell, and escape characters that the terminal cannot show."""
     encoding = sys.stderr.encoding or "ascii"
     is_shown = word == word.encode(encoding, "replace").decode(encoding)
     if is_shown and word.isprintable() and word == " ".join(word.split()):
@@ -443,7 +444,7 @@ def _typed(word: str) -> str:
 
 
 class Run:
-    """Transactions on their way: batches wait in a short queue, workers take them."""
+    """Sends batches through a bounded queue and a pool of workers."""
 
     def __init__(self, nodes: Nodes, in_flight: int, unit: str) -> None:
         self.summary = Summary()
@@ -460,16 +461,16 @@ class Run:
         self._done: dict[int, list[tuple[Entry, Receipt | Refused]]] = {}
         self._next_shown = 0
         self._known_index = -1
-        """The last block before this run, where a node tells it."""
+        """The index of the last block before this run, or -1 if it is unknown."""
         self._foreign = 0
-        """How many were refused since the token is not for their users."""
-        self._hopeless: LedgerClientError | None = None
-        """What the rest would end with as well, so that it is not sent."""
+        """How many transactions were refused because their user is outside the token's scope."""
+        self._fatal: LedgerClientError | None = None
+        """An error that all remaining batches would also get, so they are not sent."""
 
     def submit(self, steps: AsyncIterator[Step], *, total: int | None = None) -> None:
-        """Send and show until the end, or until no node can be reached or lets us in.
+        """Send all batches and print the results. Stop early if no node accepts requests.
 
-        Raises what `steps` raises, once all that was sent has its outcome.
+        An error from `steps` is raised after all batches in flight have finished.
         """
         self.total = total
         with progress_bar("submit", total=total) as move:
@@ -479,7 +480,7 @@ class Run:
             write_json(result)
 
     def end(self, advice: str) -> None:
-        """Tell people the sum; raises CommandError where something has no receipt."""
+        """Print the summary. Raises CommandError if a transaction has no receipt."""
         if not self._as_json:
             say(str(self.summary))
         if self.summary.codes:
@@ -492,7 +493,7 @@ class Run:
         error: Exception | None = None
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as group:
             for number in range(self._in_flight):
-                # Each worker begins at another node, so that all have their share.
+                # Each worker starts at a different node to spread the load.
                 first = number % len(self._urls)
                 urls = [*self._urls[first:], *self._urls[:first]]
                 client = open_client(urls, timeout_s=self._timeout_s)
@@ -507,7 +508,7 @@ class Run:
             raise error
 
     async def _note_last_block(self) -> None:
-        """Learn what was there before; a run of client ports alone, or without a node, does not."""
+        """Fetch the index of the last block. This needs HTTP, and failures are ignored."""
         timeout_s = min(self._timeout_s, PROBE_TIMEOUT_S)
         try:
             async with open_client(self._urls, timeout_s=timeout_s) as client:
@@ -531,7 +532,7 @@ class Run:
                 await self._queue.join()
                 if self.summary.refused:
                     return
-            if self._hopeless is not None:
+            if self._fatal is not None:
                 return
 
     async def _work(self, client: LedgerClient) -> None:
@@ -547,18 +548,18 @@ class Run:
     ) -> Sequence[Receipt | Refused]:
         if not entries:
             return []
-        if self._hopeless is not None:
-            return [self._hopeless] * len(entries)
+        if self._fatal is not None:
+            return [self._fatal] * len(entries)
         try:
             return await client.record_transactions([entry.as_new() for entry in entries])
         except BatchError as error:
             if all(isinstance(one, UnavailableError) for one in error.outcomes):
-                self._hopeless = UnavailableError("not sent: no node could be reached")
+                self._fatal = UnavailableError("not sent: no node could be reached")
             return error.outcomes
         except AccessError as error:
             found = _PLACE.match(error.problem.errors[0].path) if error.problem.errors else None
             if found is None:
-                self._hopeless = error
+                self._fatal = error
                 return [error] * len(entries)
             return await self._send_around(client, entries, int(found[1]), error)
         except (LedgerClientError, InvalidTransactionError) as error:
@@ -567,17 +568,17 @@ class Run:
     async def _send_around(
         self, client: LedgerClient, entries: list[Entry], place: int, error: AccessError
     ) -> Sequence[Receipt | Refused]:
-        """Send all but one, for whose user the token is not, and which had the batch refused."""
+        """Resend a refused batch without the transaction that the token may not record."""
         fault = AccessError(replace(error.problem, detail=error.problem.errors[0].detail))
         self._foreign += 1
         if self._foreign >= SHOWN_FAULTS:
             detail = f"not sent, after {self._foreign} lines of users whom the token is not for"
-            self._hopeless = AccessError(replace(error.problem, detail=detail, errors=()))
+            self._fatal = AccessError(replace(error.problem, detail=detail, errors=()))
         before = await self._send(client, entries[:place])
         return [*before, fault, *await self._send(client, entries[place + 1 :])]
 
     def _show_done(self) -> None:
-        """Show the outcomes whose turn it is."""
+        """Print the finished batches that are next in file order."""
         while (outcomes := self._done.pop(self._next_shown, None)) is not None:
             self._next_shown += 1
             for entry, outcome in outcomes:

@@ -81,7 +81,7 @@ class BalanceCheck:
             sum(map(abs, account.ends.values())) <= len(("opening", "closing"))
             for account in self._accounts.values()
         )
-        # Two rows that are out of order cannot be told from two rows with the wrong signs.
+        # With only two rows, a wrong order is indistinguishable from wrong signs.
         if is_chain and self.steps > 1:
             return None
         return self._first_miss[self._misses.index(min(self._misses))]

@@ -1,8 +1,7 @@
-"""Makes transactions of JSON texts, as a node would record them, and names every text at fault.
+"""Converts JSON texts to canonical transactions, and reports each invalid text.
 
-Takes what the ledger's own commands write as well: exported transactions and blocks, histories,
-and batches. Relies on the strict reader of the HTTP API, so that what is refused here is what a
-node would refuse.
+It also accepts the output of the ledger's commands: exports, blocks, histories and batches. It uses
+the decoder of the HTTP API, so it rejects exactly the texts that a node would reject.
 """
 
 from __future__ import annotations
@@ -29,18 +28,18 @@ if TYPE_CHECKING:
 
 BATCH_TRANSACTIONS: Final = 1_000
 BATCH_BYTES: Final = 4 << 20
-"""Well below what a node takes in one request."""
+"""Well below a node's limit for one request."""
 
 _ID: Final = slice(3, 19)
-"""Where the id stands in a transaction's bytes: after the heads of the array and of itself."""
+"""The position of the id in an encoded transaction, after two MessagePack headers."""
 _NO_ID: Final = os.urandom(16)
-"""Stands where a text gives no id, until `series` makes one."""
+"""The placeholder for a missing id, until the importer derives the id."""
 _QUOTES_OF_PLACE: Final = 8
-"""Those around `index`, `position` and `timestamp`, and around the time itself."""
+"""The quotes around `index`, `position`, `timestamp` and the timestamp's value."""
 
 
 class Entry(NamedTuple):
-    """One transaction of a file: its line, and its bytes as they are recorded."""
+    """An encoded transaction with its line or row number."""
 
     line: int
     raw: bytes
@@ -49,7 +48,7 @@ class Entry(NamedTuple):
 
     @property
     def has_id(self) -> bool:
-        """Whether the file says its id, or what that follows from."""
+        """Whether the file supplies the id, or a key or reference to derive it from."""
         return self.raw[_ID] != _NO_ID
 
     @property
@@ -59,16 +58,16 @@ class Entry(NamedTuple):
 
     @property
     def identifier(self) -> UUID:
-        """Its id."""
+        """The transaction id."""
         return UUID(bytes=self.raw[_ID])
 
     @property
     def content(self) -> bytes:
-        """All of it but the id."""
+        """The encoded transaction without its id."""
         return self.raw[_ID.stop :]
 
     def with_id(self, identifier: bytes) -> Entry:
-        """The same with this id."""
+        """Return the entry with another id."""
         return Entry(self.line, self.raw[: _ID.start] + identifier + self.content)
 
     @property
@@ -93,14 +92,14 @@ class Entry(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """A line that is no transaction, and why."""
+    """An invalid line or row, and the reason."""
 
     line: int
     detail: str
 
 
 class _Named(msgspec.Struct, forbid_unknown_fields=True):
-    """A transaction whose id is the company's own reference."""
+    """A transaction whose `id` can be a free-form reference."""
 
     id: Any
     user_id: msgspec.Raw
@@ -109,22 +108,22 @@ class _Named(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Recorded(_Named):
-    """A transaction as histories and exports tell it, with its place in the chain."""
+    """A transaction from a history or an export, with its position in the chain."""
 
     index: int
     position: int
     timestamp: str
 
 
-class _Held(msgspec.Struct):
-    """What holds several: a batch, a history, or a block, which alone has a hash."""
+class _Container(msgspec.Struct):
+    """A batch, a history or a block. Only a block has a hash."""
 
     transactions: list[msgspec.Raw]
     hash: str = ""
 
 
 def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[Entry] | Fault]:
-    """Yield the transactions of the texts in their order, some at a time, and every fault."""
+    """Yield the transactions in groups, in file order, and a fault for each invalid text."""
     texts = iter(texts)
     while part := list(islice(texts, BATCH_TRANSACTIONS)):
         sound = [(line, text) for line, text in part if isinstance(text, bytes)]
@@ -138,7 +137,7 @@ def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[En
 
 
 def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Cut what was read together into what a node takes in one request."""
+    """Split entries into batches that fit into one request."""
     batch: list[Entry] = []
     size_bytes = 0
     for entry in entries:
@@ -156,7 +155,7 @@ def _no_ids(count: int) -> list[bytes]:
 
 
 def _read_each(part: list[Text], id_from: str | None) -> Iterator[list[Entry] | Fault]:
-    """Read texts one by one, since one of them is at fault or is no plain transaction."""
+    """Decode texts one at a time. This is the slow path for invalid and wrapped transactions."""
     entries: list[Entry] = []
     for line, text in part:
         if isinstance(text, str):
@@ -172,33 +171,32 @@ def _read_each(part: list[Text], id_from: str | None) -> Iterator[list[Entry] | 
 
 
 class _FaultError(Exception):
-    """A text is no transaction."""
+    """A text is not a valid transaction."""
 
 
 def _unpacked(text: bytes) -> list[bytes]:
-    """The transactions in a text: itself, or what a command of the ledger has put around them.
-
-    What the cluster itself records is passed over.
-    """
+    """Return the transactions in a text, without the cluster's own transactions."""
     try:
-        told = _TOLD.decode(text)
+        recorded = _RECORDED.decode(text)
     except DECODE_ERRORS:
         pass
     else:
-        new = msgspec.json.encode(_Named(told.id, told.user_id, told.kind, told.payload))
-        if count_quotes(new) + _QUOTES_OF_PLACE == count_quotes(text):  # no key is there twice
-            return [] if _is_reserved(told.kind) else [new]
+        new = msgspec.json.encode(
+            _Named(recorded.id, recorded.user_id, recorded.kind, recorded.payload)
+        )
+        if count_quotes(new) + _QUOTES_OF_PLACE == count_quotes(text):  # No duplicate keys.
+            return [] if _is_reserved(recorded.kind) else [new]
     if b'"transactions"' not in text:
         return [text]
     try:
-        held = _HELD.decode(text)
+        container = _CONTAINER.decode(text)
     except DECODE_ERRORS:
         return [text]
-    inner = [bytes(one) for one in held.transactions]
-    if held.hash:
+    inner = [bytes(one) for one in container.transactions]
+    if container.hash:
         inner = [one for one in inner if not _is_reserved(_KIND.decode(one).kind)]
     elif inner and _place_in(inner[0]) > _place_in(inner[-1]):
-        inner.reverse()  # a history is told from its newest transaction on
+        inner.reverse()  # A history lists the newest transaction first.
     return [new for one in inner for new in _unpacked(one)]
 
 
@@ -213,9 +211,9 @@ class _Keyed(msgspec.Struct):
 
 
 _KEYED: Final = msgspec.json.Decoder(_Keyed)
-_TOLD: Final = msgspec.json.Decoder(_Recorded)
+_RECORDED: Final = msgspec.json.Decoder(_Recorded)
 _NAMED: Final = msgspec.json.Decoder(_Named)
-_HELD: Final = msgspec.json.Decoder(_Held)
+_CONTAINER: Final = msgspec.json.Decoder(_Container)
 _KIND: Final = msgspec.json.Decoder(_Kind)
 
 
@@ -232,21 +230,21 @@ def _place_in(text: bytes) -> tuple[int, int]:
 
 
 def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
-    """Read one transaction; raises _FaultError in the words of a node."""
+    """Decode one transaction. Raises _FaultError with the message that a node would return."""
     reference = None
     if id_from == "id":
         reference, text = _cut_reference(text)
     try:
         submission = _run(text)
         for doubt in submission.doubts:
-            raise doubt.error  # a file is new input, whatever ids stand in it
+            raise doubt.error  # A file is new input, even if it has ids.
     except ProblemError as error:
         detail = error.problem.detail
         if detail.startswith("$.id: "):
-            detail += "; --id-from id takes references of your own"
+            detail += "; for a free-form reference, pass `--id-from id`"
         raise _FaultError(detail) from error
     if submission.is_batch:
-        raise _FaultError("$: is a batch within another one")
+        raise _FaultError("$: a batch cannot contain another batch")
     entry = Entry(line, submission.transactions[0])
     if submission.keyed_ids:
         return entry._replace(key=_KEYED.decode(text).key)
@@ -254,7 +252,7 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
 
 
 def _run(text: bytes) -> Submission:
-    """Read a submission outside an event loop: it pauses for others, and never waits."""
+    """Run the decoder without an event loop. The coroutine yields but never waits."""
     steps = read_submission(text, _no_ids)
     try:
         while True:
@@ -265,11 +263,11 @@ def _run(text: bytes) -> Submission:
 
 
 def _cut_reference(text: bytes) -> tuple[str | None, bytes]:
-    """The `id` of a transaction, whatever it is, and the transaction without it."""
+    """Return the free-form `id` of a transaction, and the transaction without it."""
     try:
         named = _NAMED.decode(text)
     except DECODE_ERRORS:
-        return None, text  # what is wrong the strict reader tells
+        return None, text  # The strict decoder reports the error.
     if count_quotes(msgspec.json.encode(named)) != count_quotes(text):
         return None, text
     rest = {"user_id": named.user_id, "kind": named.kind, "payload": named.payload}
@@ -277,7 +275,7 @@ def _cut_reference(text: bytes) -> tuple[str | None, bytes]:
 
 
 def _with_reference(entry: Entry, id_from: str | None) -> Entry:
-    """Give an entry the id that follows from a field of its payload, where one is named."""
+    """Derive the id of an entry from the payload field `id_from`, if that is set."""
     if id_from is None or entry.has_id:
         return entry
     payload = msgspec.msgpack.decode(decode_transaction(entry.raw).payload)
@@ -288,4 +286,4 @@ def _with_reference(entry: Entry, id_from: str | None) -> Entry:
 def _reference_text(value: object, name: str) -> str:
     if isinstance(value, str | int) and not isinstance(value, bool) and str(value).strip():
         return str(value)
-    raise _FaultError(f"has no {name!r} for its id to follow from (--id-from)")
+    raise _FaultError(f"--id-from needs a value in the field {name!r}")

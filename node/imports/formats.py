@@ -9,12 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.files.text import utf8_chunks
-from bitnexus.node.imports.csv_rows import csv_rows
 from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.json_texts import are_lines, split_lines, split_values
-from bitnexus.node.imports.tables import Table
-from bitnexus.node.imports.workbook_scan import XLS_SIGNATURE, ZIP_SIGNATURE
-from bitnexus.node.imports.workbooks import sheet_rows
+from bitnexus.node.imports.rows import XLS_SIGNATURE, ZIP_SIGNATURE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -22,6 +19,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.imports.json_texts import Text
     from bitnexus.node.imports.options import FileOptions
+    from bitnexus.node.imports.tables import Table
 
 _JSON_NAMES: Final = (".json", ".jsonl", ".ndjson")
 
@@ -42,14 +40,25 @@ def open_file(
 
     stream.seek(0)
     if stream.read(4) in {ZIP_SIGNATURE, XLS_SIGNATURE}:
-        return Table(sheet_rows(stream, options.sheet), options)
+        return _open_table(stream, None, options)
     head = next(chunks(), b"").lstrip()
     if not head:
         return lambda: iter(())
     if head[:1] not in b"{[" and not name.lower().endswith(_JSON_NAMES):
-        return Table(csv_rows(chunks, options), options)
+        return _open_table(stream, chunks, options)
     if flags := options.table_options():
         raise TableError(f"the file is JSON, and only tables accept {', '.join(flags)}")
     if are_lines(head):
         return lambda: split_lines(chunks())
     return lambda: split_values(chunks())
+
+
+def _open_table(
+    stream: BinaryIO, chunks: Callable[[], Iterator[bytes]] | None, options: FileOptions
+) -> Table:
+    """Open CSV text, or a workbook if `chunks` is None."""
+    from bitnexus.node.imports import csv_rows, tables, workbooks  # noqa: PLC0415 - not for JSON
+
+    if chunks is None:
+        return tables.Table(workbooks.sheet_rows(stream, options.sheet), options)
+    return tables.Table(csv_rows.csv_rows(chunks, options), options)

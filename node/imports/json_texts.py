@@ -1,7 +1,6 @@
-"""Splits JSON into the texts of its transactions: lines, an array, or objects over several lines.
+"""Splits JSON lines, a JSON array or concatenated JSON objects into one text per transaction.
 
-A text is cut out as it stands, so that every number keeps its digits. Relies on the standard
-library's scanner to find where a value ends.
+The texts are not re-encoded, so every number keeps its digits.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 Text = tuple[int, bytes | str]
-"""A line's number from 1, and the JSON there; or, as str, what is wrong there."""
+"""A line number, counted from 1, and either the JSON as bytes or an error message as str."""
 
 _BOM: Final = b"\xef\xbb\xbf"
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _MAX_VALUE_CHARACTERS: Final = 60_000_000
-"""The longest value: the whole history of a user is one."""
+"""Large enough for a user's history, which is a single value."""
 
 
 def _nothing(_: str) -> None:
-    """Numbers are only passed over here."""
+    """Discard a number. The scanner only looks for the end of a value."""
 
 
 _SCANNER: Final = json.JSONDecoder(
@@ -34,7 +33,7 @@ _SCANNER: Final = json.JSONDecoder(
 
 
 def are_lines(head: bytes) -> bool:
-    """Whether a JSON text has one value on each line, going by its first line with a value."""
+    """Return whether a file has one value per line, judging by its first value."""
     for line in head.split(b"\n"):
         text = line.strip()
         if text:
@@ -47,16 +46,16 @@ def are_lines(head: bytes) -> bool:
     try:
         _, end = _SCANNER.raw_decode(shown)
     except json.JSONDecodeError as error:
-        # A line that is merely at fault is refused as one; an object goes on where this one ends.
+        # An error at the end of the line means that the object continues on the next line.
         return error.pos < len(shown)
     except RecursionError:
         return True
-    # More than one value on it: they may have been written without any line's end.
+    # A second object on the line means that the values are concatenated.
     return not shown[end:].lstrip().startswith("{")
 
 
 def split_lines(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield each line that is not blank. One that is too long for any transaction is the last."""
+    """Yield each line that is not blank. Stop after a line that exceeds the size limit."""
     number = 0
     rest = b""
     for chunk in chunks:
@@ -64,7 +63,7 @@ def split_lines(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
         for line in whole:
             number += 1
             if line and not line.isspace():
-                yield number, line.removeprefix(_BOM)  # files may have been joined
+                yield number, line.removeprefix(_BOM)  # Concatenated files have several marks.
         if len(rest) > MAX_BODY_BYTES:
             break
     if rest.strip():
@@ -72,7 +71,7 @@ def split_lines(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
 
 
 def split_values(chunks: Iterator[bytes]) -> Iterator[Text]:
-    """Yield the values of an array, or of a text that has one after the other."""
+    """Yield the elements of an array, or concatenated values."""
     reader = _Values(chunks)
     is_array = reader.take("[")
     if is_array and reader.take("]"):
@@ -87,16 +86,16 @@ def split_values(chunks: Iterator[bytes]) -> Iterator[Text]:
                 is_array = False
                 break
             if is_array and not reader.take(","):
-                yield reader.line, "a comma or ] must stand here, between transactions"
+                yield reader.line, "expected a comma or ] after a transaction"
                 return
             if not is_array and not reader.peek():
                 return
     if reader.peek():
-        yield reader.line, "there is more after the end of the array"
+        yield reader.line, "unexpected text after the end of the array"
 
 
 class _Values:
-    """A text that is read on as it is needed."""
+    """A buffered reader of JSON values."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self.line = 1
@@ -105,41 +104,41 @@ class _Values:
         self._at = 0
 
     def peek(self) -> str:
-        """The next character that is no space; nothing at the end."""
+        """Return the next character that is not whitespace, or an empty string at the end."""
         while True:
             found = _SPACE.match(self._text, self._at)
-            assert found is not None, "it also matches nothing"
+            assert found is not None, "the pattern matches an empty string"
             self._move(found.end())
             if self._at < len(self._text):
                 return self._text[self._at]
-            if not self._read_on():
+            if not self._read_more():
                 return ""
 
     def take(self, character: str) -> bool:
-        """Pass over this character if it comes next."""
+        """Consume a character if it is the next one."""
         if self.peek() != character:
             return False
         self._move(self._at + 1)
         return True
 
     def value(self) -> Text:
-        """The next value, as it stands, or what is wrong with it."""
+        """Return the text of the next value, or an error message."""
         self.peek()
         line = self.line
         while True:
             try:
                 _, end = _SCANNER.raw_decode(self._text, self._at)
             except json.JSONDecodeError as error:
-                if self._read_on():
-                    continue  # it may only have been cut off here
+                if self._read_more():
+                    continue  # The buffer may end inside the value.
                 if len(self._text) > _MAX_VALUE_CHARACTERS:
                     return line, f"a JSON value exceeds {_MAX_VALUE_CHARACTERS:,} characters"
-                at_fault = line + self._text.count("\n", self._at, error.pos)
-                return at_fault, f"is not JSON: {error.msg}"
+                error_line = line + self._text.count("\n", self._at, error.pos)
+                return error_line, f"is not JSON: {error.msg}"
             except RecursionError:
                 return line, "is nested too deep"
-            if end == len(self._text) and self._read_on():
-                continue  # a number may go on
+            if end == len(self._text) and self._read_more():
+                continue  # The buffer may end inside a number.
             text = self._text[self._at : end]
             self._move(end)
             return line, text.encode()
@@ -148,8 +147,8 @@ class _Values:
         self.line += self._text.count("\n", self._at, at)
         self._at = at
 
-    def _read_on(self) -> bool:
-        """Have as much again of the text, without what was taken; False at its end."""
+    def _read_more(self) -> bool:
+        """Drop the consumed text and double the buffer. Return False at the end or the limit."""
         self._text, self._at = self._text[self._at :], 0
         wanted = 2 * len(self._text)
         parts = [self._text]

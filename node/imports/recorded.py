@@ -1,9 +1,7 @@
-"""Finds out what of a file the ledger has already, before anything of it is recorded.
+"""Determines how much of a JSON file is already recorded.
 
-Asks for receipts by the ids of `series`, a few for most files and some twenty where a part is
-recorded; and, where the file seems new, whether some of its transactions stand in their users'
-histories under other ids: a file that was changed, sorted anew or read with other columns would be
-recorded a second time. Relies on a client of the ledger.
+It looks up a few ids from `series`, and bisects if only a part is recorded. If the file seems new,
+it also searches recent histories, because an edited or sorted file has different ids.
 """
 
 from __future__ import annotations
@@ -32,31 +30,31 @@ _LOOKED_BACK: Final = 1_000
 """How many of a user's latest transactions are compared."""
 _DOUBLES: Final = 3
 _ALIKE_VALUES: Final = 3
-"""So many equal values tell two rows of a table alike, whatever their columns are called."""
+"""Two payloads with different keys match if they share this many values."""
 
 
 @unique
 class State(Enum):
-    """What the ledger has of a file."""
+    """How much of a file is recorded."""
 
     NEW = auto()
     INTERRUPTED = auto()
-    """A part, recorded as a part of this very file."""
+    """An import of the same file recorded a part."""
     BEGUN = auto()
-    """Its beginning, recorded when that was a file of its own, or of another one."""
+    """An import of another file recorded the first transactions."""
     COMPLETE = auto()
 
 
 class Recorded(NamedTuple):
-    """How far a file is recorded, in the turn that comes next or is under way."""
+    """The progress of a file in its current or next turn."""
 
     state: State
     turn: int
     recorded: int = 0
     since: Receipt | None = None
-    """Where its first transactions stand."""
+    """The receipt of one of the first transactions."""
     is_own: bool = True
-    """Whether its first transaction was recorded as this very file's, or will be."""
+    """False if the first transaction was recorded as part of another file."""
     is_keyed: bool = False
     """Whether the ids are derived from `series_key`."""
 
@@ -69,17 +67,17 @@ async def find_recorded(
     is_again: bool,
     needs_keys: bool,
 ) -> Recorded:
-    """What the ledger has of the transactions without ids of their own.
+    """Return the progress of the transactions without ids.
 
-    Where they are to be recorded again, that of the first turn that is not over.
-    Both forms of id are looked up, because another token may have imported the file. `user_at`
-    returns the user of a transaction, and `needs_keys` selects the form for a new import.
+    If `is_again` is true, return the progress of the first incomplete turn. Both forms of id are
+    looked up, because another token may have imported the file. `user_at` returns the user of a
+    transaction, and `needs_keys` selects the form for a new import.
     """
     turn, latest = 1, Recorded(State.NEW, 1, is_keyed=needs_keys)
     while True:
-        found = await _standing_in(ledger, series, turn, None)
+        found = await _progress_in(ledger, series, turn, None)
         if found.state is not State.COMPLETE:
-            keyed = await _standing_in(ledger, series, turn, user_at)
+            keyed = await _progress_in(ledger, series, turn, user_at)
             if keyed.recorded > found.recorded or (found.state is State.NEW and needs_keys):
                 found = keyed._replace(is_keyed=True)
         if found.state is State.INTERRUPTED:
@@ -90,7 +88,7 @@ async def find_recorded(
         turn += 1
 
 
-async def _standing_in(
+async def _progress_in(
     ledger: LedgerClient, series: Series, turn: int, user_at: Callable[[int], str] | None
 ) -> Recorded:
     async def receipt(place: int, *, is_alone: bool = False) -> Receipt | None:
@@ -122,7 +120,7 @@ async def _standing_in(
 
 
 async def recent_of(ledger: LedgerClient, samples: Iterable[Entry]) -> list[HistoryItem]:
-    """The latest transactions of the users of some entries; none where they may not be read."""
+    """Return the latest transactions of the entries' users, or none if the token may not read."""
     users = {entry.as_new().user_id for entry in samples}
     try:
         pages = await asyncio.gather(
@@ -136,9 +134,9 @@ async def recent_of(ledger: LedgerClient, samples: Iterable[Entry]) -> list[Hist
 def find_double(
     recorded: Sequence[HistoryItem], entries: Iterable[Entry]
 ) -> tuple[Entry, HistoryItem] | None:
-    """The first of several entries that are recorded already under other ids.
+    """Return the first of `_DOUBLES` entries that are recorded under other ids.
 
-    Fewer than `_DOUBLES` may be equal by chance, as two sales of a day are.
+    Fewer matches can be a coincidence, such as two equal sales.
     """
     by_content: dict[bytes, dict[bytes, HistoryItem]] = {}
     for item in recorded:
@@ -158,7 +156,7 @@ def find_double(
 def find_renamed(
     recorded: Sequence[HistoryItem], samples: Sequence[Entry]
 ) -> tuple[Entry, HistoryItem] | None:
-    """The first of several rows that are recorded already with their columns under other names."""
+    """Return the first of several entries that are recorded with other payload keys."""
     renamed: list[tuple[Entry, HistoryItem]] = []
     for entry in samples:
         payload = entry.as_new().payload
@@ -169,7 +167,7 @@ def find_renamed(
 
 
 def _is_renamed(one: object, other: object) -> bool:
-    """Whether two rows have the same values, but for some that one of them lacks."""
+    """Return whether two payloads have different keys, and one has all values of the other."""
     if not (isinstance(one, dict) and isinstance(other, dict)) or one.keys() == other.keys():
         return False
     fewer, more = sorted((set(map(str, row.values())) - {""} for row in (one, other)), key=len)

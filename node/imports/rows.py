@@ -12,6 +12,8 @@ RowSource = Callable[[], Iterator[Row]]
 """Returns a new iterator over all rows of a table."""
 
 MAX_COLUMNS: Final = 1_000
+ZIP_SIGNATURE: Final = b"PK\x03\x04"
+XLS_SIGNATURE: Final = b"\xd0\xcf\x11\xe0"
 
 
 class NumberCell(str):

@@ -1,10 +1,9 @@
-"""Gives ids to the transactions of a file that say none, the same ones in every run.
+"""Derives ids for the JSON transactions that have none. The ids are the same in every run.
 
-An id follows from a running digest: of all transactions up to and including its own. So a file that
-has grown keeps the ids of its beginning, two equal transactions have two, and neither the file's
-name nor its format matters. The first id follows from the whole file as well: where the ledger has
-it, this very file was begun, and may be gone on with unasked; a beginning alone may also be that
-of another day. A `turn` is counted up each time the same is to be recorded once more on purpose.
+An id is derived from a running digest of all transactions up to its own. A file that has grown
+therefore keeps its earlier ids, and two equal transactions get different ids. The first id also
+depends on the whole file, which distinguishes an interrupted import from another file that starts
+with the same lines. `turn` counts the deliberate copies that `--again` makes.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ if TYPE_CHECKING:
     from bitnexus.node.imports.entries import Entry
 
 _KEPT_BYTES: Final = 16
-"""What is kept of each digest: as much as an id has."""
+"""Each stored digest is truncated to the size of an id."""
 
 
 class ChangedError(Exception):
-    """The file is not what it was when it was first read."""
+    """The file changed after it was first read."""
 
 
 class Series:
-    """The running digests of a file, kept in another one, so that memory does not grow."""
+    """The running digests of a file. They are stored in a scratch file to keep memory constant."""
 
     def __init__(self, kept: BinaryIO) -> None:
         self.count = 0
@@ -37,15 +36,15 @@ class Series:
         self._kept = kept
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Take the next transactions, when the file is first read."""
+        """Add the next transactions during the first pass."""
         digests, self._digest = _digests(self._digest, entries)
         self._kept.write(b"".join(digests))
         self.count += len(digests)
 
     def identifier(self, place: int, turn: int, *, is_alone: bool = False) -> bytes:
-        """The id of one without its own, counted from 0.
+        """Return the id of the transaction at `place` among those without an id.
 
-        `is_alone`: as though the file ended there.
+        If `is_alone` is true, return the id that it has in a file that ends after it.
         """
         digest = self.digests(place, 1)
         whole = b""
@@ -54,17 +53,17 @@ class Series:
         return _identifier(digest, turn, whole)
 
     def whole(self) -> bytes:
-        """The digest of all of it."""
+        """Return the digest of the whole file."""
         return self._digest[:_KEPT_BYTES]
 
     def digests(self, first: int, count: int) -> bytes:
-        """Those of some transactions in a row."""
+        """Return the digests of consecutive transactions."""
         self._kept.seek(first * _KEPT_BYTES)
         return self._kept.read(count * _KEPT_BYTES)
 
 
 class Numbering:
-    """Gives the transactions of a file their ids in one turn, in their order."""
+    """Assigns the ids of one turn during the second pass over a file."""
 
     def __init__(self, series: Series, turn: int, *, is_keyed: bool) -> None:
         self._is_keyed = is_keyed
@@ -74,12 +73,12 @@ class Numbering:
         self._place = 0
 
     def identify(self, entries: Sequence[Entry]) -> Iterator[tuple[list[Entry], bool]]:
-        """Yield the next transactions with their ids, and whether it is the first or last of all.
+        """Yield groups of transactions with their ids, and whether the group must be sent alone.
 
-        That counts those without an id of their own; each of the two comes by itself.
+        The first and the last transaction with a derived id each form such a group.
 
         Raises:
-            ChangedError: they are not those that were there when the file was first read.
+            ChangedError: the transactions differ from the first pass.
         """
         if not self._series.count and all(entry.has_id for entry in entries):
             yield list(entries), False
@@ -113,7 +112,7 @@ def series_key(identifier: bytes) -> str:
 
 
 def _digests(digest: bytes, entries: Sequence[Entry]) -> tuple[list[bytes], bytes]:
-    """The running digest at each transaction without an id of its own, and after all of them."""
+    """Return the running digest at each transaction without an id, and the final digest."""
     digests = []
     for entry in entries:
         if entry.has_id:

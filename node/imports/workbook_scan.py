@@ -16,13 +16,12 @@ from typing import TYPE_CHECKING, Final
 from xml.parsers import expat
 
 from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.rows import XLS_SIGNATURE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import BinaryIO
 
-ZIP_SIGNATURE: Final = b"PK\x03\x04"
-XLS_SIGNATURE: Final = b"\xd0\xcf\x11\xe0"
 MAX_UNPACKED_BYTES: Final = 1 << 30
 MAX_XLS_BYTES: Final = 128 << 20
 _MAX_COMPRESSION: Final = 200

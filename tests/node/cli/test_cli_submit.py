@@ -197,7 +197,7 @@ def test_an_unknown_fate_is_worse_than_a_refusal(node, submit, tmp_path):
     file = write(tmp_path, lines)
     result = submit(file, "--timeout", "0.3")
     assert result.code == ExitCode.UNKNOWN_FATE
-    assert "; to go on: bitnexus " in result.error
+    assert "; to resume: bitnexus " in result.error
 
 
 def test_a_refused_line_is_corrected_before_the_same_command(node, submit, tmp_path):

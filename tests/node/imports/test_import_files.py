@@ -1,4 +1,4 @@
-"""The files that people have, read as they mean them: shown by `submit --dry-run --json`."""
+"""JSON forms, encodings and mapping files, checked through `submit --dry-run --json`."""
 
 import json
 from datetime import date
@@ -89,7 +89,7 @@ def test_json_is_taken_in_every_unicode(encoding, tmp_path):
     assert [ONE | {"user_id": "Zoë"}] == read(tmp_path, text.encode(encoding))
 
 
-def test_a_value_longer_than_a_piece_is_whole(tmp_path):
+def test_value_longer_than_a_chunk_is_read_whole(tmp_path):
     many = [ONE | {"payload": "x" * 60_000} for _ in range(60)]
     assert many == read(tmp_path, json.dumps(many, indent=1))
 
@@ -99,8 +99,8 @@ def test_a_value_longer_than_a_piece_is_whole(tmp_path):
     [
         ("[", "line 1: is not JSON"),
         (f"[{json.dumps(ONE)},]", "line 1: is not JSON"),
-        (f"[\n{json.dumps(ONE)}\n{json.dumps(TWO)}]", "line 3: a comma or ] must stand here"),
-        (f"[{json.dumps(ONE)}]\n\n1", "line 3: there is more after the end"),
+        (f"[\n{json.dumps(ONE)}\n{json.dumps(TWO)}]", "line 3: expected a comma or ]"),
+        (f"[{json.dumps(ONE)}]\n\n1", "line 3: unexpected text after the end"),
         ('{\n "user_id": "alice",\n "kind" 1}', "line 3: is not JSON"),
         ("[" * 100_000, "line 1: "),
         ('[\n{"user_id": 1, "kind": "k", "payload": 1}]', "line 2: $.user_id: Expected str"),
@@ -172,7 +172,7 @@ def test_ambiguous_file_is_refused_with_a_question(text, options, words, tmp_pat
     assert refusal(tmp_path, text, *options).startswith(words)
 
 
-def test_a_word_or_the_rest_of_the_column_settles_it(tmp_path):
+def test_option_or_other_cells_resolve_an_ambiguity(tmp_path):
     text = "user,kind,amount,day\na,k,1.250,03/04/2026\n"
     german = read(tmp_path, text, "--decimal", "comma", "--dates", "day-first")
     american = read(tmp_path, text, "--decimal", "point", "--dates", "month-first")
@@ -235,7 +235,7 @@ def test_the_ledgers_own_output_is_taken(tmp_path):
 
 @pytest.mark.parametrize("option", ["--id-from", "--encoding", "--user", "--sheet"])
 def test_an_empty_option_is_a_mistake(option, tmp_path):
-    """A script's variable was not set: ids would follow from something else than was meant."""
+    """An unset shell variable must not silently change how ids are derived."""
     file = tmp_path / "file.json"
     file.write_text('{"user_id": "alice", "kind": "sale", "payload": 1}')
     result = run("submit", "--dry-run", *OFFLINE, "--file", file, option, "")

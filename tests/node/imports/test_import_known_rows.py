@@ -233,7 +233,7 @@ def test_dry_run_names_rows_outside_the_scope_of_the_token(load):
 def test_json_without_ids_is_recorded_once_across_tokens(tokens, node, load):
     lines = "".join(f'{{"user_id":"ada","kind":"k","payload":{{"n":{at}}}}}\n' for at in range(4))
     assert 0 == load(lines, token=tokens[0]).code
-    assert "all of it is recorded already" in load(lines, token=tokens[1]).error
+    assert "the file is already recorded" in load(lines, token=tokens[1]).error
     assert [0, 1, 2, 3] == recorded(node, "n")
 
 

@@ -50,7 +50,7 @@ def test_the_same_file_is_recorded_once(node, submit, tmp_path):
     assert "5 recorded in blocks 1 to 3\n" == submit(file).stdout
     second = submit(write(tmp_path, map(sale, range(5)), "other name"))
     assert ExitCode.ALREADY_THERE == second.code
-    assert "all of it is recorded already, since 2023-" in second.error
+    assert "the file is already recorded, since 2023-" in second.error
     assert "5 recorded in blocks 1 to 3, all of them before\n" == submit(file, "--rest").stdout
     assert [0, 1, 2, 3, 4] == recorded(node)
 
@@ -75,8 +75,8 @@ def test_a_file_that_has_grown_is_asked_about(node, submit, tmp_path):
     file = write(tmp_path, map(sale, range(8)))
     asked = submit(file)
     assert ExitCode.ALREADY_THERE == asked.code
-    assert "its beginning is recorded already, 5 transactions, since 2023-" in asked.error
-    assert "--rest records the others, --again records all of them anew" in asked.error
+    assert "the start of the file is already recorded, 5 transactions, since 2023-" in asked.error
+    assert "--rest records the others, --again records all of them" in asked.error
     assert [*range(5)] == recorded(node)
     assert "8 recorded in blocks 2 to 5, 5 of them before\n" == submit(file, "--rest").stdout
     assert [*range(8)] == recorded(node)
@@ -88,7 +88,7 @@ def test_a_file_that_has_grown_is_asked_about(node, submit, tmp_path):
 def test_a_file_of_one_line_may_grow(node, submit, tmp_path):
     submit(write(tmp_path, [sale(1)]))
     file = write(tmp_path, [sale(1), sale(2)])
-    assert "its beginning is recorded already, 1 transaction," in submit(file).error
+    assert "the start of the file is already recorded, 1 transaction," in submit(file).error
     assert 0 == submit(file, "--rest").code
     assert [1, 2] == recorded(node)
 
@@ -99,7 +99,7 @@ def test_same_command_resumes_after_a_refusal(node, submit, tmp_path):
     node.refusals = {b"bob": Refusal(b"", RefusalReason.NO_SPACE, "no room", 5)}
     full = submit(file, "--timeout", "0.3")
     assert ExitCode.LEDGER_FULL == full.code
-    assert "2 recorded in blocks 1 to 2, 1 without a receipt, 1 not sent; to go on: " in full.error
+    assert "2 recorded in blocks 1 to 2, 1 without a receipt, 1 not sent; to resume: " in full.error
     node.refusals = {}
     assert "4 recorded in blocks 1 to 4, 2 of them before\n" == submit(file).stdout
     assert [1, 3, 2, 4] == recorded(node)
@@ -112,9 +112,9 @@ def test_a_file_that_was_changed_between_runs_is_not_recorded_twice(node, submit
         changed = [*sales[:at], sale(99), *sales[at + 1 :]]
         result = submit(write(tmp_path, changed), *["--rest"] * (at > 0))
         assert ExitCode.ALREADY_THERE == result.code
-        assert f"line {at + 2} is like a transaction of 2023-" in result.error
+        assert f"line {at + 2} equals a transaction from 2023-" in result.error
     newest_first = submit(write(tmp_path, [sale(11), sale(10), *reversed(sales)]))
-    assert "line 3 is like a transaction" in newest_first.error
+    assert "line 3 equals a transaction" in newest_first.error
     assert [*range(10)] == recorded(node)
     assert 0 == submit(write(tmp_path, sales[1:]), "--again").code
 
@@ -129,10 +129,10 @@ def test_a_table_read_with_other_columns_is_not_recorded_twice(node, submit, tmp
     assert 3 == len(recorded(node))
 
 
-def test_ids_may_follow_from_a_reference(node, submit, tmp_path):
-    """Whatever file it stands in; the same reference with other content is refused."""
+def test_ids_are_derived_from_a_reference(node, submit, tmp_path):
+    """The id is the same in any file. The same reference with other content is refused."""
     rows = [sale(number) | {"id": f"TXN-{number}"} for number in range(3)]
-    assert "--id-from id takes references" in submit(write(tmp_path, rows)).error
+    assert "pass `--id-from id`" in submit(write(tmp_path, rows)).error
     assert 0 == submit(write(tmp_path, rows), "--id-from", "id").code
     assert 0 == submit(write(tmp_path, reversed(rows)), "--id-from", "id").code
     assert 0 == submit(write(tmp_path, [sale(7)]), "--id-from", "number").code
@@ -140,7 +140,7 @@ def test_ids_may_follow_from_a_reference(node, submit, tmp_path):
     assert [0, 1, 2, 7] == recorded(node)
     taken = submit(write(tmp_path, [sale(8) | {"id": "TXN-1"}]), "--id-from", "id")
     assert ExitCode.REFUSED == taken.code
-    assert "has no 'other'" in submit(write(tmp_path, [sale(7)]), "--id-from", "other").error
+    assert "the field 'other'" in submit(write(tmp_path, [sale(7)]), "--id-from", "other").error
 
 
 def test_up_to_twenty_faults_are_named(node, submit, tmp_path):
@@ -162,8 +162,8 @@ def start(url, *options, **pipes):
 @pytest.mark.parametrize(
     ("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGKILL, -9)]
 )
-def test_the_same_command_goes_on_after_an_interrupt(number, code, node, tmp_path):
-    """On any machine: nothing but the ledger knows of the first run."""
+def test_same_command_resumes_after_an_interrupt(number, code, node, tmp_path):
+    """The ledger holds all the state, so any machine can resume."""
     file = write(tmp_path, map(sale, range(100)))
     with serving(node) as (url,):
         node.refusals = {b"bob": Refusal(b"", RefusalReason.NO_SPACE, "no room", 5)}
@@ -171,25 +171,25 @@ def test_the_same_command_goes_on_after_an_interrupt(number, code, node, tmp_pat
         with start(
             url, "--file", file, "--in-flight", "1", "--json", stdout=subprocess.PIPE
         ) as one:
-            one.stdout.readline()  # the first has its receipt, and the second batch is under way
+            one.stdout.readline()  # the first has its receipt, and the second batch is in flight
             one.send_signal(number)
             _, error = one.communicate(timeout=DEADLINE_S)
         assert code == one.returncode
         if number != signal.SIGKILL:
-            assert f"; to go on: bitnexus submit --file {file} --in-flight 1 --json" in error
+            assert f"; to resume: bitnexus submit --file {file} --in-flight 1 --json" in error
         node.refusals = {}
         assert 0 == run("submit", "--file", file, "--node", url).code
     assert [*range(102)] == sorted(recorded(node))
 
 
-def test_a_pipe_says_what_it_promises(node, tmp_path):
-    """Lines are recorded as they come; with --rest all is read first, as a file is."""
+def test_pipe_is_recorded_as_it_arrives(node, tmp_path):
+    """With --rest, the whole pipe is read first, like a file."""
     lines = json.dumps(sale(1)) + "\n" + json.dumps(sale(2)) + "\n"
     with serving(node) as (url,):
         with start(url, "--file", "-", stdin=subprocess.PIPE) as process:
             _, error = process.communicate(lines + "{\n", timeout=DEADLINE_S)
         assert "line 3: $: ends too early; 2 recorded" in error
-        assert "what stands before it is recorded" in error
+        assert "the earlier lines are recorded" in error
         for _ in range(2):
             with start(url, "--file", "-", "--rest", "--again", stdin=subprocess.PIPE) as process:
                 process.communicate(lines, timeout=DEADLINE_S)
