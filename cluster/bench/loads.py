@@ -41,7 +41,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.client.zmq_link import PortAddress, PortLink
 from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.outcomes import Wait
-from bitnexus.node.zmq_port.messages import Recorded, Submit
+from bitnexus.node.zmq_port.messages import ReceiptResult, Submit
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.plan import Plan, Recorder, Trial
@@ -219,7 +219,7 @@ async def _submit_encoded(url: str, seconds: float) -> Timings:
         outcomes = await link.ask(
             lambda number: Submit(number, Wait.COMMITTED, _TIMEOUT_MS, raws), _TIMEOUT_MS / 1_000
         )
-        if {Recorded} != set(map(type, outcomes)) or len(outcomes) != BATCH:
+        if {ReceiptResult} != set(map(type, outcomes)) or len(outcomes) != BATCH:
             raise BenchError(f"a batch was not fully recorded; first outcome: {outcomes[0]}")
 
     try:

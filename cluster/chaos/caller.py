@@ -48,7 +48,7 @@ from bitnexus.node.zmq_port.messages import (
     LookUp,
     NotFoundResult,
     ProblemResult,
-    Recorded,
+    ReceiptResult,
     Submit,
 )
 
@@ -321,7 +321,7 @@ class Caller:
         except LinkError as error:
             outcome = Outcome.UNKNOWN if error.may_be_recorded else Outcome.REFUSED
             return _ended(outcome, str(error))
-        if isinstance(answer, Recorded):
+        if isinstance(answer, ReceiptResult):
             return _recorded(answer.index, answer.position, answer.block_hash.hex())
         if isinstance(answer, ProblemResult):
             outcome = _PORT_OUTCOMES.get(answer.problem, Outcome.REFUSED)
@@ -346,7 +346,7 @@ class Caller:
         except LinkError as error:
             return _ended(Outcome.UNKNOWN, str(error))
         match answer:
-            case Recorded():
+            case ReceiptResult():
                 place = (answer.index, answer.position)
                 return {"outcome": Outcome.OK, "status": "committed", "place": place}
             case AcceptedResult():

@@ -22,7 +22,7 @@ from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest
-    from bitnexus.node.api.transaction_decoder import Submission
+    from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.runtime.node import Node
 
 STRANGER: Final = Client("an unauthenticated client", frozenset(), Users(frozenset(), ()))
@@ -39,7 +39,7 @@ def require_user(client: Client, user_id: str) -> None:
         raise _other_users(client, "path.user_id")
 
 
-async def require_users(client: Client, submission: Submission) -> None:
+async def require_users(client: Client, submission: SubmitBody) -> None:
     """Raise ProblemError for the first transaction whose user is outside the client's scope."""
     if client.users is None:
         return
@@ -51,7 +51,7 @@ async def require_users(client: Client, submission: Submission) -> None:
 
 
 async def require_own_ids(
-    api: ApiContext, asked: ApiRequest, submission: Submission, key: str | None, *, timeout_s: float
+    api: ApiContext, asked: ApiRequest, submission: SubmitBody, key: str | None, *, timeout_s: float
 ) -> None:
     """Raise ProblemError if a client with strict ids sends an id that may be another user's.
 
@@ -116,7 +116,7 @@ def _other_users(client: Client, path: str) -> ProblemError:
     return fault_error(ProblemKind.FORBIDDEN, path, f"{client.name} has no access to this user")
 
 
-def _path_of(submission: Submission, place: int) -> str:
+def _path_of(submission: SubmitBody, place: int) -> str:
     """Return the JSON path of a deduplicated transaction in the original request."""
     if not submission.is_batch:
         return "$"

@@ -22,7 +22,7 @@ from bitnexus.node.outcomes import Refusal, RefusalReason
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from bitnexus.node.api.transaction_decoder import Submission
+    from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.outcomes import Outcome
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"
@@ -48,7 +48,7 @@ def read_key(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
     return key
 
 
-async def read_with_key(body: bytes, key: str) -> Submission:
+async def read_with_key(body: bytes, key: str) -> SubmitBody:
     """Decode a submit body, deriving the transaction id from `key` if the body has no id.
 
     An `id` in the body takes precedence. Raises ProblemError if a transaction in a batch has no id,
@@ -74,7 +74,7 @@ async def read_with_key(body: bytes, key: str) -> Submission:
     return msgspec.structs.replace(submission, transactions=[named])
 
 
-def check_reuse(submission: Submission, key: str, outcomes: Iterable[Outcome]) -> None:
+def check_reuse(submission: SubmitBody, key: str, outcomes: Iterable[Outcome]) -> None:
     """Raise a 422 ProblemError, instead of 409, if the key was used with a different body."""
     for raw, outcome in zip(submission.transactions, outcomes, strict=True):
         if not isinstance(outcome, Refusal) or outcome.reason is not RefusalReason.CONFLICT:

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
-    from bitnexus.node.api.transaction_decoder import Submission
+    from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.outcomes import Outcome
     from bitnexus.node.runtime.node import Node
 
@@ -106,7 +106,7 @@ def refuse_while_full(node: Node) -> None:
         raise ProblemError(full_problem())
 
 
-def submit_reply(submission: Submission, outcomes: Sequence[Outcome]) -> Reply:
+def submit_reply(submission: SubmitBody, outcomes: Sequence[Outcome]) -> Reply:
     """Build the response to a submit request from the outcome of each transaction."""
     assert len(outcomes) == len(submission.transactions)
     if not submission.is_batch:

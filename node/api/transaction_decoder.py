@@ -145,7 +145,7 @@ _FIELD: Final = re.compile(
 )
 
 
-class Submission(msgspec.Struct, frozen=True):
+class SubmitBody(msgspec.Struct, frozen=True):
     """A decoded submit request. `transactions` holds canonical bytes, with each id only once.
 
     `order` maps each position in the request to an index in `transactions`. It is None if the
@@ -167,13 +167,13 @@ class _Notes(NamedTuple):
     doubts: list[DeferredError]
     keyed_ids: set[bytes]
 
-    def add_to(self, submission: Submission) -> Submission:
+    def add_to(self, submission: SubmitBody) -> SubmitBody:
         return msgspec.structs.replace(
             submission, doubts=tuple(self.doubts), keyed_ids=frozenset(self.keyed_ids)
         )
 
 
-async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Submission:
+async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) -> SubmitBody:
     """Decode a body that is one transaction or `{"transactions": [...]}`.
 
     `new_ids(n)` generates n 16-byte ids for transactions without an id. Raises ProblemError for the
@@ -182,7 +182,7 @@ async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) ->
     if len(body) <= MAX_TEXT_BYTES:
         plain = read_plain_singles([body], new_ids)
         if plain is not None:
-            return Submission(is_batch=False, transactions=plain)
+            return SubmitBody(is_batch=False, transactions=plain)
     steps = _steps(body, new_ids)
     try:
         while True:
@@ -190,11 +190,11 @@ async def read_submission(body: bytes, new_ids: Callable[[int], list[bytes]]) ->
             # Yield to the event loop. A slice takes about a millisecond.
             await asyncio.sleep(0)
     except StopIteration as end:
-        submission: Submission = end.value
+        submission: SubmitBody = end.value
         return submission
 
 
-def _steps(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, Submission]:
+def _steps(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, SubmitBody]:
     """Decode a body, yielding between the slices of a batch."""
     if len(body) > MAX_BODY_BYTES:
         raise _too_large("$", f"has more than {MAX_BODY_BYTES} bytes")
@@ -210,7 +210,7 @@ def _depth_around(body: bytes) -> int:
     return _BATCH_DEPTH if _BEGINS_BATCH.match(body) else _SINGLE_DEPTH
 
 
-def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, Submission]:
+def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None, None, SubmitBody]:
     try:
         head = _decode_head(body)
     except DECODE_ERRORS as error:
@@ -222,7 +222,7 @@ def _read(body: bytes, new_ids: Callable[[int], list[bytes]]) -> Generator[None,
         assert isinstance(head, _Either)
         notes = _Notes([], set())
         transaction = _read_single(head, body, new_ids, notes)
-        return notes.add_to(Submission(is_batch=False, transactions=[transaction]))
+        return notes.add_to(SubmitBody(is_batch=False, transactions=[transaction]))
     if isinstance(head, _Either):
         _refuse_both(head)
     return (yield from _read_batch(head.transactions, body, new_ids))
@@ -301,7 +301,7 @@ def _refuse_both(head: _Either) -> None:
 
 def _read_batch(
     texts: list[msgspec.Raw], body: bytes, new_ids: Callable[[int], list[bytes]]
-) -> Generator[None, None, Submission]:
+) -> Generator[None, None, SubmitBody]:
     check_batch(len(texts))
     quotes = count_quotes(b'"transactions"')
     transactions: list[bytes] = []
@@ -482,11 +482,11 @@ def _is_too_large(incoming: _Incoming) -> bool:
         return False
 
 
-def without_repeats(transactions: list[bytes]) -> Submission:
+def without_repeats(transactions: list[bytes]) -> SubmitBody:
     """Deduplicate a batch. Raises ProblemError if two different transactions share an id."""
     ids = transaction_ids(transactions)
     if len(set(ids)) == len(ids):
-        return Submission(is_batch=True, transactions=transactions)
+        return SubmitBody(is_batch=True, transactions=transactions)
     places: dict[bytes, int] = {}
     unique: list[bytes] = []
     order: list[int] = []
@@ -499,7 +499,7 @@ def without_repeats(transactions: list[bytes]) -> Submission:
             path = f"$.transactions[{position}].id"
             raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
         order.append(place)
-    return Submission(is_batch=True, transactions=unique, order=tuple(order))
+    return SubmitBody(is_batch=True, transactions=unique, order=tuple(order))
 
 
 def _find_duplicate(texts: list[msgspec.Raw]) -> ProblemError:

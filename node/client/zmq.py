@@ -35,7 +35,7 @@ from bitnexus.node.zmq_port.messages import (
     LookUp,
     NotFoundResult,
     ProblemResult,
-    Recorded,
+    ReceiptResult,
     Submit,
 )
 
@@ -163,7 +163,7 @@ class Ports(NodePicker):
             outcomes = await self._links[node].ask(look_up, timeout_s)
         except LinkError as error:  # the caller's own request was not sent
             raise LinkError(str(error), may_be_recorded=False) from error
-        found = (one for one in outcomes if isinstance(one, Recorded) and one.index == 0)
+        found = (one for one in outcomes if isinstance(one, ReceiptResult) and one.index == 0)
         if not self._pin.admit(name, next((one.block_hash.hex() for one in found), None)):
             reason = self._pin.exclude(name, among=self._names)
             raise LinkError(f"{name} {reason}", may_be_recorded=False)
@@ -183,7 +183,7 @@ def _exactly(count: int, outcomes: tuple[PortOutcome, ...]) -> tuple[PortOutcome
 
 
 def _outcome(outcome: PortOutcome) -> Receipt | Problem:
-    if isinstance(outcome, Recorded):
+    if isinstance(outcome, ReceiptResult):
         return receipt_answer(outcome)
     if isinstance(outcome, ProblemResult):
         return _problem(outcome)
@@ -202,9 +202,9 @@ def _problem(refused: ProblemResult) -> Problem:
     return make_problem(kind, refused.detail, retry_after_s=refused.retry_after_s)
 
 
-def _lookup(outcome: Recorded | AcceptedResult | NotFoundResult) -> ReceiptLookup:
+def _lookup(outcome: ReceiptResult | AcceptedResult | NotFoundResult) -> ReceiptLookup:
     match outcome:
-        case Recorded():
+        case ReceiptResult():
             return ReceiptLookup(status="committed", receipt=receipt_answer(outcome))
         case AcceptedResult():
             return ReceiptLookup(status="pending")

@@ -23,7 +23,7 @@ from bitnexus.node.input.references import id_of_reference
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from bitnexus.node.api.transaction_decoder import Submission
+    from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.imports.json_texts import Text
 
 BATCH_TRANSACTIONS: Final = 1_000
@@ -251,14 +251,14 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
     return entry if reference is None else entry.with_key(reference)
 
 
-def _run(text: bytes) -> Submission:
+def _run(text: bytes) -> SubmitBody:
     """Run the decoder without an event loop. The coroutine yields but never waits."""
     steps = read_submission(text, _no_ids)
     try:
         while True:
             steps.send(None)
     except StopIteration as end:
-        submission: Submission = end.value
+        submission: SubmitBody = end.value
         return submission
 
 

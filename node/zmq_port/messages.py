@@ -89,7 +89,7 @@ class LookUp(_Part, tag=2, frozen=True):
     timeout_ms: TimeoutMs
 
 
-class Recorded(_Part, tag=_RECEIPT, frozen=True):
+class ReceiptResult(_Part, tag=_RECEIPT, frozen=True):
     """The receipt of a committed transaction."""
 
     id: TransactionId
@@ -118,7 +118,7 @@ class NotFoundResult(_Part, tag=_NOTHING, frozen=True):
     """A look-up did not find the id on this node."""
 
 
-PortOutcome: TypeAlias = Recorded | AcceptedResult | ProblemResult | NotFoundResult
+PortOutcome: TypeAlias = ReceiptResult | AcceptedResult | ProblemResult | NotFoundResult
 
 
 class PortResponse(_Part, frozen=True):

@@ -21,7 +21,7 @@ from bitnexus.node.zmq_port.messages import (
     LookUp,
     NotFoundResult,
     ProblemResult,
-    Recorded,
+    ReceiptResult,
     Submit,
     encode_requests,
 )
@@ -82,7 +82,7 @@ async def test_a_batch_has_an_outcome_for_each_in_its_order(stage):
     raws = [new_raw() for _ in range(300)]
     raws[200] = raws[100]
     outcomes = await outcomes_of(stage, submit(1, *raws))
-    ids = [outcome.id for outcome in outcomes if isinstance(outcome, Recorded)]
+    ids = [outcome.id for outcome in outcomes if isinstance(outcome, ReceiptResult)]
     assert [raw[3:19] for raw in raws] == ids
     assert outcomes[100] == outcomes[200]
 
@@ -129,7 +129,7 @@ async def test_a_full_node_examines_nothing(stage):
     assert [] == stage.node.submits
     stage.node.is_full = False
     (outcome,) = await outcomes_of(stage, submit(2, new_raw("alice")))
-    assert isinstance(outcome, Recorded)
+    assert isinstance(outcome, ReceiptResult)
 
 
 async def http_problem(stage, document):
@@ -166,7 +166,7 @@ async def test_a_node_that_does_not_run_refuses(stage):
         assert [expected, expected] == [answers[number].outcomes for number in (1, 2)]
         stage.node.fault = None
         client.request(submit(3, new_raw()))
-        assert isinstance((await client.answers_to(1))[3].outcomes[0], Recorded)
+        assert isinstance((await client.answers_to(1))[3].outcomes[0], ReceiptResult)
 
 
 TWO = new_transaction_id()
@@ -223,7 +223,7 @@ async def test_a_name_that_could_be_mixed_up_is_for_retries_alone(stage, count):
     receipts = stage.node.seal(raws[-1:])
     assert receipts or stage.node.blocks
     outcomes = await outcomes_of(stage, submit(2, *raws))
-    assert [Recorded] * count == [type(outcome) for outcome in outcomes]
+    assert [ReceiptResult] * count == [type(outcome) for outcome in outcomes]
 
 
 async def test_a_batch_is_examined_in_slices():
@@ -251,7 +251,7 @@ async def test_answers_go_to_the_connection_that_asked(stage):
             client.request(submit(1, raw))
         for client, raw in zip((alice, bob), raws, strict=True):
             (outcome,) = (await client.answers_to(1))[1].outcomes
-            assert isinstance(outcome, Recorded)
+            assert isinstance(outcome, ReceiptResult)
             assert raw[3:19] == outcome.id
 
 
@@ -295,7 +295,7 @@ async def test_a_stop_lets_what_is_under_way_be_answered():
             client.request(submit(2, new_raw()))
             stage.node.gate.set()
             answers = await client.answers_to(1)
-            assert isinstance(answers[1].outcomes[0], Recorded)
+            assert isinstance(answers[1].outcomes[0], ReceiptResult)
             assert b"" == await client.ended()
             await stopping
         assert 1 == stage.node.recorded
@@ -336,7 +336,7 @@ async def test_a_fault_of_our_own_costs_the_connection_alone(fault):
             assert b"" == await victim.ended()
             stage.node.fault = None
             other.request(submit(1, new_raw()))
-            assert isinstance((await other.answers_to(1))[1].outcomes[0], Recorded)
+            assert isinstance((await other.answers_to(1))[1].outcomes[0], ReceiptResult)
         assert 1 == stage.port.dropped.pop("node_fault")
 
 
@@ -362,7 +362,7 @@ async def test_the_shortest_transaction_is_taken(stage):
     shortest = new_raw("a", kind="k")
     assert MIN_TRANSACTION_BYTES == len(shortest)
     (outcome,) = await outcomes_of(stage, submit(1, shortest))
-    assert isinstance(outcome, Recorded)
+    assert isinstance(outcome, ReceiptResult)
 
 
 @pytest.mark.parametrize(
