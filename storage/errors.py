@@ -112,7 +112,7 @@ class IndexUnusableError(StorageError):
         self.why = why
 
 
-class IndexMistakenError(StorageError):
+class IndexMismatchError(StorageError):
     """An index entry points at the wrong transaction. Delete and rebuild the index."""
 
     def __init__(self, what: str) -> None:
@@ -120,11 +120,11 @@ class IndexMistakenError(StorageError):
         self.what = what
 
 
-class ChainMistakenError(StorageError):
+class ChainInvariantError(StorageError):
     """The chain violates an invariant. No replica can repair it, so an operator must inspect it."""
 
 
-class DuplicateTransactionError(ChainMistakenError):
+class DuplicateTransactionError(ChainInvariantError):
     """A transaction id occurs twice in the chain, which a correct leader never causes."""
 
     def __init__(

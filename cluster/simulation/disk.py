@@ -169,7 +169,7 @@ class Disk:
     def repair(self, indexes: Iterable[int]) -> None:
         self.chain.damaged.difference_update(indexes)
 
-    def look_for_room(self) -> NoSpaceError | None:
+    def probe_space(self) -> NoSpaceError | None:
         """Return the error that blocks new client transactions, or None if there is space."""
         return self.no_space() if self.room >= DiskFullness.NONE_FOR_MORE else None
 

@@ -517,7 +517,7 @@ class Machine:
 
     def _check_disk_space(self) -> None:
         self._later(DISK_CHECK_US, self._check_disk_space)
-        self.call(lambda machine: machine.running.set_disk_status(machine.disk.look_for_room()))
+        self.call(lambda machine: machine.running.set_disk_status(machine.disk.probe_space()))
 
     def _crashes_at(self, boundary: Boundary) -> bool:
         if self.crash_at is not boundary:

@@ -54,8 +54,8 @@ __all__ = [
     "change_transaction",
     "check_change",
     "has_misplaced_change",
-    "holds_change",
     "is_internal_block",
+    "is_membership_change",
     "may_use_reserve",
     "recorded_change",
 ]
@@ -207,7 +207,7 @@ def change_transaction(change: Change, before: Membership, *, change_id: bytes) 
     )
 
 
-def holds_change(block: Block) -> bool:
+def is_membership_change(block: Block) -> bool:
     """Return True if `block` is a membership-change block."""
     if len(block.transactions) != 1 or block.index == 0:
         return False
@@ -215,7 +215,7 @@ def holds_change(block: Block) -> bool:
 
 
 def has_misplaced_change(block: Block) -> bool:
-    """Return True if a block that fails `holds_change` has a `membership` transaction anyway.
+    """Return True if an ordinary block contains a `membership` transaction, which is invalid.
 
     A substring search of the body avoids decoding in the common case.
     """
@@ -259,7 +259,7 @@ def check_change(block: Block, recorded: RecordedChange, before: Membership) -> 
 
 def is_internal_block(block: Block) -> bool:
     """Return True for a block without user transactions: a leader's no-op block or a change."""
-    return not block.transactions or holds_change(block)
+    return not block.transactions or is_membership_change(block)
 
 
 def may_use_reserve(blocks: Sequence[Block]) -> bool:

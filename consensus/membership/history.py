@@ -18,7 +18,7 @@ from bitnexus.consensus.membership.changes import (
     Membership,
     check_change,
     has_misplaced_change,
-    holds_change,
+    is_membership_change,
     recorded_change,
 )
 from bitnexus.consensus.membership.members import genesis_of, without_sign
@@ -115,7 +115,7 @@ class Roster:
 
         Only earlier blocks are considered, because `block` may replace the block at its index.
         """
-        if not holds_change(block):
+        if not is_membership_change(block):
             if has_misplaced_change(block):
                 detail = "a membership change must be the only transaction in its block"
                 raise InvalidBlockError(Rule.MEMBERSHIP, detail)
@@ -134,7 +134,7 @@ class Roster:
 
     def append(self, block: Block) -> bool:
         """Process a sealed or verified block. Return True if it changed the membership."""
-        if not holds_change(block):
+        if not is_membership_change(block):
             return False
         assert block.index > self.latest_index, "changes come in the order of their blocks"
         recorded = recorded_change(block)

@@ -8,7 +8,7 @@ from bitnexus.storage.chain.rows import count_of
 from bitnexus.storage.errors import (
     DamagedBlockError,
     DuplicateTransactionError,
-    IndexMistakenError,
+    IndexMismatchError,
     NoSpaceError,
 )
 from bitnexus.storage.index.recent import Place, id_of, ids_of
@@ -136,7 +136,7 @@ def check_index(
     """
     try:
         index.check(blocks)
-    except IndexMistakenError:
+    except IndexMismatchError:
         try:
             doubled = _find_doubled(chain, index, blocks)
         except DamagedBlockError as error:  # the next pass checks again after the repair

@@ -41,7 +41,7 @@ from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
     DamagedStoreError,
-    IndexMistakenError,
+    IndexMismatchError,
     IndexUnusableError,
     NoSpaceError,
     StorageError,
@@ -86,7 +86,7 @@ def main(
     except StorageError as error:
         _print_error(str(error))
         is_damaged = isinstance(error, DamagedStoreError) and error.path == index_dir
-        if is_damaged or isinstance(error, IndexMistakenError | IndexUnusableError):
+        if is_damaged or isinstance(error, IndexMismatchError | IndexUnusableError):
             remove_index(index_dir)  # the next start rebuilds it
         is_of_disk = isinstance(error, StorageFailedError | NoSpaceError)
         return DISK_FAILED if is_of_disk else _FAILED

@@ -37,7 +37,7 @@ from bitnexus.node.index import process as index_process
 from bitnexus.node.index.scrub_clock import NO_SCRUB, ScrubPace, row_of
 from bitnexus.node.index.scrubber import ScrubPass
 from bitnexus.storage.chain.rows import sum_of
-from bitnexus.storage.errors import ChainMistakenError, DamagedBlockError
+from bitnexus.storage.errors import ChainInvariantError, DamagedBlockError
 from bitnexus.storage.index.store import DEFAULT_RESERVE_BYTES
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ class Indexer:
         *,
         on_applied: Callable[[int], None],
         on_failure: Callable[[BaseException], None],
-        on_damage: Callable[[DamagedBlockError | ChainMistakenError], None] = lambda _error: None,
+        on_damage: Callable[[DamagedBlockError | ChainInvariantError], None] = lambda _error: None,
         on_rows: Callable[[Sequence[Row]], None] = lambda _rows: None,
         pause_s: float = PAUSE_S,
     ) -> None:
@@ -257,7 +257,7 @@ class Indexer:
             self._is_blocked_by_damage = word == "waits"
             self.is_full = word == "full"
             if word == "mistaken":
-                self._on_damage(ChainMistakenError(self._wait_reason))
+                self._on_damage(ChainInvariantError(self._wait_reason))
             if word in {"full", "waits", "mistaken"}:
                 self._finish(RETRY_S)
             elif self._asked is not None and applied >= self._asked:

@@ -33,8 +33,8 @@ class BlockApplier:
     def apply(self, block: Block) -> int:
         """Apply the next committed block and return its number of transactions."""
         ids = self._recent.add(block)
-        if self._recent.doubled is not None:
-            self._raft.raise_alarm(str(self._recent.doubled))
+        if self._recent.duplicate is not None:
+            self._raft.raise_alarm(str(self._recent.duplicate))
         if self._changes:
             self._settle_changes(block)
         self._dedup.unapplied.difference_update(ids)

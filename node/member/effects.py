@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from bitnexus.node.member.build_outcome import recorded_outcome, unreadable
-from bitnexus.storage.errors import IndexMistakenError
+from bitnexus.storage.errors import IndexMismatchError
 from bitnexus.storage.index.recent import id_of
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class RecordedRetry(NamedTuple):
         """Settle the retry from its block, or as unknown if `block` is None (unreadable).
 
         Raises:
-            IndexMistakenError: the location holds another transaction. The outcome is unknown.
+            IndexMismatchError: the location holds another transaction. The outcome is unknown.
         """
         submission, slot, place = self
         transaction_id, raw = submission.ids[slot], submission.transactions[slot]
@@ -48,7 +48,7 @@ class RecordedRetry(NamedTuple):
             submission.settle(slot, unreadable(transaction_id, place))
         elif [transaction_id] != [id_of(one) for one in block.transactions[place.position :][:1]]:
             submission.settle(slot, unreadable(transaction_id, place))
-            raise IndexMistakenError(
+            raise IndexMismatchError(
                 f"an id is indexed at {place}, which holds another transaction"
             )
         else:

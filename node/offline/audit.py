@@ -38,7 +38,7 @@ from bitnexus.consensus.membership.members import GENESIS_KIND, Genesis, genesis
 from bitnexus.storage.errors import (
     BlockNotFoundError,
     DamagedBlockError,
-    IndexMistakenError,
+    IndexMismatchError,
     StorageError,
 )
 from bitnexus.storage.sorted_runs.temporary import TemporaryTable
@@ -350,7 +350,7 @@ def _index_error(index: IndexStore, blocks: Sequence[Block]) -> str | None:
     """Return the first error in the index entries of these blocks, or None."""
     try:
         index.check(blocks)
-    except IndexMistakenError as error:
+    except IndexMismatchError as error:
         return error.what
     return None
 

@@ -30,7 +30,7 @@ from zlib import crc32
 import msgspec
 
 from bitnexus.consensus.block import HASH_BYTES, ZERO_HASH
-from bitnexus.consensus.membership.changes import holds_change
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.merkle import CompactRange
 from bitnexus.node.files.staged import sync_directory
 
@@ -226,7 +226,7 @@ class ProofFile:
         header, parent = block.header, self._parent
         rest: list[object] = [header.nonce, header.timestamp_us, "".join(map(checksum_of, lines))]
         term, sealer = (0, ZERO_HASH) if parent is None else (parent.term, parent.sealer)
-        if (header.term, header.sealer) != (term, sealer) or holds_change(block):
+        if (header.term, header.sealer) != (term, sealer) or is_membership_change(block):
             rest += [header.term, header.sealer.hex(), block.signature.hex()]
         self._parent = header
         self._add(_ENCODER.encode(rest))

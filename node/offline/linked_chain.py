@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import InvalidBlockError, Rule, check_signature
-from bitnexus.consensus.membership.changes import holds_change
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
@@ -89,7 +89,7 @@ class LinkedChain:
             detail = f"{header.previous_hash.hex()}, but block {self.last.index} has hash"
             raise InvalidBlockError(Rule.PREVIOUS_HASH, f"{detail} {self.last.hash.hex()}")
         self.roster.verify(block)
-        if holds_change(block):
+        if is_membership_change(block):
             self._check_seal(block)
             self.roster.append(block)
             self.change_hashes.append((block.index, block.hash))

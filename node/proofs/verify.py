@@ -29,7 +29,7 @@ from bitnexus.consensus.block import (
     check_transaction,
 )
 from bitnexus.consensus.errors import PicklableError
-from bitnexus.consensus.membership.changes import holds_change
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_consistency, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
@@ -187,7 +187,7 @@ def _check_members(proof: Proof, cluster_id: bytes, head: Head) -> Roster:
                 if block.index <= roster.latest_index:
                     raise ProofError(f"{field}.index", "the membership changes are out of order")
                 _check_seal(field, block, cluster_id, roster)
-                if not holds_change(block):
+                if not is_membership_change(block):
                     raise ProofError(f"{field}.transaction", "is not a membership change")
                 roster.verify(block)
                 roster.append(block)

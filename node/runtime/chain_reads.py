@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from bitnexus.consensus.messages import encode_message
 from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.member.catchup import serve
-from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, IndexMistakenError
+from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, IndexMismatchError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -95,7 +95,7 @@ class ChainReads:
             self._damaged_in_thread(loop, error)
             return None
         except BlockNotFoundError as error:
-            raise IndexMistakenError(str(error)) from error
+            raise IndexMismatchError(str(error)) from error
 
     def _read_again(self, index: int) -> Block | None:
         try:

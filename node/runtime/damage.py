@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import structlog
 
-from bitnexus.storage.errors import ChainMistakenError, IndexMistakenError
+from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -46,7 +46,7 @@ class DamageHandler:
         self._dsn = dsn
         self._on_index = on_index
         self._early: set[int] = set()
-        self._mistaken: ChainMistakenError | None = None
+        self._mistaken: ChainInvariantError | None = None
         self._loop: MemberLoop | None = None
         self._fetching: BlockFetcher | None = None
 
@@ -63,11 +63,11 @@ class DamageHandler:
         early, self._early = self._early, set()
         return early
 
-    def fault(self, error: DamagedBlockError | IndexMistakenError | ChainMistakenError) -> None:
+    def fault(self, error: DamagedBlockError | IndexMismatchError | ChainInvariantError) -> None:
         """Handle a damaged block, a damaged index or a chain that violates a consensus rule."""
-        if isinstance(error, IndexMistakenError):
+        if isinstance(error, IndexMismatchError):
             self._on_index(error)
-        elif isinstance(error, ChainMistakenError):
+        elif isinstance(error, ChainInvariantError):
             self._mistaken = error
             if self._loop is not None:
                 self._loop.distrust(error)

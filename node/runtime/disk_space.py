@@ -89,7 +89,7 @@ class ChainDiskSpace:
             self._read_limit()
         if time.monotonic() >= self._probe_due_s:
             self._probe()
-        room = self._chain.look_for_room(RESUME_BYTES if was_full else AHEAD_BYTES)
+        room = self._chain.probe_space(RESUME_BYTES if was_full else AHEAD_BYTES)
         total_bytes = shutil.disk_usage(self._directory).total
         self.total_bytes = min(total_bytes, self._max_map_bytes or total_bytes)
         return room

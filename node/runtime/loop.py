@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from bitnexus.node.member.effects import Effects
     from bitnexus.node.member.replica import Replica
     from bitnexus.storage.chain.contract import Chain
-    from bitnexus.storage.errors import ChainMistakenError, DamagedBlockError, NoSpaceError
+    from bitnexus.storage.errors import ChainInvariantError, DamagedBlockError, NoSpaceError
     from bitnexus.storage.lmdb.environment import Room
 
 Value = TypeVar("Value")
@@ -60,7 +60,7 @@ class MemberLoop:
         *,
         replica: Replica,
         chain: Chain,
-        look_for_room: Callable[[bool], Room],
+        probe_space: Callable[[bool], Room],
         on_applied: Callable[[int], None],
         on_members: Callable[[], None],
         on_repaired: Callable[[], None],
@@ -72,7 +72,7 @@ class MemberLoop:
         Args:
             replica: the member's state machine.
             chain: the block store. Only this object writes to it.
-            look_for_room: checks the free disk space, given whether the disk was full before.
+            probe_space: checks the free disk space, given whether the disk was full before.
             on_applied: receives the applied index each time it rises.
             on_members: called when `BlockFetcher.peers` may have changed.
             on_repaired: called when a damaged block is readable again.
@@ -102,7 +102,7 @@ class MemberLoop:
         )
         self.save_durations = self._saver.durations
         self._disk_space = DiskSpaceMonitor(
-            lambda: look_for_room(replica.raft.is_disk_full),
+            lambda: probe_space(replica.raft.is_disk_full),
             on_room=self._on_room,
             on_failure=self._fail,
         )
@@ -202,7 +202,7 @@ class MemberLoop:
         for index, cause in self._run(lambda: self._driver.quarantine(self._chain, error)) or ():
             _log.error("block_damaged", index=index, what=cause)
 
-    def distrust(self, error: ChainMistakenError) -> None:
+    def distrust(self, error: ChainInvariantError) -> None:
         """Raise the CORRUPT alarm. The member leaves consensus, but still serves local reads."""
         if self._replica.raft.alarm is None:
             self._replica.raft.raise_alarm(str(error))

@@ -532,7 +532,7 @@ class Node:
         self._loop = MemberLoop(
             replica=self._replica,
             chain=self._chain,
-            look_for_room=self._disk_space.check,
+            probe_space=self._disk_space.check,
             on_applied=self._indexer.request,
             on_members=self._connect_peers,
             on_repaired=lambda: self._indexer.request(self.applied_index),

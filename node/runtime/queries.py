@@ -26,7 +26,7 @@ from bitnexus.storage.errors import (
     BlockNotFoundError,
     DamagedBlockError,
     DamagedStoreError,
-    IndexMistakenError,
+    IndexMismatchError,
 )
 from bitnexus.storage.index.recent import id_of, outlines_of, user_of
 from bitnexus.storage.index.records import user_key
@@ -63,7 +63,7 @@ class QueryService:
         chain: ChainStore,
         *,
         recent: Callable[[int], Block | None],
-        on_fault: Callable[[DamagedBlockError | IndexMistakenError], None],
+        on_fault: Callable[[DamagedBlockError | IndexMismatchError], None],
     ) -> None:
         """`recent` returns a block if it is in memory. `on_fault` receives reports of damage."""
         self._lookup = lookup
@@ -80,7 +80,7 @@ class QueryService:
 
         Raises:
             DamagedBlockError: a transaction's block is damaged on this disk.
-            IndexMistakenError: the index is damaged.
+            IndexMismatchError: the index is damaged.
         """
         wanted = Selection(user_id, newest_first, after=after)
         return (await self.select(wanted, limit=limit)).rows
@@ -105,7 +105,7 @@ class QueryService:
         found = await self._rows_at(own)
         try:
             rows = rows_of(wanted.user_id, found)
-        except IndexMistakenError as error:
+        except IndexMismatchError as error:
             self._on_fault(error)
             raise
         if wanted.kind is not None:
@@ -120,7 +120,7 @@ class QueryService:
     def users(self, prefix: str, *, after: str, limit: int) -> list[str]:
         """Return up to `limit` sorted user names that start with `prefix` and follow `after`.
 
-        Raises UsersNotReadyError and IndexMistakenError.
+        Raises UsersNotReadyError and IndexMismatchError.
         """
         stored, recent = self._looked_up(
             lambda: [
@@ -193,7 +193,7 @@ class QueryService:
         return None
 
     def _looked_up(self, look: Callable[[], list[_Found]]) -> list[_Found]:
-        """Run an index lookup. Raises IndexMistakenError if the index is damaged."""
+        """Run an index lookup. Raises IndexMismatchError if the index is damaged."""
         try:
             return look()
         except DamagedStoreError as error:
@@ -231,19 +231,19 @@ class QueryService:
         try:
             return self._index.row_offsets((index,)).get(index)
         except DamagedStoreError as error:
-            raise IndexMistakenError(error.what) from error
+            raise IndexMismatchError(error.what) from error
 
     async def _in_thread(self, read: Callable[[], _Found]) -> _Found:
         try:
             return await asyncio.to_thread(read)
-        except (DamagedBlockError, IndexMistakenError) as error:
+        except (DamagedBlockError, IndexMismatchError) as error:
             self._on_fault(error)
             raise
         except BlockNotFoundError as error:
             raise self._mistaken(str(error)) from error
 
-    def _mistaken(self, what: str) -> IndexMistakenError:
-        error = IndexMistakenError(what)
+    def _mistaken(self, what: str) -> IndexMismatchError:
+        error = IndexMismatchError(what)
         self._on_fault(error)
         return error
 
@@ -297,7 +297,7 @@ def _is_within(wanted: Selection, place: Place) -> bool:
 def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[HistoryRow]:
     """Return the user's rows, omitting rows of other users whose index key collides.
 
-    Raises IndexMistakenError if a location holds a transaction with a different index key.
+    Raises IndexMismatchError if a location holds a transaction with a different index key.
     """
     user = user_id.encode()
     own = []
@@ -305,7 +305,7 @@ def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[Histor
         found = None if row is None else user_of(row.transaction)
         if row is None or found is None or user_key(found.decode()) != user_key(user_id):
             what = f"a user's row is indexed at {place}, which holds no transaction of that user"
-            raise IndexMistakenError(what)
+            raise IndexMismatchError(what)
         if found == user:
             own.append(HistoryRow(place, row.transaction, row.timestamp_us))
     return own

@@ -49,7 +49,7 @@ from bitnexus.storage.chain.salvage import (
 from bitnexus.storage.errors import (
     DamagedBlockError,
     DamagedStoreError,
-    IndexMistakenError,
+    IndexMismatchError,
     IndexUnusableError,
     StorageFailedError,
     StoreMissingError,
@@ -191,7 +191,7 @@ async def _unless_stopped(work: Coroutine[Any, Any, None], is_stopped: Callable[
 def prepare_restart(config: NodeConfig, error: BaseException) -> bool:
     """Return True if a restart can repair `error`, and prepare the data directory for it."""
     match error:
-        case IndexMistakenError() | IndexUnusableError():
+        case IndexMismatchError() | IndexUnusableError():
             remove_index(config.index_dir)
         case DamagedStoreError() if error.path == config.index_dir:
             remove_index(config.index_dir)

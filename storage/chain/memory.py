@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import tip_after
-from bitnexus.consensus.membership.changes import holds_change
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.merkle import consistency_proof, inclusion_proof, leaf_hash
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import QUARANTINED, StoredHeader, check_links, check_save
@@ -127,7 +127,7 @@ class MemoryChain:
 
     def change_indexes(self) -> list[int]:
         """Return the indexes of the blocks that change the membership, ascending."""
-        return [block.index for block in self._blocks if holds_change(block)]
+        return [block.index for block in self._blocks if is_membership_change(block)]
 
     def header(self, index: int) -> StoredHeader:
         """Return the header at `index`; raises BlockNotFoundError."""

@@ -11,7 +11,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from bitnexus.consensus.block import Tip, tip_after
-from bitnexus.consensus.membership.changes import holds_change, is_internal_block, may_use_reserve
+from bitnexus.consensus.membership.changes import (
+    is_internal_block,
+    is_membership_change,
+    may_use_reserve,
+)
 from bitnexus.consensus.merkle import EMPTY_ROOT
 from bitnexus.storage.chain.cache import BlockCache
 from bitnexus.storage.chain.contract import QUARANTINED, check_links, check_save
@@ -295,9 +299,9 @@ class ChainStore:
         """Change the size at which the store counts as full. Any thread may call this."""
         self._environment.max_map_bytes = max_map_bytes
 
-    def look_for_room(self, needed_bytes: int) -> Room:
+    def probe_space(self, needed_bytes: int) -> Room:
         """Check for `needed_bytes` beyond the reserve. Can block. Raises StorageFailedError."""
-        return self._environment.look_for_room(needed_bytes)
+        return self._environment.probe_space(needed_bytes)
 
     def term_starts(self) -> list[tuple[int, int]]:
         """Return (first index, term) for each term in ascending order. Genesis is (0, 0).
@@ -635,7 +639,7 @@ class ChainStore:
         last_index = self._tip.index
         news = None if hard_state == self._hard_state else hard_state
         changes = [index for index in self._changes if index <= parent.index]
-        changes += [block.index for block in blocks if holds_change(block)]
+        changes += [block.index for block in blocks if is_membership_change(block)]
         needed_bytes = (last_index - parent.index) * _CUT_OVERHEAD_BYTES
         needed_bytes += sum(block.size_bytes + _BLOCK_OVERHEAD_BYTES for block in blocks)
         urgent = may_use_reserve(blocks)

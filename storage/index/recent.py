@@ -152,7 +152,7 @@ class RecentIndex:
 
     def __init__(self, *, dropped_at_once: int = DROPPED_AT_ONCE) -> None:
         """`dropped_at_once` is the number of transactions after which `drop_through` pauses."""
-        self.doubled: DuplicateTransactionError | None = None
+        self.duplicate: DuplicateTransactionError | None = None
         """Set if an id occurs twice in the chain. Lookups then return its first place."""
         self._dropped_at_once = dropped_at_once
         self._places: dict[bytes, int] = {}
@@ -301,7 +301,7 @@ class RecentIndex:
     def _record_duplicate(self, rows: Sequence[tuple[bytes, int, int]]) -> list[bytes]:
         """Record the first duplicate among (id, first place, place) rows. Return the new ids."""
         doubled, first, second = next(row for row in rows if row[1] != row[2])
-        self.doubled = DuplicateTransactionError(
+        self.duplicate = DuplicateTransactionError(
             doubled, first=_unpack(first), second=_unpack(second)
         )
         return [one for one, first, place in rows if first == place]

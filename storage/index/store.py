@@ -33,7 +33,7 @@ from bitnexus.storage.errors import (
     DamagedStoreError,
     DuplicateTransactionError,
     FormatVersionError,
-    IndexMistakenError,
+    IndexMismatchError,
     IndexUnusableError,
     StorageError,
     StorageFailedError,
@@ -296,7 +296,7 @@ class IndexStore:
         self._written_names |= names
 
     def check(self, blocks: Sequence[Block]) -> None:
-        """Raise IndexMistakenError if an index row of these blocks is missing or wrong.
+        """Raise IndexMismatchError if an index row of these blocks is missing or wrong.
 
         Blocks that are not applied yet are skipped. Without the secret, offset tables are skipped.
         """
@@ -313,14 +313,14 @@ class IndexStore:
         for place, at in zip(own, found, strict=True):
             if place != at:
                 what = f"the entry for a transaction id in block {place.index} is missing or wrong"
-                raise IndexMistakenError(what)
+                raise IndexMismatchError(what)
         self._check_users(applied)
         if self._keys is None:
             return
         tables = self.row_offsets(block.index for block in applied)
         for block in applied:
             if tables.get(block.index) != row_offsets_of(block, self._keys.row_offsets):
-                raise IndexMistakenError(f"the offset table of block {block.index} is wrong")
+                raise IndexMismatchError(f"the offset table of block {block.index} is wrong")
 
     def _check_users(self, blocks: Sequence[Block]) -> None:
         records = in_order(records_of(blocks).user_records)
@@ -332,7 +332,7 @@ class IndexStore:
             block = next(block for block in blocks if block.index == place.index)
             user = outlines_of(block.transactions)[place.position].user_id
             what = f"the entry for user {user!r} in block {block.index} is missing or wrong"
-            raise IndexMistakenError(what)
+            raise IndexMismatchError(what)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
         """Return the place of each id, or None for an id that is not in the index."""

@@ -261,11 +261,11 @@ class Environment:
 
         Both the disk and `max_map_bytes` limit the space. Raises StorageFailedError.
         """
-        shortage = self.look_for_room(needed_bytes, may_use_reserve=may_use_reserve).shortage
+        shortage = self.probe_space(needed_bytes, may_use_reserve=may_use_reserve).shortage
         if shortage is not None:
             raise shortage
 
-    def look_for_room(self, needed_bytes: int, *, may_use_reserve: bool = False) -> Room:
+    def probe_space(self, needed_bytes: int, *, may_use_reserve: bool = False) -> Room:
         """Like `check_space`, but return the result instead of raising. Thread-safe."""
         free_bytes = self.free_bytes()
         if not may_use_reserve:

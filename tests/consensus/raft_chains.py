@@ -12,7 +12,7 @@ from random import Random
 from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import Sealer, encode_transaction, tip_after
-from bitnexus.consensus.membership.changes import holds_change
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.consensus.messages import Append
 
@@ -122,7 +122,7 @@ class DurableChain:
 
     def change_indexes(self):
         """The saved blocks that change the membership, ascending."""
-        return [block.index for block in self._blocks if holds_change(block)]
+        return [block.index for block in self._blocks if is_membership_change(block)]
 
     def tip(self, index):
         """The tip after the saved block at `index`."""

@@ -30,7 +30,7 @@ from bitnexus.consensus.membership.changes import (
     Membership,
     change_transaction,
     check_change,
-    holds_change,
+    is_membership_change,
     recorded_change,
 )
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID, MAX_MEMBERS, Member
@@ -227,7 +227,7 @@ def test_change_is_read_back(case):
     change, _, _ = LAWFUL[case]
     block = block_with(change_transaction(change, BEFORE, change_id=CHANGE_ID))
     recorded = recorded_change(block)
-    assert holds_change(block)
+    assert is_membership_change(block)
     assert (change, BEFORE.after(change)) == (recorded.change, recorded.membership)
     assert refused_rule(block) is None
 
@@ -247,11 +247,11 @@ def test_blocks_without_a_change():
     """Genesis, empty blocks, other transactions, and a change that is not alone in its block."""
     change, _, _ = LAWFUL["add"]
     raw = change_transaction(change, BEFORE, change_id=CHANGE_ID)
-    assert not holds_change(genesis_of_size(4))
-    assert not holds_change(block_with())
-    assert not holds_change(block_with(transaction(1)))
-    assert not holds_change(block_with(raw, transaction(1)))
-    assert holds_change(block_with(raw))
+    assert not is_membership_change(genesis_of_size(4))
+    assert not is_membership_change(block_with())
+    assert not is_membership_change(block_with(transaction(1)))
+    assert not is_membership_change(block_with(raw, transaction(1)))
+    assert is_membership_change(block_with(raw))
 
 
 SPOILED = {
@@ -330,7 +330,7 @@ PAYLOAD = st.fixed_dictionaries(
 def test_any_bytes_are_refused(tail):
     """Whatever follows the mark of a change, nothing but rule MEMBERSHIP comes of it."""
     block = block_with(HEAD + tail)
-    assert holds_change(block)
+    assert is_membership_change(block)
     assert Rule.MEMBERSHIP is refused_rule(block)
 
 
@@ -338,7 +338,7 @@ def test_any_bytes_are_refused(tail):
 def test_any_document_is_refused(payload):
     """A document of the right shape with any words in it is not a lawful change either."""
     block = block_of(payload)
-    assert holds_change(block)
+    assert is_membership_change(block)
     assert Rule.MEMBERSHIP is refused_rule(block)
 
 

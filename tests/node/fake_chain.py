@@ -6,7 +6,7 @@ Its history tree is computed from all leaves anew for each question. Relies on t
 import asyncio
 
 from bitnexus.consensus.block import tip_after
-from bitnexus.consensus.membership.changes import holds_change
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.merkle import consistency_proof, inclusion_proof, leaf_hash
 from bitnexus.storage.errors import DamagedBlockError
 
@@ -39,7 +39,7 @@ class FakeChain:
 
     def change_indexes(self):
         """Look at every block."""
-        return [block.index for block in self._held.blocks if holds_change(block)]
+        return [block.index for block in self._held.blocks if is_membership_change(block)]
 
     def history_inclusion(self, index, size):
         """Over all leaves."""

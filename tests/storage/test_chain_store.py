@@ -195,14 +195,14 @@ def test_near_the_end_of_the_disk_nothing_is_written(path, author):
     before = (path / "data.mdb").read_bytes()
     with pytest.raises(NoSpaceError) as caught:
         append(store, block)
-    assert store.look_for_room(0).shortage is not None
+    assert store.probe_space(0).shortage is not None
     assert caught.value.needed_bytes > 1 << 62
     assert store.last_index == 0
     assert before == (path / "data.mdb").read_bytes()
     store.close()
 
     store = open_store(path)
-    assert store.look_for_room(0).shortage is None
+    assert store.probe_space(0).shortage is None
     append(store, block)
     assert block == store.block(1)
     store.close()

@@ -8,7 +8,7 @@ import bitnexus.storage.index.store
 import bitnexus.storage.sorted_runs.merging
 from bitnexus.node.index.batches import check_index
 from bitnexus.node.index.process_handle import Indexer
-from bitnexus.storage.errors import ChainMistakenError
+from bitnexus.storage.errors import ChainInvariantError
 from bitnexus.storage.index.store import IndexStore
 from tests.storage.builders import RESERVE_BYTES
 from tests.storage.chain_folder import open_store
@@ -38,7 +38,7 @@ async def test_a_doubled_id_is_reported_and_ends_nothing(tmp_path, chain, author
     await indexer.catch_up(1)
     await indexer.catch_up(2)
     assert (1, []) == (indexer.applied_index, failures)
-    assert isinstance(mistakes[0], ChainMistakenError)
+    assert isinstance(mistakes[0], ChainInvariantError)
     assert "is at block 1 position 0 and at block 2 position 0" in str(mistakes[0])
     await indexer.close()
 

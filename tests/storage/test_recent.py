@@ -165,7 +165,7 @@ def test_an_id_that_is_there_twice_is_named_with_both_places():
     ):
         block = author.seal(transactions)
         assert ids_of(block) == recent.add(block)
-        assert (first, second) == (recent.doubled.first, recent.doubled.second)
+        assert (first, second) == (recent.duplicate.first, recent.duplicate.second)
     wanted = [transaction_id(one) for one in (raw, other, fresh)]
     assert [Place(1, 1), Place(1, 0), Place(3, 0)] == recent.places(wanted)
     assert 8 == len(recent.history("alice", after=None, limit=9, newest_first=True))

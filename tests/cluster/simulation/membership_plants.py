@@ -4,7 +4,7 @@ As `plants.py` beside it; relies on the insides of `consensus` and `node.member.
 """
 
 from bitnexus.consensus.block import decode_block, tip_after
-from bitnexus.consensus.membership.changes import ChangeError, holds_change
+from bitnexus.consensus.membership.changes import ChangeError, is_membership_change
 from bitnexus.consensus.quorum import majority_index
 from bitnexus.node.member.catchup import MAX_BACKOFF_US
 
@@ -32,7 +32,7 @@ def keeps_truncated(right):
     """A change stays in force when its block is truncated, until another one takes its place."""
 
     def append(self, block):
-        while holds_change(block) and self.latest_index >= block.index:
+        while is_membership_change(block) and self.latest_index >= block.index:
             self._entries.pop()
         return right(self, block)
 

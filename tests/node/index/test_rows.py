@@ -19,7 +19,7 @@ from bitnexus.node.outcomes import (
 from bitnexus.node.runtime import queries as reading
 from bitnexus.node.runtime.queries import QueryService, rows_of
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.errors import DamagedBlockError, IndexMistakenError
+from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.recent import Lookup, Place, RecentIndex, kind_tag
 from bitnexus.storage.index.row_offsets import StoredRow
 from bitnexus.storage.index.store import IndexStore
@@ -61,7 +61,7 @@ def test_rows_of_another_user_with_the_same_key_are_left_out(monkeypatch):
 @pytest.mark.parametrize("place", [Place(1, 1), Place(1, 3)])
 def test_a_row_that_leads_elsewhere_is_a_damaged_index(place):
     """To another user's transaction, or beyond the block."""
-    with pytest.raises(IndexMistakenError, match="no transaction of that user"):
+    with pytest.raises(IndexMismatchError, match="no transaction of that user"):
         rows_of("alice", rows_at([place]))
 
 
@@ -202,7 +202,7 @@ def test_a_damaged_page_of_tables_is_a_damaged_index(tmp_path, disk):
         pages.seek(start + PAGE_FLAGS_AT)
         pages.write(b"\0\0")
     faults = []
-    with read_disk(tmp_path, faults) as reads, pytest.raises(IndexMistakenError) as caught:
+    with read_disk(tmp_path, faults) as reads, pytest.raises(IndexMismatchError) as caught:
         ask_all(reads, disk)
     assert faults == [caught.value]
 
@@ -230,7 +230,7 @@ def test_a_receipt_at_hand_is_of_the_id_that_was_asked_for(tmp_path, disk):
     faults = []
     with read_disk(tmp_path, faults, {1: disk[0]}.get) as reads:
         assert ([None], []) == (reads.receipts_at_hand([wanted]), faults)
-        with pytest.raises(IndexMistakenError):
+        with pytest.raises(IndexMismatchError):
             asyncio.run(reads.receipt(wanted))
 
 

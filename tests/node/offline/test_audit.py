@@ -37,7 +37,7 @@ from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import (
     DamagedBlockError,
     DamagedStoreError,
-    IndexMistakenError,
+    IndexMismatchError,
 )
 from tests.storage.builders import Author, make_genesis, make_transaction
 
@@ -374,7 +374,7 @@ class Index:
         """Find the first of them that it is wrong about."""
         for block in blocks:
             if block.index in self.mistaken:
-                raise IndexMistakenError("a row is wrong")
+                raise IndexMismatchError("a row is wrong")
 
 
 def test_an_index_that_holds_is_walked_as_far_as_it_reaches(ledger):

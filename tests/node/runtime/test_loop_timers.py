@@ -78,7 +78,7 @@ def member_loop(replica, admission=None):
         replica=replica,
         chain=None,
         admission=admission or Admission(wait_us=1_000_000),
-        look_for_room=lambda _was_full: Room(1, None),
+        probe_space=lambda _was_full: Room(1, None),
         on_applied=lambda _: None,
         on_members=lambda: None,
         on_repaired=lambda: None,

@@ -27,7 +27,7 @@ from bitnexus.node.startup_repair.at_start import SUSPECT_FILE, prepare_restart
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
     DamagedStoreError,
-    IndexMistakenError,
+    IndexMismatchError,
     NoSpaceError,
     StorageFailedError,
     StoreMissingError,
@@ -97,7 +97,7 @@ async def test_a_wrong_row_is_no_answer(tmp_path, spoil, read):
                 if read == "history"
                 else node.receipt_status(wanted)
             )
-            with pytest.raises(IndexMistakenError):
+            with pytest.raises(IndexMismatchError):
                 await asked
         with pytest.raises(NodeFailedError, match="damaged"):
             await node.wait_ended()
@@ -174,7 +174,7 @@ async def test_an_index_is_made_anew_past_a_block_that_must_be_fetched(tmp_path)
         await one.stop()
         await two.read_barrier(timeout_s=5)
         edit(configs[0].chain_dir, "bodies", receipt.index.to_bytes(8, "big"), lambda _: b"\x90")
-        assert prepare_restart(configs[0], IndexMistakenError("test"))
+        assert prepare_restart(configs[0], IndexMismatchError("test"))
         async with Node(configs[0]) as again:
             await again.read_barrier(timeout_s=5)
             rows = await again.history("ada", after=None, limit=9, newest_first=True)
@@ -194,7 +194,7 @@ async def test_a_start_repairs_blocks_whose_neighbours_headers_are_damaged_too(t
         await two.read_barrier(timeout_s=5)
         for receipt in receipts[1:4]:
             edit(configs[0].chain_dir, "headers", receipt.index.to_bytes(8, "big"), flip(20))
-        assert prepare_restart(configs[0], IndexMistakenError("test"))
+        assert prepare_restart(configs[0], IndexMismatchError("test"))
         async with Node(configs[0]) as again:
             await again.read_barrier(timeout_s=5)
             rows = await again.history("ada", after=None, limit=9, newest_first=False)
@@ -211,7 +211,7 @@ def test_only_damage_that_comes_back_at_once_ends_the_process(
     times = count(0.0, pause_s)
 
     async def live(*_):
-        return None if next(ends) == 40 else IndexMistakenError("for a test")
+        return None if next(ends) == 40 else IndexMismatchError("for a test")
 
     monkeypatch.setattr(cli_run, "_serve_once", live)
     with pytest.raises(CommandError) if lives < 40 else nullcontext():
@@ -282,7 +282,7 @@ def test_every_row_of_the_index_is_checked(tmp_path, table, place, said):
         check(config.index_dir, chain, blocks)
         key = user_key("ada") if table == "users" else transaction_id(ada.transactions[0])
         move_row(config.index_dir, table, key, place)
-        with pytest.raises(IndexMistakenError, match=said.format(ada.index)):
+        with pytest.raises(IndexMismatchError, match=said.format(ada.index)):
             check(config.index_dir, chain, blocks)
         check(config.index_dir, chain, blocks[: ada.index])
 
@@ -301,7 +301,7 @@ def test_the_tables_of_pieces_are_checked(tmp_path, change):
     edit(tmp_path / "index", "stretches", key_of(1), change)
     with (
         closing(opened()) as index,
-        pytest.raises(IndexMistakenError, match="offset table of block 1"),
+        pytest.raises(IndexMismatchError, match="offset table of block 1"),
     ):
         index.check([author.genesis, block])
 
