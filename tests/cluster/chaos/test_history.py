@@ -23,7 +23,7 @@ from bitnexus.cluster.chaos.history import (
     digest,
 )
 
-README = Path(__file__).parents[3] / "cluster" / "chaos" / "README.md"
+PAGE = Path(__file__).parents[3] / "docs" / "chaos-history.md"
 HEADER = Header(format=FORMAT, scenario="s", seed=1, started="then", nodes=("a",))
 WRITE = Write(
     client=1, node="a", start_us=5, outcome=Outcome.UNKNOWN, user="u", id="i", content="c"
@@ -149,7 +149,7 @@ def test_a_file_that_is_not_there_is_named(tmp_path):
 
 def test_every_field_is_documented():
     """Each kind of line and each of its fields stands in the document, as code."""
-    text = README.read_text()
+    text = PAGE.read_text()
     kinds = [*get_args(AnyLine), Limits]
     missing = [
         f"{kind.__name__}.{field.encode_name}"

@@ -4,6 +4,7 @@ Relies on no process.
 """
 
 import json
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -14,7 +15,6 @@ from bitnexus.cluster.chaos.nemesis import KINDS
 from bitnexus.cluster.chaos.scenario import (
     BURST,
     DEFAULT_WORKLOADS,
-    FOLDER,
     FaultSpec,
     Mix,
     Scenario,
@@ -220,7 +220,7 @@ def test_a_run_of_a_scenario_that_is_not_there_starts_nothing(tmp_path):
     assert not out.exists()
 
 
-def test_the_readme_of_the_library_lists_it():
-    """Each by its name, in a table that others read first."""
-    text = (FOLDER / "README.md").read_text(encoding="utf-8")
+def test_the_docs_list_every_scenario():
+    """The table in docs/scenarios.md has a row for each built-in scenario."""
+    text = (Path(__file__).parents[3] / "docs" / "scenarios.md").read_text(encoding="utf-8")
     assert [] == [name for name in names() if f"| `{name}` |" not in text]

@@ -5,12 +5,12 @@ of the simulator's, and finds defects that are planted.
 """
 
 import re
+from pathlib import Path
 
 import pytest
 
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import (
-    FOLDER,
     FaultSpec,
     Scenario,
     ScenarioError,
@@ -316,12 +316,12 @@ def test_a_fault_that_cannot_strike_is_left_out_with_a_word():
 
 
 def test_every_kind_is_simulated_or_named_as_one_that_is_not():
-    """And the table in the library's README says the same."""
+    """The table in docs/scenarios.md must agree with the code."""
     two_of_one_key = {FaultKind.DUPLICATE, FaultKind.WRONG_CLUSTER}
     assert {
         kind for kind in FaultKind if kind.startswith("postgres-")
     } | two_of_one_key == ONLY_REAL
-    text = (FOLDER / "README.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[3] / "docs" / "scenarios.md").read_text(encoding="utf-8")
     rows = dict(
         re.findall(r"(?m)^\| `([a-z-]+)` \| ([^|]+) \|", text.split("## In virtual time")[1])
     )
