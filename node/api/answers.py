@@ -154,8 +154,8 @@ def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:
 
 def cluster_answer(status: ClusterStatus) -> shapes.Cluster:
     """Convert the cluster status to its JSON struct."""
-    told = {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
-    told |= {
+    fields = {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
+    fields |= {
         "cluster_id": status.cluster_id.hex(),
         "incarnation": status.incarnation.hex(),
         "members": [_member(member) for member in status.members],
@@ -164,7 +164,7 @@ def cluster_answer(status: ClusterStatus) -> shapes.Cluster:
         "verdict": _verdict(status.verdict),
         "transactions_per_second": list(status.transactions_per_second),
     }
-    return shapes.Cluster(**told, version=VERSION)
+    return shapes.Cluster(**fields, version=VERSION)
 
 
 def _verdict(verdict: Verdict | None) -> shapes.Verdict | None:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.runtime.node import Node
 
-STRANGER: Final = Client("an unauthenticated client", frozenset(), Users(frozenset(), ()))
+UNKNOWN_CLIENT: Final = Client("an unauthenticated client", frozenset(), Users(frozenset(), ()))
 """The client of a request without a valid token."""
 _SLICE_TRANSACTIONS: Final = 256
 """Transactions to check per event-loop iteration."""
@@ -51,7 +51,12 @@ async def require_users(client: Client, submission: SubmitBody) -> None:
 
 
 async def require_own_ids(
-    api: ApiContext, asked: ApiRequest, submission: SubmitBody, key: str | None, *, timeout_s: float
+    api: ApiContext,
+    request: ApiRequest,
+    submission: SubmitBody,
+    key: str | None,
+    *,
+    timeout_s: float,
 ) -> None:
     """Raise ProblemError if a client with strict ids sends an id that may be another user's.
 
@@ -59,7 +64,7 @@ async def require_own_ids(
     (`key` is the Idempotency-Key), or as a retry of a transaction of the client's own users. The
     response is the same for an unused id and for the id of another user's transaction.
     """
-    client, node = asked.client, api.node
+    client, node = request.client, api.node
     if client.users is None or not client.strict_ids:
         return
     unproven = [
@@ -69,7 +74,7 @@ async def require_own_ids(
     ]
     has_barrier, block = False, None
     for place, identifier in unproven:
-        await api.fair.take(asked.source)
+        await api.fair.take(request.source)
         user_id = decode_transaction(submission.transactions[place]).user_id
         if key is not None and identifier == id_of_reference(user_id, key):
             continue
@@ -89,7 +94,7 @@ async def require_own_ids(
         raise fault_error(ProblemKind.FORBIDDEN, f"{_path_of(submission, place)}.id", detail)
 
 
-def refuse_held(client: Client, detail: str) -> None:
+def reject_scoped(client: Client, detail: str) -> None:
     """Raise ProblemError if the client's token is scoped to specific users."""
     if client.users is not None:
         detail = f"{client.name} is scoped to specific users: {detail}"
@@ -135,9 +140,9 @@ class Access(Shape, frozen=True, kw_only=True):
     ]
 
 
-def read_access(_api: ApiContext, asked: ApiRequest) -> Reply:
+def read_access(_api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the name, rights and user scope of the request's token."""
-    client = asked.client
+    client = request.client
     is_guarded = client is not ANYBODY
     access = Access(
         guarded=is_guarded,

@@ -20,8 +20,8 @@ from bitnexus.node.api.problems import (
     ProblemKind,
     fault_error,
     make_problem,
-    passing_problem,
     problem_reply,
+    retryable_problem,
 )
 from bitnexus.node.api.reply import json_reply
 from bitnexus.node.api.shapes import Handover, NewAddresses, NewLeader, NewMember
@@ -52,30 +52,30 @@ _PROBE: Final = Member("probe", bytes(32), "probe:1", "probe:1")
 """A valid member, used to validate new addresses in isolation."""
 
 
-async def add_member(api: ApiContext, asked: ApiRequest) -> Reply:
+async def add_member(api: ApiContext, request: ApiRequest) -> Reply:
     """Add a learner, and respond with 201 and the member list."""
-    new = _decode(asked.body, NewMember)
+    new = _decode(request.body, NewMember)
     member = Member(new.name, bytes.fromhex(new.public_key), new.peer, new.http)
     _check(member)
-    change = api.node.administration.add(member, **_terms(asked))
-    return await _make(api, asked, change, status=_CREATED)
+    change = api.node.administration.add(member, **_options(request))
+    return await _commit_reply(api, request, change, status=_CREATED)
 
 
-async def promote_member(api: ApiContext, asked: ApiRequest) -> Reply:
+async def promote_member(api: ApiContext, request: ApiRequest) -> Reply:
     """Promote a learner to voter."""
-    change = api.node.administration.promote(asked.path["name"], **_terms(asked))
-    return await _make(api, asked, change)
+    change = api.node.administration.promote(request.path["name"], **_options(request))
+    return await _commit_reply(api, request, change)
 
 
-async def remove_member(api: ApiContext, asked: ApiRequest) -> Reply:
+async def remove_member(api: ApiContext, request: ApiRequest) -> Reply:
     """Remove a member."""
-    change = api.node.administration.remove(asked.path["name"], **_terms(asked))
-    return await _make(api, asked, change)
+    change = api.node.administration.remove(request.path["name"], **_options(request))
+    return await _commit_reply(api, request, change)
 
 
-async def move_member(api: ApiContext, asked: ApiRequest) -> Reply:
+async def move_member(api: ApiContext, request: ApiRequest) -> Reply:
     """Change a member's addresses."""
-    new = _decode(asked.body, NewAddresses)
+    new = _decode(request.body, NewAddresses)
     peer = None if new.peer is UNSET else new.peer
     http = None if new.http is UNSET else new.http
     if peer is None and http is None:
@@ -83,52 +83,52 @@ async def move_member(api: ApiContext, asked: ApiRequest) -> Reply:
     given = {"peer": _PROBE.peer if peer is None else peer}
     given["http"] = _PROBE.http if http is None else http
     _check(msgspec.structs.replace(_PROBE, **given))
-    name = asked.path["name"]
-    change = api.node.administration.move(name, peer=peer, http=http, **_terms(asked))
-    return await _make(api, asked, change)
+    name = request.path["name"]
+    change = api.node.administration.move(name, peer=peer, http=http, **_options(request))
+    return await _commit_reply(api, request, change)
 
 
-async def transfer_leadership(api: ApiContext, asked: ApiRequest) -> Reply:
+async def transfer_leadership(api: ApiContext, request: ApiRequest) -> Reply:
     """Transfer leadership, and respond with the new leader."""
-    to = _decode(asked.body, Handover).to if asked.body else UNSET
+    to = _decode(request.body, Handover).to if request.body else UNSET
     try:
         leader = await api.node.administration.transfer_leadership(
-            None if to is UNSET else to, **_terms(asked)
+            None if to is UNSET else to, **_options(request)
         )
     except ChangeError as error:
-        return _elsewhere(api, asked, error)
+        return _redirect(api, request, error)
     except NoLeaderError as error:
         # The transfer has started and may still succeed, because the election takes time.
         raise UnknownChangeError(str(error)) from error
     return json_reply(_OK, NewLeader(leader=leader))
 
 
-async def _make(
-    api: ApiContext, asked: ApiRequest, change: Awaitable[CommittedChange], *, status: int = _OK
+async def _commit_reply(
+    api: ApiContext, request: ApiRequest, change: Awaitable[CommittedChange], *, status: int = _OK
 ) -> Reply:
     """Wait for a change to commit and respond with it, or redirect to the leader."""
     try:
         made = await change
     except ChangeError as error:
-        return _elsewhere(api, asked, error)
+        return _redirect(api, request, error)
     return json_reply(status, change_answer(made, api.node.status()))
 
 
-def _elsewhere(api: ApiContext, asked: ApiRequest, error: ChangeError) -> Reply:
+def _redirect(api: ApiContext, request: ApiRequest, error: ChangeError) -> Reply:
     """Redirect to the leader if the error is NOT_LEADER. Re-raise any other error."""
     if error.reason is not ChangeRefusal.NOT_LEADER:
         raise error
-    return leader_reply(api.node.status(), asked)
+    return leader_reply(api.node.status(), request)
 
 
-class _Terms(TypedDict):
+class _ChangeOptions(TypedDict):
     timeout_s: float
     client: str
 
 
-def _terms(asked: ApiRequest) -> _Terms:
+def _options(request: ApiRequest) -> _ChangeOptions:
     """Return the timeout and the client name that every change takes as arguments."""
-    return {"timeout_s": asked.query.whole("timeout_ms") / 1000, "client": asked.client.name}
+    return {"timeout_s": request.query.integer("timeout_ms") / 1000, "client": request.client.name}
 
 
 def _decode(body: bytes, shape: type[Shape]) -> Shape:
@@ -151,7 +151,7 @@ def _check(member: Member) -> None:
         raise fault_error(ProblemKind.INVALID_CONTENT, path, error.detail) from None
 
 
-def leader_reply(status: ClusterStatus, asked: ApiRequest) -> Reply:
+def leader_reply(status: ClusterStatus, request: ApiRequest) -> Reply:
     """Redirect a request to the leader with 307, or respond with 503 if none is reachable.
 
     The redirect uses the leader's HTTP address from the membership.
@@ -163,8 +163,8 @@ def leader_reply(status: ClusterStatus, asked: ApiRequest) -> Reply:
         verdict = status.verdict
         cause = f" ({verdict.text})" if verdict is not None and leader is None else ""
         detail = f"this node has no leader{cause}; retry shortly"
-        return problem_reply(passing_problem(ProblemKind.NO_LEADER, detail))
-    address = _reachable(leader, own=own, reached_as=host_name(asked.headers))
+        return problem_reply(retryable_problem(ProblemKind.NO_LEADER, detail))
+    address = _reachable(leader, own=own, reached_as=host_name(request.headers))
     detail = ""
     if address is None:
         detail = f"the leader {leader.name} accepts HTTP only on loopback; retry on its machine"
@@ -172,8 +172,8 @@ def leader_reply(status: ClusterStatus, asked: ApiRequest) -> Reply:
         shared = f"its address {address} is this node's own"
         detail = f"{leader.name} is the leader, but {shared}; specify the leader with --node"
     if detail:
-        return problem_reply(passing_problem(ProblemKind.UNAVAILABLE, detail))
-    location = f"{asked.scheme}://{address}".encode("ascii") + asked.target
+        return problem_reply(retryable_problem(ProblemKind.UNAVAILABLE, detail))
+    location = f"{request.scheme}://{address}".encode("ascii") + request.target
     detail = f"the leader is {leader.name} at {address}"
     problem = make_problem(ProblemKind.NOT_LEADER, detail)
     return problem_reply(problem, ((b"location", location),))

@@ -64,23 +64,23 @@ class TransactionFilter:
         ]
 
 
-def read_filter(asked: ApiRequest) -> TransactionFilter | None:
+def read_filter(request: ApiRequest) -> TransactionFilter | None:
     """Return the filter of a request, or None for whole blocks. Raises ProblemError."""
-    prefix, kind = asked.query.text("user_prefix"), asked.query.text("kind")
+    prefix, kind = request.query.text("user_prefix"), request.query.text("kind")
     if prefix is None and kind is None:
-        if asked.client.users is None:
+        if request.client.users is None:
             return None
         detail = (
-            f"{asked.client.name} is scoped to some users, but whole blocks contain all users. "
+            f"{request.client.name} is scoped to some users, but whole blocks contain all users. "
             "Set user_prefix, which may be empty, or kind. In Python, use filtered_events"
         )
         raise ProblemError(make_problem(ProblemKind.FORBIDDEN, detail))
-    if asked.query.choice("transactions") == "false":
+    if request.query.choice("transactions") == "false":
         detail = "must be true if user_prefix or kind is set"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.transactions", detail)
     _check_text("user_prefix", prefix, 0, MAX_USER_ID_BYTES)
     _check_text("kind", kind, 1, MAX_KIND_BYTES)
-    return TransactionFilter(prefix or "", kind, asked.client.users)
+    return TransactionFilter(prefix or "", kind, request.client.users)
 
 
 def encode_start(block: Block) -> bytes:

@@ -62,15 +62,15 @@ class StreamPosition:
         return True
 
 
-def read_position(asked: ApiRequest, *, last_index: int) -> StreamPosition:
+def read_position(request: ApiRequest, *, last_index: int) -> StreamPosition:
     """Return the position of a request; the default follows `last_index`. Raises ProblemError."""
-    start = asked.query.optional_whole("from")
+    start = request.query.optional_integer("from")
     first = last_index + 1 if start is None else start
     name = LAST_EVENT_ID.lower().encode("ascii")
-    if given := [value for key, value in asked.headers if key == name]:
+    if given := [value for key, value in request.headers if key == name]:
         # A browser reconnects with its first URL and adds the header.
         first = _read_index(given) + 1
-    previous_hash = asked.query.text("previous_hash")
+    previous_hash = request.query.text("previous_hash")
     if previous_hash is None:
         return StreamPosition(first)
     if not start or not _HASH.fullmatch(previous_hash):

@@ -38,7 +38,7 @@ from bitnexus.node.api.problems import (
     back_off_s,
     error_problem,
     make_problem,
-    passing_problem,
+    retryable_problem,
 )
 from bitnexus.node.api.query import ChoiceParam
 from bitnexus.node.api.reply import StreamReply, encode_json
@@ -80,7 +80,7 @@ _POSITION_WAIT_S: Final = 1.0
 """How long a response waits for the leader if the subscriber is ahead of this node."""
 _PAGE_BYTES: Final = 256 << 10
 _PAGES_AT_ONCE: Final = 2
-_CHUNKS_PER_TURN: Final = 16
+_CHUNKS_PER_ITERATION: Final = 16
 """Chunks that all streams together may send per event-loop iteration, to protect heartbeats."""
 EVENT_STREAM: Final = b"text/event-stream"
 _RETRY_MS: Final = 1_000
@@ -132,7 +132,7 @@ class Stream:
         view: EventEncoding,
         *,
         opened_in_round: int,
-        cut: Callable[[], None],
+        abort: Callable[[], None],
     ) -> None:
         """`abort` closes the connection immediately and discards unsent data."""
         self.next = position.first
@@ -142,12 +142,12 @@ class Stream:
         self.opened_in_round = opened_in_round
         self.keep_alive = _HEARTBEAT
         """A comment, or a progress event if the filter has skipped the latest block."""
-        self.cut = cut
-        self.news = asyncio.Event()
+        self.abort = abort
+        self.wakeup = asyncio.Event()
         self.is_sending = False
         """True while a write is waiting for the client to read."""
         self.is_gone = False
-        self.is_at_rest = False
+        self.is_idle = False
         """Always False, because the request is in progress until the stream ends."""
         self.sent_at = 0.0
 
@@ -176,7 +176,7 @@ class EventFeed:
         held_bytes: int = HELD_BYTES,
     ) -> None:
         self.heartbeat_s = heartbeat_s
-        self.turns = StepLimiter(_CHUNKS_PER_TURN)
+        self.turns = StepLimiter(_CHUNKS_PER_ITERATION)
         self.is_stopping = False
         self.leader_timeout_s = leader_timeout_s
         self._node = node
@@ -223,14 +223,19 @@ class EventFeed:
         await position.verify(self._node, is_current=is_current)
 
     def open(
-        self, position: StreamPosition, *, view: EventEncoding, source: str, cut: Callable[[], None]
+        self,
+        position: StreamPosition,
+        *,
+        view: EventEncoding,
+        source: str,
+        abort: Callable[[], None],
     ) -> Stream:
         """Open a stream. The caller must `close` it.
 
         Raises ProblemError if the node is stopping, or if the stream limit is reached and `source`
         already has its share.
         """
-        stream = Stream(position, view, opened_in_round=self._round, cut=cut)
+        stream = Stream(position, view, opened_in_round=self._round, abort=abort)
         if self.is_stopping or not self._admitted.take(stream, source):
             self._counts["event_streams_refused_total"] += 1
             detail = (
@@ -240,11 +245,11 @@ class EventFeed:
                 detail = "this node is stopping"
             problem = make_problem(ProblemKind.UNAVAILABLE, detail, retry_after_s=back_off_s())
             raise ProblemError(problem)
-        for leaving in self._admitted.make_room():
-            self._cut(leaving)
+        for leaving in self._admitted.evict_excess():
+            self._abort(leaving)
         self._streams[stream] = None
         if not self._watchers:
-            watchers = (self._look_out(self.last_index), self._watch_leader())
+            watchers = (self._watch_blocks(self.last_index), self._watch_leader())
             self._watchers = [asyncio.create_task(watcher) for watcher in watchers]
         return stream
 
@@ -261,12 +266,12 @@ class EventFeed:
         """Send an `end` event on every stream, and later disconnect clients that do not read it."""
         self.is_stopping = True
         self._wake_all()
-        asyncio.get_running_loop().call_later(STOP_GRACE_S, self._cut_who_does_not_read)
+        asyncio.get_running_loop().call_later(STOP_GRACE_S, self._abort_stalled)
 
-    def cut_all(self) -> None:
+    def abort_all(self) -> None:
         """Disconnect every stream, so that its client must authenticate again."""
         for stream in self._streams:
-            self._cut(stream)
+            self._abort(stream)
 
     async def take(self, stream: Stream) -> list[Event]:
         """Return about one chunk of the stream's next events, or an empty list if it is caught up.
@@ -303,7 +308,7 @@ class EventFeed:
         """Return whether a stream has sent nothing for the heartbeat interval."""
         return asyncio.get_running_loop().time() - stream.sent_at >= self.heartbeat_s
 
-    def let_go(self, stream: Stream, events: Sequence[Event]) -> None:
+    def release(self, stream: Stream, events: Sequence[Event]) -> None:
         """Release events that the stream has sent or abandoned."""
         for event in events:
             event.holders.discard(stream)
@@ -351,28 +356,28 @@ class EventFeed:
         while self._held_now > self._held_bytes:
             oldest = next(iter(self._held))
             for stream in oldest.holders:
-                self._cut(stream)
+                self._abort(stream)
             self._forget(oldest)
 
     def _forget(self, event: Event) -> None:
         del self._held[event]
         self._held_now -= event.memory_bytes
 
-    def _cut(self, stream: Stream) -> None:
+    def _abort(self, stream: Stream) -> None:
         self._counts["event_streams_cut_total"] += 1
         stream.is_gone = True
-        stream.cut()
+        stream.abort()
 
-    def _cut_who_does_not_read(self) -> None:
+    def _abort_stalled(self) -> None:
         for stream in self._streams:
             if stream.is_sending:
-                self._cut(stream)
+                self._abort(stream)
 
     def _wake_all(self) -> None:
         for stream in self._streams:
-            stream.news.set()
+            stream.wakeup.set()
 
-    async def _look_out(self, seen: int) -> None:
+    async def _watch_blocks(self, seen: int) -> None:
         """Wake all streams for each block beyond `seen`, and idle streams for a keep-alive."""
         while True:
             try:
@@ -380,7 +385,7 @@ class EventFeed:
                     seen = await self._source.wait_committed(seen)
             except TimeoutError:
                 for stream in filter(self.needs_keep_alive, self._streams):
-                    stream.news.set()
+                    stream.wakeup.set()
             else:
                 self._stale = None
                 self._wake_all()
@@ -400,14 +405,14 @@ class EventFeed:
                 self._stale, self._confirmed_round = None, self._round
                 for stream in self._streams:
                     if stream.unverified is not None:
-                        stream.news.set()
+                        stream.wakeup.set()
             await asyncio.sleep(self.heartbeat_s)
 
 
 def _stale_problem(error: LedgerError) -> Problem:
     kind = ProblemKind.NO_LEADER if isinstance(error, NoLeaderError) else ProblemKind.UNAVAILABLE
     detail = f"this node may lack committed blocks ({error}). Resume at another node"
-    return passing_problem(kind, detail)
+    return retryable_problem(kind, detail)
 
 
 def _encode(blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
@@ -425,22 +430,24 @@ class HasEvents(Protocol):
         """The node's event feed."""
 
 
-async def follow_blocks(api: HasEvents, asked: ApiRequest) -> StreamReply:
+async def follow_blocks(api: HasEvents, request: ApiRequest) -> StreamReply:
     """Stream blocks from the requested position until the node stops."""
     feed = api.events
-    wanted = read_filter(asked)
-    position = read_position(asked, last_index=feed.last_index)
+    wanted = read_filter(request)
+    position = read_position(request, last_index=feed.last_index)
     await feed.verify(position)
-    if asked.method == "HEAD":  # HEAD does not count towards the stream limit.
+    if request.method == "HEAD":  # HEAD does not count towards the stream limit.
         return StreamReply(_HEADERS, None)
     view = (
-        EventEncoding.FULL if asked.query.choice("transactions") == "true" else EventEncoding.HEADER
+        EventEncoding.FULL
+        if request.query.choice("transactions") == "true"
+        else EventEncoding.HEADER
     )
     stream = feed.open(
         position,
         view=view if wanted is None else EventEncoding.ROWS,
-        source=asked.source,
-        cut=asked.cut,
+        source=request.source,
+        abort=request.abort,
     )
     return StreamReply(_HEADERS, partial(_serve, feed, stream, wanted), partial(feed.close, stream))
 
@@ -459,31 +466,31 @@ async def _serve(
         if feed.is_stopping:
             await put(_STOPPING)
             return
-        stream.news.clear()
+        stream.wakeup.clear()
         try:
             events = await feed.take(stream)
         except HANDLED_ERRORS as error:
             await put(b"event: problem\ndata: %b\n\n" % encode_json(error_problem(error)))
             return
         if not events:
-            await stream.news.wait()
+            await stream.wakeup.wait()
         elif wanted is None:
-            await _tell(feed, stream, events, put)
+            await _send_events(feed, stream, events, put)
         else:
             await _send_matches(feed, stream, wanted, events, put)
 
 
-async def _tell(feed: EventFeed, stream: Stream, events: list[Event], put: Write) -> None:
+async def _send_events(feed: EventFeed, stream: Stream, events: list[Event], put: Write) -> None:
     try:
         data = events[0].data if len(events) == 1 else b"".join(one.data for one in events)
         if len(events) > 1:
-            feed.let_go(stream, events)
+            feed.release(stream, events)
         for start in range(0, len(data), CHUNK_BYTES):
             await feed.turns.take()
             await put(data[start : start + CHUNK_BYTES])
         feed.sent += len(events)
     finally:
-        feed.let_go(stream, events)
+        feed.release(stream, events)
 
 
 async def _send_matches(
@@ -511,4 +518,4 @@ async def _send_matches(
             await put(bytes(chunk))
         stream.keep_alive = _HEARTBEAT if rows else _PROGRESS + events[-1].data + EVENT_END
     finally:
-        feed.let_go(stream, events)
+        feed.release(stream, events)

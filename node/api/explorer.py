@@ -24,7 +24,7 @@ from bitnexus.node.api.reply import Reply
 if TYPE_CHECKING:
     from bitnexus.node.api.request import ApiRequest
 
-WEB_FOLDER: Final = Path(__file__).resolve().parent.parent / "web"
+WEB_DIRECTORY: Final = Path(__file__).resolve().parent.parent / "web"
 
 _OK: Final = 200
 _PAGE: Final = "index.html"
@@ -47,8 +47,8 @@ _SAFE_HEADERS: Final = (
     (b"cross-origin-resource-policy", b"same-origin"),
     (b"referrer-policy", b"no-referrer"),
 )
-_NEVER_KEPT: Final = (b"cache-control", b"no-cache")
-_KEPT_FOR_A_YEAR: Final = (b"cache-control", b"public, max-age=31536000, immutable")
+_NO_CACHE: Final = (b"cache-control", b"no-cache")
+_IMMUTABLE: Final = (b"cache-control", b"public, max-age=31536000, immutable")
 CHECKER_FILE: Final = "bitnexus-checker.html"
 _SCRIPTS: Final = ("vendor/noble.js", "proof.js")
 """The checker's scripts, in dependency order."""
@@ -75,9 +75,12 @@ class HasExplorer(Protocol):
         """The explorer's page and assets."""
 
 
-def load_explorer(folder: Path = WEB_FOLDER) -> Explorer:
+def load_explorer(directory: Path = WEB_DIRECTORY) -> Explorer:
     """Load the explorer's page and assets, and add the content hash to the asset names."""
-    paths = [folder / _PAGE, *(path for path in sorted(folder.rglob("*")) if path.suffix in _TYPES)]
+    paths = [
+        directory / _PAGE,
+        *(path for path in sorted(directory.rglob("*")) if path.suffix in _TYPES),
+    ]
     texts = {path.name: path.read_text(encoding="utf-8") for path in paths}
     assert len(texts) == len(paths), "asset names must be unique across directories"
     digest = sha256("\0".join(texts.values()).encode()).hexdigest()[:_SHOWN_HASH_DIGITS]
@@ -91,13 +94,13 @@ def load_explorer(folder: Path = WEB_FOLDER) -> Explorer:
         _OK,
         _FILE_NAME.sub(rename, texts.pop(_PAGE)).encode(),
         HTML.encode(),
-        (*_SAFE_HEADERS, _NEVER_KEPT),
+        (*_SAFE_HEADERS, _NO_CACHE),
     )
     files = {}
     for name, text in texts.items():
         path = Path(name)
         content = _FILE_NAME.sub(rename, text).encode()
-        headers = (*_SAFE_HEADERS, _KEPT_FOR_A_YEAR)
+        headers = (*_SAFE_HEADERS, _IMMUTABLE)
         files[f"{path.stem}.{digest}{path.suffix}"] = Reply(
             _OK, content, _TYPES[path.suffix], headers
         )
@@ -105,10 +108,10 @@ def load_explorer(folder: Path = WEB_FOLDER) -> Explorer:
 
 
 @cache
-def make_checker(folder: Path = WEB_FOLDER) -> bytes:
+def make_checker(directory: Path = WEB_DIRECTORY) -> bytes:
     """Build the checker page with its scripts inlined and its Content Security Policy set."""
-    page = (folder / "checker.html").read_text(encoding="utf-8")
-    scripts = "".join(_wrap(folder / name) for name in _SCRIPTS)
+    page = (directory / "checker.html").read_text(encoding="utf-8")
+    scripts = "".join(_wrap(directory / name) for name in _SCRIPTS)
     page = _SCRIPT.sub(lambda found: f"\n{scripts}{_link(found[0])}", page)
     policy = (
         f"default-src 'none'; script-src {_hash_of(_SCRIPT, page)}; "
@@ -117,21 +120,21 @@ def make_checker(folder: Path = WEB_FOLDER) -> bytes:
     return page.replace('content="POLICY"', f'content="{policy}"').encode()
 
 
-def read_page(api: HasExplorer, _asked: ApiRequest) -> Reply:
+def read_page(api: HasExplorer, _request: ApiRequest) -> Reply:
     """Respond with the explorer page."""
     return api.explorer.page
 
 
-def read_file(api: HasExplorer, asked: ApiRequest) -> Reply:
+def read_file(api: HasExplorer, request: ApiRequest) -> Reply:
     """Respond with an asset of the explorer. Raises ProblemError if it does not exist."""
-    name = asked.path["name"]
+    name = request.path["name"]
     reply = api.explorer.files.get(name)
     if reply is None:
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, f"there is no file {name!a}"))
     return reply
 
 
-def read_checker(_api: HasExplorer, _asked: ApiRequest) -> Reply:
+def read_checker(_api: HasExplorer, _request: ApiRequest) -> Reply:
     """Respond with the checker as a download, so that it does not run in this node's origin."""
     headers = (
         (b"content-disposition", f'attachment; filename="{CHECKER_FILE}"'.encode()),

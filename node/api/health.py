@@ -18,7 +18,7 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from bitnexus.node import VERSION
-from bitnexus.node.api.problems import ProblemKind, passing_problem, problem_reply
+from bitnexus.node.api.problems import ProblemKind, problem_reply, retryable_problem
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.shapes import Health
 from bitnexus.node.runtime.histogram import BOUNDS_S
@@ -40,9 +40,9 @@ _COUNTER_SUFFIX: Final = "_total"
 class _ValueCollector(Collector):
     """Exposes the counters and gauges of the node and the API to Prometheus."""
 
-    def __init__(self, numbers: Mapping[str, int], answers: Mapping[int, int]) -> None:
+    def __init__(self, numbers: Mapping[str, int], responses: Mapping[int, int]) -> None:
         self._numbers = numbers
-        self._answers = answers
+        self._responses = responses
 
     def collect(self) -> Iterator[Metric]:
         """Yield each metric. A name that ends in _total is a counter, and any other is a gauge."""
@@ -50,12 +50,12 @@ class _ValueCollector(Collector):
             text = name.removesuffix(_COUNTER_SUFFIX).replace("_", " ")
             family = CounterMetricFamily if name.endswith(_COUNTER_SUFFIX) else GaugeMetricFamily
             yield family(_PREFIX + name, f"The node's {text}", value=value)
-        answers = CounterMetricFamily(
+        responses = CounterMetricFamily(
             _PREFIX + "http_answers_total", "HTTP responses by status code", labels=["status"]
         )
-        for status, count in sorted(self._answers.items()):
-            answers.add_metric([str(status)], count)
-        yield answers
+        for status, count in sorted(self._responses.items()):
+            responses.add_metric([str(status)], count)
+        yield responses
         build = GaugeMetricFamily(_PREFIX + "build_info", "The node's version", labels=["version"])
         build.add_metric([VERSION], 1)
         yield build
@@ -80,14 +80,14 @@ class _HistogramCollector(Collector):
         yield round_trips
 
 
-def read_live(api: ApiContext, _asked: ApiRequest) -> Reply:
+def read_live(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with 200 unless the node has stopped after a fatal error."""
     if api.node.failed is None:
         return json_reply(_OK, Health(status="live"))
     return _not_healthy(f"the node stopped after a fatal error: {api.node.failed}")
 
 
-def read_ready(api: ApiContext, _asked: ApiRequest) -> Reply:
+def read_ready(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with 200 if the node has a leader, is up to date and has no stalled dependency."""
     node = api.node
     if node.failed is not None:
@@ -97,7 +97,7 @@ def read_ready(api: ApiContext, _asked: ApiRequest) -> Reply:
     return json_reply(_OK, Health(status="ready"))
 
 
-def read_metrics(api: ApiContext, _asked: ApiRequest) -> Reply:
+def read_metrics(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with the node's metrics in Prometheus text format."""
     registry = CollectorRegistry(auto_describe=False)
     numbers = {
@@ -118,4 +118,4 @@ def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
 
 
 def _not_healthy(detail: str) -> Reply:
-    return problem_reply(passing_problem(ProblemKind.UNAVAILABLE, detail))
+    return problem_reply(retryable_problem(ProblemKind.UNAVAILABLE, detail))

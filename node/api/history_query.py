@@ -71,9 +71,9 @@ class HistoryQuery(msgspec.Struct, frozen=True):
         return Selection(self.user_id, self.newest_first, after, until, self.kind)
 
 
-def parse_history_query(asked: ApiRequest, *, newest_first: bool) -> HistoryQuery:
+def parse_history_query(request: ApiRequest, *, newest_first: bool) -> HistoryQuery:
     """Parse the path and query of a history or totals request. Raises ProblemError."""
-    user_id, query = asked.path["user_id"], asked.query
+    user_id, query = request.path["user_id"], request.query
     _check_user_id(user_id)
     kind = query.text("kind")
     if kind is not None:

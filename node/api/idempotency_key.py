@@ -41,8 +41,8 @@ def read_key(headers: Iterable[tuple[bytes, bytes]]) -> str | None:
     text = values[0].decode("latin-1").strip(" \t")
     quoted = _QUOTED.fullmatch(text)
     key = re.sub(r"\\(.)", r"\1", quoted[1]) if quoted else text
-    is_sound = quoted is not None or _BARE.fullmatch(text) is not None
-    if len(values) > 1 or not is_sound or not 0 < len(key) <= MAX_KEY_CHARACTERS:
+    is_valid = quoted is not None or _BARE.fullmatch(text) is not None
+    if len(values) > 1 or not is_valid or not 0 < len(key) <= MAX_KEY_CHARACTERS:
         detail = f'must be one string of 1 to {MAX_KEY_CHARACTERS} ASCII characters, e.g. "order-1"'
         raise fault_error(ProblemKind.INVALID_REQUEST, _PLACE, detail)
     return key

@@ -15,7 +15,7 @@ from itertools import count
 from typing import Final
 
 from bitnexus.consensus.payload import MAX_PAYLOAD_DEPTH
-from bitnexus.node.input.exact_numbers import advice, is_exact
+from bitnexus.node.input.exact_numbers import is_exact, precision_error
 
 MAX_TOKENS: Final = 1_000
 """The scan limit, about 2 ms. It bounds the cost of a stream of invalid requests."""
@@ -194,7 +194,7 @@ class _Scanner:
             if not math.isfinite(float(number)):
                 raise self._fault("is out of range for a 64-bit float", is_syntax=False)
             if not is_exact(number):
-                raise self._fault(advice(number), is_syntax=False)
+                raise self._fault(precision_error(number), is_syntax=False)
         elif (
             len(number.lstrip("-")) > _MAX_INTEGER_DIGITS
             or not _MIN_INTEGER <= int(number) <= _MAX_INTEGER

@@ -9,7 +9,7 @@ import msgspec
 
 from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
 from bitnexus.node.api.reply import JSON
-from bitnexus.node.api.routes import refusal
+from bitnexus.node.api.routes import error_response
 from bitnexus.node.api.shapes import BatchEntry, FilteredBlock, Problem
 
 if TYPE_CHECKING:
@@ -36,9 +36,11 @@ _PART_SCHEMAS: Final[dict[str, dict[str, Any]]] = {
     "Idempotency-Key": {"type": "string", "minLength": 1, "maxLength": 255},
 }
 """The schemas of path parameters and header fields."""
-_REFUSED_TO_STRANGERS: Final = (
-    refusal(HTTPStatus.UNAUTHORIZED, "The token is missing or invalid"),
-    refusal(HTTPStatus.FORBIDDEN, "The token lacks the right, or the user is outside its scope"),
+_AUTH_ERRORS: Final = (
+    error_response(HTTPStatus.UNAUTHORIZED, "The token is missing or invalid"),
+    error_response(
+        HTTPStatus.FORBIDDEN, "The token lacks the right, or the user is outside its scope"
+    ),
 )
 
 
@@ -49,8 +51,8 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     named.add(FilteredBlock)  # the data of an event, for which OpenAPI 3.1 has no field
     for route in routes:
         named.update(route.body)
-        for answer in route.answers:
-            named.update(answer.shapes)
+        for spec in route.responses:
+            named.update(spec.shapes)
     in_order = sorted(named, key=lambda shape: shape.__name__)
     references, components = msgspec.json.schema_components(in_order, ref_template=_REF_TEMPLATE)
     schemas = dict(zip(in_order, references, strict=True))
@@ -90,13 +92,13 @@ def _with_formats(part: Any) -> Any:  # noqa: ANN401 - any part of a document
 
 
 def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    own = {answer.status for answer in route.answers}
-    to_strangers = [one for one in _REFUSED_TO_STRANGERS if route.needs and one.status not in own]
-    answers = sorted((*route.answers, *to_strangers), key=lambda answer: answer.status)
+    own = {spec.status for spec in route.responses}
+    auth_errors = [one for one in _AUTH_ERRORS if route.needs and one.status not in own]
+    responses = sorted((*route.responses, *auth_errors), key=lambda spec: spec.status)
     operation: dict[str, Any] = {
         "operationId": route.operation_id,
         "summary": route.summary,
-        "responses": {str(answer.status): _response(answer, schemas) for answer in answers},
+        "responses": {str(spec.status): _response(spec, schemas) for spec in responses},
     }
     if not route.needs:
         operation["security"] = []
@@ -123,13 +125,13 @@ def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, A
     return operation
 
 
-def _response(answer: ResponseSpec, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    schema = _schema_of(answer.shapes, schemas) if answer.shapes else {}
+def _response(spec: ResponseSpec, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
+    schema = _schema_of(spec.shapes, schemas) if spec.shapes else {}
     response: dict[str, Any] = {
-        "description": answer.description,
-        "content": {answer.media_type: {"schema": schema}},
+        "description": spec.description,
+        "content": {spec.media_type: {"schema": schema}},
     }
-    if answer.status == HTTPStatus.TEMPORARY_REDIRECT:
+    if spec.status == HTTPStatus.TEMPORARY_REDIRECT:
         response["headers"] = {
             "Location": {
                 "description": "The URL of the same request on the leader",
@@ -137,7 +139,7 @@ def _response(answer: ResponseSpec, schemas: dict[type, dict[str, Any]]) -> dict
                 "schema": {"type": "string", "format": "uri"},
             }
         }
-    if answer.status in _RETRY_STATUSES:
+    if spec.status in _RETRY_STATUSES:
         response["headers"] = {
             "Retry-After": {
                 "description": "Seconds to wait before a retry",

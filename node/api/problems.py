@@ -41,9 +41,9 @@ __all__ = [
     "fault_error",
     "full_problem",
     "make_problem",
-    "passing_problem",
     "problem_reply",
     "refusal_problem",
+    "retryable_problem",
 ]
 
 _KIND_OF_REASON: Final = {
@@ -122,20 +122,20 @@ def error_problem(error: Handled) -> Problem:
             return error.problem
         case NoLeaderError():
             detail = f"{error}; retry, or read with consistency=local"
-            return passing_problem(ProblemKind.NO_LEADER, detail)
+            return retryable_problem(ProblemKind.NO_LEADER, detail)
         case BehindError():
-            return passing_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
+            return retryable_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case UnknownChangeError():
             detail = f"unknown: {error}; list the members to check whether the change was applied"
             return make_problem(ProblemKind.UNKNOWN, detail)
         case ChangeError():
             return change_problem(error)
         case LedgerError():
-            return passing_problem(ProblemKind.UNAVAILABLE, str(error))
+            return retryable_problem(ProblemKind.UNAVAILABLE, str(error))
         case BlockNotFoundError():
             return make_problem(ProblemKind.NOT_FOUND, str(error))
         case DamagedBlockError():
-            return passing_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
+            return retryable_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case _:
             assert_never(error)
 
@@ -150,6 +150,6 @@ HANDLED_ERRORS: Final = (
 """The exceptions that map to a problem type. Any other exception in a handler is a bug."""
 
 
-def passing_problem(kind: ProblemKind, detail: str) -> Problem:
+def retryable_problem(kind: ProblemKind, detail: str) -> Problem:
     """Build the problem details for a temporary failure, with the default Retry-After."""
     return make_problem(kind, detail, retry_after_s=_RETRY_AFTER_S)

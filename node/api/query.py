@@ -64,13 +64,13 @@ class Query:
     def __init__(self, values: dict[str, int | str | None]) -> None:
         self._values = values
 
-    def whole(self, name: str) -> int:
+    def integer(self, name: str) -> int:
         """Return the value of an `IntParam` that has a default."""
         value = self._values[name]
         assert isinstance(value, int)
         return value
 
-    def optional_whole(self, name: str) -> int | None:
+    def optional_integer(self, name: str) -> int | None:
         """Return the value of an `IntParam`, or None if it was omitted."""
         value = self._values[name]
         assert not isinstance(value, str)
@@ -130,7 +130,7 @@ def _read(parameter: Parameter, given: dict[str, str]) -> int | str | None:
     value = given.get(parameter.name)
     match parameter:
         case IntParam():
-            return parameter.default if value is None else _read_whole(parameter, value)
+            return parameter.default if value is None else _read_integer(parameter, value)
         case ChoiceParam():
             if value is None:
                 return parameter.options[0]
@@ -141,7 +141,7 @@ def _read(parameter: Parameter, given: dict[str, str]) -> int | str | None:
             return value
 
 
-def _read_whole(parameter: IntParam, value: str) -> int:
+def _read_integer(parameter: IntParam, value: str) -> int:
     is_number = value.isascii() and value.isdigit() and len(value) <= _MAX_DIGITS
     if not is_number or not parameter.low <= int(value) <= parameter.high:
         detail = f"must be an integer from {parameter.low} to {parameter.high}"

@@ -30,7 +30,7 @@ from bitnexus.node.api.answers import (
     members_answer,
     recorded_transaction,
 )
-from bitnexus.node.api.authorization import own_status, refuse_held
+from bitnexus.node.api.authorization import own_status, reject_scoped
 from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_history_query
 from bitnexus.node.api.problems import (
     ProblemError,
@@ -159,17 +159,17 @@ CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
 )
 
 
-async def read_history(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of a user's transactions."""
-    query = asked.query
-    question = parse_history_query(asked, newest_first=query.choice("order") == "desc")
-    timeout_ms = query.whole("timeout_ms")
-    async with slot(api.barriers, asked, timeout_ms):
+    query = request.query
+    history = parse_history_query(request, newest_first=query.choice("order") == "desc")
+    timeout_ms = query.integer("timeout_ms")
+    async with slot(api.barriers, request, timeout_ms):
         read_index = await barrier(api.node, query)
-    limit = query.whole("limit")
-    async with slot(api.pages, asked, timeout_ms):
-        wanted = await question.selection(api.node)
-        rows, following = await _read_rows(api, asked.source, wanted, limit=limit)
+    limit = query.integer("limit")
+    async with slot(api.pages, request, timeout_ms):
+        wanted = await history.selection(api.node)
+        rows, following = await _read_rows(api, request.source, wanted, limit=limit)
         if not rows:
             await refuse_other_spelling(api.node, wanted.user_id)
         raws = [row.transaction for row in rows[:limit]]
@@ -178,42 +178,42 @@ async def read_history(api: ApiContext, asked: ApiRequest) -> Reply:
         if count < len(rows):
             following = shown[-1].place
         page = HistoryPage(
-            transactions=await _make_each(api, asked, history_item, shown, raws[:count]),
+            transactions=await _make_each(api, request, history_item, shown, raws[:count]),
             next=None if following is None else encode_cursor(following, wanted.user_id),
             read_index=read_index,
         )
         return json_reply(_OK, page)
 
 
-async def read_receipt(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the status of a transaction, and its receipt if it is committed."""
-    identifier = read_id(asked.path)
-    await barrier(api.node, asked.query)
+    identifier = read_id(request.path)
+    await barrier(api.node, request.query)
     status = await api.node.receipt_status(identifier)
-    return receipt_reply(await own_status(asked.client, api.node, status))
+    return receipt_reply(await own_status(request.client, api.node, status))
 
 
-async def read_transaction_by_id(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_transaction_by_id(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the committed transaction that has the id in the path."""
-    return await _transaction_reply(api, asked, read_id(asked.path), asked.client.users)
+    return await _transaction_reply(api, request, read_id(request.path), request.client.users)
 
 
-async def read_transaction_by_key(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_transaction_by_key(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the transaction that the user in the path recorded under an idempotency key."""
-    user_id, key = asked.path["user_id"], asked.query.text("key")
+    user_id, key = request.path["user_id"], request.query.text("key")
     if not key:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.key", "is required")
-    return await _transaction_reply(api, asked, id_of_reference(user_id, key), {user_id})
+    return await _transaction_reply(api, request, id_of_reference(user_id, key), {user_id})
 
 
 async def _transaction_reply(
-    api: ApiContext, asked: ApiRequest, identifier: bytes, users: Users | set[str] | None
+    api: ApiContext, request: ApiRequest, identifier: bytes, users: Users | set[str] | None
 ) -> Reply:
     """Return a transaction of one of `users`. Any other id gets the response of an unused id."""
-    await barrier(api.node, asked.query)
+    await barrier(api.node, request.query)
     receipt = (await api.node.receipt_status(identifier)).receipt
     if receipt is not None:
-        async with slot(api.pages, asked, asked.query.whole("timeout_ms")):
+        async with slot(api.pages, request, request.query.integer("timeout_ms")):
             raw = (await api.node.block(receipt.index)).transactions[receipt.position]
         if users is None or decode_transaction(raw).user_id in users:
             row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us)
@@ -223,7 +223,7 @@ async def _transaction_reply(
     raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
 
 
-async def answer_receipt(node: Node, transaction_id: bytes) -> Reply:
+async def fetch_receipt_reply(node: Node, transaction_id: bytes) -> Reply:
     """Respond with a transaction's status on this node, without a read barrier."""
     return receipt_reply(await node.receipt_status(transaction_id))
 
@@ -233,12 +233,12 @@ def receipt_reply(status: ReceiptStatus) -> Reply:
     return json_reply(_OK, lookup_answer(status))
 
 
-async def read_block(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_block(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with one block and its transactions."""
-    async with slot(api.pages, asked):
-        block = await _find_block(api.node, asked.path["index"])
+    async with slot(api.pages, request):
+        block = await _find_block(api.node, request.path["index"])
         raws = block.transactions
-        transactions = await _make_each(api, asked, recorded_transaction, raws, raws)
+        transactions = await _make_each(api, request, recorded_transaction, raws, raws)
         return json_reply(_OK, block_detail(block, transactions))
 
 
@@ -258,25 +258,25 @@ async def _find_block(node: Node, text: str) -> Block:
     return block
 
 
-async def read_blocks(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_blocks(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with consecutive blocks in ascending order, without their transactions."""
     last_index = api.node.applied_index
-    limit = asked.query.whole("limit")
-    first = asked.query.optional_whole("first")
+    limit = request.query.integer("limit")
+    first = request.query.optional_integer("first")
     if first is None:
         first = max(0, last_index - limit + 1)
     indexes = range(first, min(first + limit - 1, last_index) + 1)
-    async with slot(api.pages, asked):
+    async with slot(api.pages, request):
         blocks = [block_summary(await api.node.block(index)) for index in indexes]
         return json_reply(_OK, BlockPage(blocks=blocks, last_index=last_index))
 
 
-def read_cluster(api: ApiContext, _asked: ApiRequest) -> Reply:
+def read_cluster(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with this node's view of the cluster status."""
     return json_reply(_OK, cluster_answer(api.node.status()))
 
 
-def read_members(api: ApiContext, _asked: ApiRequest) -> Reply:
+def read_members(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with this node's view of the members."""
     return json_reply(_OK, members_answer(api.node.status()))
 
@@ -286,12 +286,12 @@ async def barrier(node: Node, query: Query) -> int:
 
     Raises NoLeaderError or BehindError on timeout.
     """
-    timeout_s = query.whole("timeout_ms") / 1000
+    timeout_s = query.integer("timeout_ms") / 1000
     began_s = time.monotonic()
     index = node.applied_index
     if query.choice("consistency") == "linearizable":
         index = await node.read_barrier(timeout_s=timeout_s)
-    wanted = query.optional_whole("min_index")
+    wanted = query.optional_integer("min_index")
     if wanted is None or wanted <= index:
         return index
     left_s = max(0.0, began_s + timeout_s - time.monotonic())
@@ -318,11 +318,11 @@ async def refuse_other_spelling(node: Node, user_id: str) -> None:
 
 @asynccontextmanager
 async def slot(
-    slots: FairSemaphore, asked: ApiRequest, timeout_ms: int = DEFAULT_TIMEOUT_MS
+    slots: FairSemaphore, request: ApiRequest, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> AsyncIterator[None]:
     """Hold one of `slots` while building a large response. Raises ProblemError on timeout."""
     try:
-        async with slots.take(asked.source, timeout_s=timeout_ms / 1000):
+        async with slots.take(request.source, timeout_s=timeout_ms / 1000):
             yield
     except NoSlotError as error:
         detail = f"too many concurrent large reads: {error}; retry, or try another node"
@@ -367,7 +367,7 @@ def _count_in_page(raws: list[bytes]) -> int:
 
 async def _make_each(
     api: ApiContext,
-    asked: ApiRequest,
+    request: ApiRequest,
     make: Callable[[Source], msgspec.Struct],
     sources: Sequence[Source],
     raws: Sequence[bytes],
@@ -382,7 +382,7 @@ async def _make_each(
     left_bytes = 0
     for number, (source, raw) in enumerate(zip(sources, raws, strict=True)):
         if left_bytes < len(raw) or number % PIECE_ROWS == 0:
-            await api.fair.take(asked.source)
+            await api.fair.take(request.source)
             left_bytes = _SLICE_BYTES
         left_bytes -= len(raw)
         made.append(msgspec.Raw(encode_json(make(source))))
@@ -390,23 +390,23 @@ async def _make_each(
 
 
 class _UserRange(NamedTuple):
-    """A user id prefix to search for, or an exact id if `is_whole` is true."""
+    """A user id prefix to search for, or an exact id if `is_exact` is true."""
 
     text: str
-    is_whole: bool
+    is_exact: bool
 
 
-async def read_users(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_users(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of users. For a scoped token, search only within its scope."""
-    query = asked.query
-    prefix, after = _read_name(asked, "prefix"), _read_name(asked, "after")
-    timeout_ms, limit = query.whole("timeout_ms"), query.whole("limit")
-    async with slot(api.barriers, asked, timeout_ms):
+    query = request.query
+    prefix, after = _read_name(request, "prefix"), _read_name(request, "after")
+    timeout_ms, limit = query.integer("timeout_ms"), query.integer("limit")
+    async with slot(api.barriers, request, timeout_ms):
         read_index = await barrier(api.node, query)
     names: list[str] = []
-    async with slot(api.pages, asked, timeout_ms):
-        for wanted in _user_ranges(asked.client.users, prefix):
-            names += await _find_users(api, asked.source, wanted, after, limit + 1 - len(names))
+    async with slot(api.pages, request, timeout_ms):
+        for wanted in _user_ranges(request.client.users, prefix):
+            names += await _find_users(api, request.source, wanted, after, limit + 1 - len(names))
             if len(names) > limit:
                 break
     users = [User(user_id=name) for name in names[:limit]]
@@ -414,8 +414,8 @@ async def read_users(api: ApiContext, asked: ApiRequest) -> Reply:
     return json_reply(_OK, UserPage(users=users, next=following, read_index=read_index))
 
 
-def _read_name(asked: ApiRequest, parameter: str) -> str:
-    text = asked.query.text(parameter) or ""
+def _read_name(request: ApiRequest, parameter: str) -> str:
+    text = request.query.text(parameter) or ""
     if "\0" in text or len(text.encode()) > MAX_USER_ID_BYTES:
         detail = f"must have at most {MAX_USER_ID_BYTES} bytes, and no NUL character"
         raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{parameter}", detail)
@@ -425,7 +425,7 @@ def _read_name(asked: ApiRequest, parameter: str) -> str:
 def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
     """Intersect `prefix` with a token's scope. Return sorted ranges that do not overlap."""
     if users is None or prefix.startswith(users.prefixes):
-        return [_UserRange(prefix, is_whole=False)]
+        return [_UserRange(prefix, is_exact=False)]
     longer = {one for one in users.prefixes if one.startswith(prefix)}
     apart = [
         one for one in longer if not any(one != other and one.startswith(other) for other in longer)
@@ -433,8 +433,8 @@ def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
     ids = [one for one in users.ids if one.startswith(prefix) and not one.startswith((*apart,))]
     return sorted(
         [
-            *(_UserRange(one, is_whole=False) for one in apart),
-            *(_UserRange(one, is_whole=True) for one in ids),
+            *(_UserRange(one, is_exact=False) for one in apart),
+            *(_UserRange(one, is_exact=True) for one in ids),
         ]
     )
 
@@ -446,9 +446,9 @@ async def _find_users(
     names: list[str] = []
     while len(names) < limit:
         await api.fair.take(source)
-        count = 1 if wanted.is_whole else min(PIECE_ROWS, limit - len(names))
+        count = 1 if wanted.is_exact else min(PIECE_ROWS, limit - len(names))
         part = api.node.users(wanted.text, after=after, limit=count)
-        if wanted.is_whole:
+        if wanted.is_exact:
             return [name for name in part if name == wanted.text]
         names += [name for name in part if name != CLUSTER_USER_ID]
         if len(part) < count:
@@ -457,18 +457,18 @@ async def _find_users(
     return names
 
 
-async def read_totals(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_totals(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a user's totals by kind and currency, up to and including `read_index`."""
-    question = parse_history_query(asked, newest_first=False)
-    query, user_id = asked.query, question.user_id
-    timeout_ms, limit = query.whole("timeout_ms"), query.optional_whole("limit")
-    async with slot(api.barriers, asked, timeout_ms):
+    history = parse_history_query(request, newest_first=False)
+    query, user_id = request.query, history.user_id
+    timeout_ms, limit = query.integer("timeout_ms"), query.optional_integer("limit")
+    async with slot(api.barriers, request, timeout_ms):
         read_index = await barrier(api.node, query)
-    async with slot(api.pages, asked, timeout_ms):
-        wanted = await question.selection(api.node)
+    async with slot(api.pages, request, timeout_ms):
+        wanted = await history.selection(api.node)
         end = Place(read_index + 1, 0)
         wanted = replace(wanted, until=min(wanted.until or end, end))
-        totals, following = await _add_up(api, asked.source, wanted, limit or MAX_ADDED)
+        totals, following = await _add_up(api, request.source, wanted, limit or MAX_ADDED)
     if following is not None and limit is None:
         advice = "Narrow `from` and `to`, or set `limit` and follow `next`."
         detail = f"{_describe_exceeded_limit(totals)} {advice}"
@@ -522,65 +522,65 @@ def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
         totals.add(transaction.kind, _PAYLOAD_DECODER.decode(transaction.payload))
 
 
-async def read_head(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_head(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a signed head for the requested number of blocks."""
-    size = await _size(api, asked, "size", began_s=time.monotonic())
+    size = await _size(api, request, "size", began_s=time.monotonic())
     note = await api.node.proving.head(size)
     return Reply(_OK, note.encode(), HEAD_TYPE.encode("ascii"))
 
 
-async def read_proof(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the inclusion proof of a committed transaction."""
     began_s = time.monotonic()
-    identifier = read_id(asked.path)
-    await barrier(api.node, asked.query)
-    size = await _size(api, asked, "size", began_s=began_s)
+    identifier = read_id(request.path)
+    await barrier(api.node, request.query)
+    size = await _size(api, request, "size", began_s=began_s)
     status = await api.node.receipt_status(identifier)
-    status = await own_status(asked.client, api.node, status)
+    status = await own_status(request.client, api.node, status)
     if status.receipt is None:
-        refuse_held(asked.client, "none of them has a committed transaction with this id")
+        reject_scoped(request.client, "none of them has a committed transaction with this id")
         detail = f"the transaction is not committed: its status is {status.state}"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     index = status.receipt.index
     # The transaction may have been applied after the latest size was read above.
-    if asked.query.optional_whole("size") is None:
+    if request.query.optional_integer("size") is None:
         size = max(size, index + 1)
     if size <= index:
         detail = f"must be greater than {index}, the index of the transaction's block"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
-    async with slot(api.pages, asked, asked.query.whole("timeout_ms")):
+    async with slot(api.pages, request, request.query.integer("timeout_ms")):
         return json_reply(_OK, await api.node.proving.transaction(status.receipt, size))
 
 
-async def read_consistency(api: ApiContext, asked: ApiRequest) -> Reply:
+async def read_consistency(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a proof that the chain at size `from` is a prefix of the chain at size `to`."""
-    old_size = asked.query.optional_whole("from")
+    old_size = request.query.optional_integer("from")
     if old_size is None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "is required")
     began_s = time.monotonic()
-    new_size = await _size(api, asked, "to", began_s=began_s)
-    if new_size < old_size and asked.query.optional_whole("to") is None:
+    new_size = await _size(api, request, "to", began_s=began_s)
+    if new_size < old_size and request.query.optional_integer("to") is None:
         # The client got the older head from a node that is ahead of this node.
-        new_size = await _wait_applied(api, asked, old_size, began_s=began_s)
+        new_size = await _wait_applied(api, request, old_size, began_s=began_s)
     if new_size < old_size:
         detail = f"must not be greater than the newer size, {new_size}"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", detail)
     return json_reply(_OK, await api.node.proving.consistency(old_size, new_size))
 
 
-async def _size(api: ApiContext, asked: ApiRequest, name: str, *, began_s: float) -> int:
+async def _size(api: ApiContext, request: ApiRequest, name: str, *, began_s: float) -> int:
     """Wait until the size in parameter `name` is applied and return it. Default to the latest."""
-    size = asked.query.optional_whole(name)
+    size = request.query.optional_integer(name)
     latest = api.node.applied_index + 1
     if size is None:
         return latest
     if size > latest:
-        await _wait_applied(api, asked, size, began_s=began_s)
+        await _wait_applied(api, request, size, began_s=began_s)
     return size
 
 
-async def _wait_applied(api: ApiContext, asked: ApiRequest, size: int, *, began_s: float) -> int:
+async def _wait_applied(api: ApiContext, request: ApiRequest, size: int, *, began_s: float) -> int:
     """Wait until `size` blocks are applied and return the applied size. Raises BehindError."""
-    ends_s = began_s + asked.query.whole("timeout_ms") / 1000
+    ends_s = began_s + request.query.integer("timeout_ms") / 1000
     left_s = max(0.0, ends_s - time.monotonic())
     return await api.node.wait_applied(size - 1, timeout_s=left_s) + 1

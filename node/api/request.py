@@ -27,5 +27,5 @@ class ApiRequest(msgspec.Struct, frozen=True):
     headers: tuple[tuple[bytes, bytes], ...] = ()
     """The header fields, with lower-case names."""
     scheme: str = "http"
-    cut: Callable[[], None] = _keep
+    abort: Callable[[], None] = _keep
     """Closes the connection at once."""

@@ -89,7 +89,7 @@ class Route:
     operation_id: str
     summary: str
     handler: Handler
-    answers: tuple[ResponseSpec, ...]
+    responses: tuple[ResponseSpec, ...]
     method: str = "GET"
     parameters: tuple[Parameter, ...] = ()
     path_parameters: tuple[tuple[str, str], ...] = ()
@@ -101,7 +101,7 @@ class Route:
     """True if tokens that are scoped to specific users may call this route."""
 
 
-def refusal(status: int, description: str, *more_shapes: type) -> ResponseSpec:
+def error_response(status: int, description: str, *more_shapes: type) -> ResponseSpec:
     """Describe an error response whose body is problem details."""
     return ResponseSpec(status, description, (shapes.Problem, *more_shapes), _PROBLEM)
 
@@ -113,39 +113,41 @@ _change_route: Final = partial(Route, parameters=CHANGE_PARAMETERS, needs=TO_ADM
 
 def _changed(*own: ResponseSpec) -> tuple[ResponseSpec, ...]:
     """Return `own` plus the error responses of every cluster change, sorted by status."""
-    return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda answer: answer.status))
+    return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda spec: spec.status))
 
 
 _USER: Final = (("user_id", "The user id, percent-encoded. Encode a slash as %2F; + is literal"),)
 _ID: Final = (("id", "The transaction's id, a UUID"),)
 _NAME: Final = (("name", "The member's name"),)
 
-_BAD_REQUEST: Final = refusal(400, "A parameter is unknown, repeated or invalid")
-_NOT_FOUND: Final = refusal(404, "The resource does not exist")
-_NO_LEADER: Final = refusal(503, "No leader confirmed the read in time. See Retry-After")
-_NOT_NOW: Final = refusal(503, "The node is temporarily unavailable. `detail` has the cause")
+_BAD_REQUEST: Final = error_response(400, "A parameter is unknown, repeated or invalid")
+_NOT_FOUND: Final = error_response(404, "The resource does not exist")
+_NO_LEADER: Final = error_response(503, "No leader confirmed the read in time. See Retry-After")
+_NOT_NOW: Final = error_response(503, "The node is temporarily unavailable. `detail` has the cause")
 _UNABLE: Final = "This node is behind, no leader confirmed the read, or a required block is damaged"
 _ONE_TRANSACTION: Final = (
     ResponseSpec(200, "The transaction", (shapes.HistoryItem,)),
     _BAD_REQUEST,
-    refusal(404, "No such transaction is committed, or it is outside the token's scope"),
+    error_response(404, "No such transaction is committed, or it is outside the token's scope"),
     _NO_LEADER,
 )
-_BAD_BODY: Final = refusal(400, "The body is not valid JSON, or a parameter is invalid")
-_LATE_BODY: Final = refusal(408, "The body did not arrive in time")
-_NO_JSON: Final = refusal(415, "Content-Type is not application/json")
-_NEEDLESS_BODY: Final = refusal(400, "A parameter is invalid, or the request has a body")
-_NO_MEMBER: Final = refusal(404, "There is no such member")
+_BAD_BODY: Final = error_response(400, "The body is not valid JSON, or a parameter is invalid")
+_LATE_BODY: Final = error_response(408, "The body did not arrive in time")
+_NO_JSON: Final = error_response(415, "Content-Type is not application/json")
+_NEEDLESS_BODY: Final = error_response(400, "A parameter is invalid, or the request has a body")
+_NO_MEMBER: Final = error_response(404, "There is no such member")
 _MADE: Final = ResponseSpec(200, "The change is committed", (shapes.MembersChanged,))
 _OF_ALL_CHANGES: Final = (
-    refusal(307, "This node is not the leader. Repeat the request at the URL in Location"),
-    refusal(403, "The request is cross-origin, or the token lacks the `administer` right"),
+    error_response(307, "This node is not the leader. Repeat the request at the URL in Location"),
+    error_response(403, "The request is cross-origin, or the token lacks the `administer` right"),
     _LATE_BODY,
-    refusal(409, "Rejected. `reason` has the cause. Retry-After is set if the cause is temporary"),
-    refusal(413, "The body is too large"),
+    error_response(
+        409, "Rejected. `reason` has the cause. Retry-After is set if the cause is temporary"
+    ),
+    error_response(413, "The body is too large"),
     _NO_JSON,
-    refusal(422, "The change is invalid. `reason` or `errors` has the cause"),
-    refusal(
+    error_response(422, "The change is invalid. `reason` or `errors` has the cause"),
+    error_response(
         503,
         "The outcome is unknown (list the members to check), the cluster has no leader, or this "
         "node is unavailable",
@@ -153,32 +155,36 @@ _OF_ALL_CHANGES: Final = (
 )
 
 
-def _read_openapi(api: ApiContext, _asked: ApiRequest) -> Reply:
+def _read_openapi(api: ApiContext, _request: ApiRequest) -> Reply:
     return Reply(200, api.openapi)
 
 
-def _submit_answers(problem: type, *successes: ResponseSpec) -> tuple[ResponseSpec, ...]:
+def _submit_responses(problem: type, *successes: ResponseSpec) -> tuple[ResponseSpec, ...]:
     """Return the responses of a submit route. `problem` is the shape of a failed outcome."""
     return (
         *successes,
         _BAD_BODY,
         _LATE_BODY,
-        refusal(409, "A different transaction with this id is committed or pending", problem),
-        refusal(413, "The body, the batch or a transaction is too large"),
+        error_response(
+            409, "A different transaction with this id is committed or pending", problem
+        ),
+        error_response(413, "The body, the batch or a transaction is too large"),
         _NO_JSON,
-        refusal(422, "The body is valid JSON but has an invalid field. `errors` has its path"),
-        refusal(
+        error_response(
+            422, "The body is valid JSON but has an invalid field. `errors` has its path"
+        ),
+        error_response(
             429,
             "The queue is full or too slow. This request recorded nothing, but an earlier request "
             "with the same id may have succeeded. See Retry-After",
             problem,
         ),
-        refusal(
+        error_response(
             503,
             "The outcome is unknown, or this node is unavailable. Retry with the same id",
             problem,
         ),
-        refusal(507, "The disk is full and nothing was recorded. Try another node", problem),
+        error_response(507, "The disk is full and nothing was recorded. Try another node", problem),
     )
 
 
@@ -200,7 +206,7 @@ SUBMIT_ROUTE: Final = Route(
     body=(shapes.NewTransaction,),
     needs=TO_RECORD,
     for_users=True,
-    answers=_submit_answers(
+    responses=_submit_responses(
         shapes.Problem,
         ResponseSpec(201, "Committed. A retry returns the first receipt", (shapes.Receipt,)),
         ResponseSpec(202, "Queued, with `wait=accepted`", (shapes.Pending,)),
@@ -217,7 +223,7 @@ BATCH_ROUTE: Final = replace(
         header for header in SUBMIT_ROUTE.header_parameters if header[0] != "Idempotency-Key"
     ),
     body=(shapes.NewBatch,),
-    answers=_submit_answers(
+    responses=_submit_responses(
         shapes.BatchRefusal,
         ResponseSpec(
             201,
@@ -305,7 +311,9 @@ ROUTES: Final[tuple[Route, ...]] = (
                 200, "One page. A scoped token gets only its own users", (shapes.UserPage,)
             ),
             _BAD_REQUEST,
-            refusal(503, "The user index is not ready, or no leader confirmed the read in time"),
+            error_response(
+                503, "The user index is not ready, or no leader confirmed the read in time"
+            ),
         ),
         parameters=USERS_PARAMETERS,
         for_users=True,
@@ -354,10 +362,12 @@ ROUTES: Final[tuple[Route, ...]] = (
                 (),
                 EVENT_STREAM.decode("ascii"),
             ),
-            refusal(400, "A parameter or the Last-Event-ID header is invalid"),
-            refusal(403, "The token lacks the `read` right, or is scoped and has no filter"),
-            refusal(410, "The position is past the end of the chain, or `previous_hash` differs"),
-            refusal(503, "The node has reached its stream limit or is shutting down"),
+            error_response(400, "A parameter or the Last-Event-ID header is invalid"),
+            error_response(403, "The token lacks the `read` right, or is scoped and has no filter"),
+            error_response(
+                410, "The position is past the end of the chain, or `previous_hash` differs"
+            ),
+            error_response(503, "The node has reached its stream limit or is shutting down"),
         ),
         parameters=EVENT_PARAMETERS,
         header_parameters=(
@@ -370,7 +380,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "readHead",
         "Get the head of the chain as a C2SP tlog-checkpoint, signed by this node",
         read_head,
-        (ResponseSpec(200, "The head", (), HEAD_TYPE), _BAD_REQUEST, refusal(503, _UNABLE)),
+        (ResponseSpec(200, "The head", (), HEAD_TYPE), _BAD_REQUEST, error_response(503, _UNABLE)),
         parameters=HEAD_PARAMETERS,
         for_users=True,
     ),
@@ -382,8 +392,10 @@ ROUTES: Final[tuple[Route, ...]] = (
         (
             ResponseSpec(200, "The proof", (Proof,)),
             _BAD_REQUEST,
-            refusal(404, "There is no such transaction, or it is not committed"),
-            refusal(503, f"{_UNABLE}. Also returned if this node was not a member at that size"),
+            error_response(404, "There is no such transaction, or it is not committed"),
+            error_response(
+                503, f"{_UNABLE}. Also returned if this node was not a member at that size"
+            ),
         ),
         path_parameters=_ID,
         parameters=PROOF_PARAMETERS,
@@ -394,7 +406,11 @@ ROUTES: Final[tuple[Route, ...]] = (
         "proveConsistency",
         "Get a consistency proof, which shows that an older chain is a prefix of a newer one",
         read_consistency,
-        (ResponseSpec(200, "The proof", (Consistency,)), _BAD_REQUEST, refusal(503, _UNABLE)),
+        (
+            ResponseSpec(200, "The proof", (Consistency,)),
+            _BAD_REQUEST,
+            error_response(503, _UNABLE),
+        ),
         parameters=CONSISTENCY_PARAMETERS,
         for_users=True,
     ),
@@ -405,7 +421,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         read_access,
         (
             ResponseSpec(200, "The client's rights", (Access,)),
-            refusal(400, "A parameter is unknown"),
+            error_response(400, "A parameter is unknown"),
         ),
         needs=TO_KNOW,
         for_users=True,

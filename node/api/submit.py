@@ -60,44 +60,44 @@ _MULTI_STATUS: Final = 207
 _OBJECT_OTHER_THAN_BATCH: Final = re.compile(rb'\s*+\{\s*+(?:\}|"(?!transactions"))')
 
 
-async def record_transactions(api: ApiContext, asked: ApiRequest) -> Reply:
+async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
     """Record the transactions in a request body and respond with their outcomes.
 
     Raises ProblemError if the whole request is rejected, in which case nothing is recorded.
     """
     node = api.node
-    wait, timeout_s = options_of(asked.query)
-    key = read_key(asked.headers)
+    wait, timeout_s = options_of(request.query)
+    key = read_key(request.headers)
     if node.is_full:
         # Pace the rejections, because a client that ignores Retry-After resends immediately.
         await api.refusals.take()
         raise ProblemError(full_problem())
-    async with api.bodies.to_read(node, len(asked.body), asked.source):
-        await api.fair.take(asked.source)  # Locating an error can take milliseconds.
+    async with api.bodies.to_read(node, len(request.body), request.source):
+        await api.fair.take(request.source)  # Locating an error can take milliseconds.
         if key is None:
-            submission = await read_submission(asked.body, new_transaction_ids)
+            submission = await read_submission(request.body, new_transaction_ids)
         else:
-            submission = await read_with_key(asked.body, key)
-    api.bodies.note_read(len(asked.body), len(submission.transactions))
-    await require_users(asked.client, submission)
-    await require_own_ids(api, asked, submission, key, timeout_s=timeout_s)
-    await check_deferred_errors(node, submission.doubts, timeout_s=timeout_s)
+            submission = await read_with_key(request.body, key)
+    api.bodies.note_read(len(request.body), len(submission.transactions))
+    await require_users(request.client, submission)
+    await require_own_ids(api, request, submission, key, timeout_s=timeout_s)
+    await check_deferred_errors(node, submission.deferred_errors, timeout_s=timeout_s)
     outcomes = await node.submit(submission.transactions, wait=wait, timeout_s=timeout_s)
     if key is not None:
         check_reuse(submission, key, outcomes)
-    await api.fair.take(asked.source)
+    await api.fair.take(request.source)
     return submit_reply(submission, outcomes)
 
 
-async def record_batch(api: ApiContext, asked: ApiRequest) -> Reply:
+async def record_batch(api: ApiContext, request: ApiRequest) -> Reply:
     """Record a batch. Unlike `record_transactions`, reject a single transaction."""
-    if _OBJECT_OTHER_THAN_BATCH.match(asked.body):
+    if _OBJECT_OTHER_THAN_BATCH.match(request.body):
         detail = (
             'must be the only field of the body. Send {"transactions": [...]}, or send a single'
             " transaction to /api/v1/ledger/transactions"
         )
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", detail)
-    return await record_transactions(api, asked)
+    return await record_transactions(api, request)
 
 
 def refuse_while_full(node: Node) -> None:
@@ -118,7 +118,7 @@ def submit_reply(submission: SubmitBody, outcomes: Sequence[Outcome]) -> Reply:
 
 def options_of(query: Query) -> tuple[Wait, float]:
     """Return the wait mode and the timeout in seconds of a submit request."""
-    return Wait(query.choice("wait")), query.whole("timeout_ms") / 1000
+    return Wait(query.choice("wait")), query.integer("timeout_ms") / 1000
 
 
 def single_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
@@ -135,8 +135,8 @@ def _are_receipts(outcomes: Sequence[Outcome]) -> TypeGuard[Sequence[NodeReceipt
 def _single_reply(outcome: Outcome) -> Reply:
     if isinstance(outcome, Refusal):
         return problem_reply(refusal_problem(outcome))
-    answer = _outcome_answer(outcome)
-    return json_reply(_ACCEPTED if isinstance(answer, Pending) else _CREATED, answer)
+    entry = _outcome_shape(outcome)
+    return json_reply(_ACCEPTED if isinstance(entry, Pending) else _CREATED, entry)
 
 
 def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
@@ -147,15 +147,15 @@ def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
     """
     if _are_receipts(outcomes):
         return Reply(_CREATED, receipts_body(outcomes))
-    answers = [_outcome_answer(outcome) for outcome in outcomes]
+    entries = [_outcome_shape(outcome) for outcome in outcomes]
     refusals = [outcome for outcome in outcomes if isinstance(outcome, Refusal)]
     if not refusals:
         is_pending = any(isinstance(outcome, Accepted) for outcome in outcomes)
-        return json_reply(_ACCEPTED if is_pending else _CREATED, BatchAnswer(receipts=answers))
+        return json_reply(_ACCEPTED if is_pending else _CREATED, BatchAnswer(receipts=entries))
     reasons = {refusal.reason for refusal in refusals}
     if len(refusals) == len(outcomes) and len(reasons) == 1:
-        return _refused_batch([answer for answer in answers if isinstance(answer, Problem)])
-    return json_reply(_MULTI_STATUS, BatchAnswer(receipts=answers))
+        return _refused_batch([entry for entry in entries if isinstance(entry, Problem)])
+    return json_reply(_MULTI_STATUS, BatchAnswer(receipts=entries))
 
 
 def _refused_batch(problems: list[Problem]) -> Reply:
@@ -173,7 +173,7 @@ def _refused_batch(problems: list[Problem]) -> Reply:
     )
 
 
-def _outcome_answer(outcome: Outcome) -> Receipt | Pending | Problem:
+def _outcome_shape(outcome: Outcome) -> Receipt | Pending | Problem:
     if isinstance(outcome, NodeReceipt):
         return receipt_answer(outcome)
     if isinstance(outcome, Accepted):

@@ -38,7 +38,7 @@ from bitnexus.node.input.exact_numbers import (
 )
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.rules import DeferredError
-from bitnexus.node.input.user_names import are_taken, name_fault
+from bitnexus.node.input.user_names import are_valid_names, name_fault
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
@@ -156,7 +156,7 @@ class SubmitBody(msgspec.Struct, frozen=True):
     is_batch: bool
     transactions: list[bytes]
     order: tuple[int, ...] | None = None
-    doubts: tuple[DeferredError, ...] = ()
+    deferred_errors: tuple[DeferredError, ...] = ()
     keyed_ids: frozenset[bytes] = frozenset()
     """The ids that were derived from a `key` in the body."""
 
@@ -164,12 +164,14 @@ class SubmitBody(msgspec.Struct, frozen=True):
 class _Notes(NamedTuple):
     """Collects deferred errors and key-derived ids while a body is decoded."""
 
-    doubts: list[DeferredError]
+    deferred_errors: list[DeferredError]
     keyed_ids: set[bytes]
 
     def add_to(self, submission: SubmitBody) -> SubmitBody:
         return msgspec.structs.replace(
-            submission, doubts=tuple(self.doubts), keyed_ids=frozenset(self.keyed_ids)
+            submission,
+            deferred_errors=tuple(self.deferred_errors),
+            keyed_ids=frozenset(self.keyed_ids),
         )
 
 
@@ -279,10 +281,10 @@ def read_plain_singles(
     if _may_have_nul(text):
         return None
     try:
-        news = [_PLAIN_SINGLE_DECODER.decode(body) for body in bodies]
+        items = [_PLAIN_SINGLE_DECODER.decode(body) for body in bodies]
     except DECODE_ERRORS:
         return None
-    plain = _encode_plain(news, new_ids)
+    plain = _encode_plain(items, new_ids)
     # A duplicate key can only add quotes, so equal totals prove that no body has a duplicate.
     if plain is None or plain.quotes != count_quotes(text):
         return None
@@ -344,22 +346,22 @@ def _read_plain(
     if _may_have_nul(text):
         return None
     try:
-        news = _PLAIN_DECODER.decode(text)
+        items = _PLAIN_DECODER.decode(text)
     except DECODE_ERRORS:
         return None
-    plain = _encode_plain(news, new_ids)
+    plain = _encode_plain(items, new_ids)
     if plain is not None and may_change(text) and have_floats(plain.transactions):
         return plain if are_exact(text) else None
     return plain
 
 
-def _encode_plain(news: list[_Plain], new_ids: Callable[[int], list[bytes]]) -> _PlainSlice | None:
+def _encode_plain(items: list[_Plain], new_ids: Callable[[int], list[bytes]]) -> _PlainSlice | None:
     """Encode transactions on the fast path. Return None if any needs full validation."""
-    if not RESERVED_KINDS.isdisjoint([new.kind for new in news]):
+    if not RESERVED_KINDS.isdisjoint([new.kind for new in items]):
         return None
-    if not are_taken([new.user_id for new in news]):
+    if not are_valid_names([new.user_id for new in items]):
         return None
-    ids = [new.id.bytes if new.id else b"" for new in news]
+    ids = [new.id.bytes if new.id else b"" for new in items]
     missing = ids.count(b"")
     if missing:
         made = iter(new_ids(missing))
@@ -367,12 +369,12 @@ def _encode_plain(news: list[_Plain], new_ids: Callable[[int], list[bytes]]) -> 
     transactions = encode_plain(
         [
             (identifier, new.user_id, new.kind, new.payload)
-            for identifier, new in zip(ids, news, strict=True)
+            for identifier, new in zip(ids, items, strict=True)
         ]
     )
     if transactions is None:
         return None
-    return _PlainSlice(transactions, count_quotes(_ENCODER.encode(news)))
+    return _PlainSlice(transactions, count_quotes(_ENCODER.encode(items)))
 
 
 def _slices(texts: list[msgspec.Raw], body_bytes: int) -> Iterator[tuple[int, list[msgspec.Raw]]]:
@@ -439,11 +441,11 @@ def _encode(
     except InvalidTransactionError as error:
         kind = ProblemKind.TOO_LARGE if _is_too_large(incoming) else ProblemKind.INVALID_CONTENT
         raise fault_error(kind, f"{path}.{error.field}", error.detail) from None
-    doubt = _doubt(incoming, text, path, identifier)
-    if doubt is not None:
+    deferred = _deferred_error(incoming, text, path, identifier)
+    if deferred is not None:
         if not incoming.id and not incoming.key:
-            raise doubt.error
-        notes.doubts.append(doubt)
+            raise deferred.error
+        notes.deferred_errors.append(deferred)
     return raw
 
 
@@ -458,7 +460,9 @@ def _id_from_key(incoming: _Incoming, key: str, path: str) -> bytes:
     return identifier
 
 
-def _doubt(incoming: _Incoming, text: bytes, path: str, identifier: bytes) -> DeferredError | None:
+def _deferred_error(
+    incoming: _Incoming, text: bytes, path: str, identifier: bytes
+) -> DeferredError | None:
     """Return a deferred error if the transaction breaks a rule for new transactions."""
     try:
         check_numbers(text)

@@ -12,7 +12,7 @@ from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.access import ANYBODY, digest_of
-from bitnexus.node.api.authorization import STRANGER
+from bitnexus.node.api.authorization import UNKNOWN_CLIENT
 from bitnexus.node.api.headers import HOST
 from bitnexus.node.api.problems import ProblemKind, fault_error, make_problem, problem_reply
 from bitnexus.node.config import is_loopback
@@ -61,24 +61,24 @@ class Authentication:
         if clients is None:
             return ANYBODY
         token = _token_in(fields.values(b"authorization"))
-        return STRANGER if token is None else clients.get(digest_of(token), STRANGER)
+        return UNKNOWN_CLIENT if token is None else clients.get(digest_of(token), UNKNOWN_CLIENT)
 
-    def host_refusal(self, fields: HeaderFields, line: RequestLine | None = None) -> Reply | None:
+    def host_rejection(self, fields: HeaderFields, line: RequestLine | None = None) -> Reply | None:
         """Return the error response if the Host header is invalid or names another server.
 
         Pass `line` if it has an absolute URL, which overrides Host (RFC 9112 §3.2.2), or if it is
         HTTP/1.0, which may omit Host.
         """
         hosts = fields.values(b"host")
-        if len(hosts) != 1 and (hosts or line is None or not line.is_old):
+        if len(hosts) != 1 and (hosts or line is None or not line.is_http_1_0):
             return _ONE_HOST
         if line is not None and line.authority is not None:
             hosts = [line.authority]
         return None if all(map(self._is_own, hosts)) else _MISDIRECTED
 
-    def refusal(self, client: Client, fields: HeaderFields, needs: frozenset[Right]) -> Reply:
+    def rejection(self, client: Client, fields: HeaderFields, needs: frozenset[Right]) -> Reply:
         """Return the 401 or 403 response for a client that lacks the rights for a route."""
-        if client is not STRANGER:
+        if client is not UNKNOWN_CLIENT:
             detail = f"{client.name} needs the right to {' or '.join(sorted(needs))}"
             if not needs.isdisjoint(client.may):
                 detail = f"{client.name} is scoped to specific users and may not use this endpoint"

@@ -27,7 +27,7 @@ from bitnexus.node.http.jobs import INTERNAL, STOPPING
 from bitnexus.node.http.parser import ChunkedBody, check_beginning
 from bitnexus.node.http.responses import CLOSE, CONTINUE, KEEP_ALIVE
 from bitnexus.node.http.service import body_limit
-from bitnexus.node.limits.buffer_limits import LEAST_BYTES_PER_S, is_too_slow
+from bitnexus.node.limits.buffer_limits import MIN_BYTES_PER_S, is_too_slow
 
 if TYPE_CHECKING:
     from bitnexus.node.api.reply import Reply, StreamReply
@@ -46,13 +46,13 @@ UNREAD_TIMEOUT_S: Final = 60
 """The connection is aborted if its socket buffer stays full this long. Unsent responses hold
 memory, and a graceful close would wait for the client indefinitely.
 """
-ROOMLESS_BYTES: Final = MAX_AT_ONCE_BYTES
+SMALL_BODY_BYTES: Final = MAX_AT_ONCE_BYTES
 """The largest body that is not charged to the memory budget. The connection limit bounds these."""
 MAX_KEPT_BYTES: Final = 64 << 10
 """Reading pauses if more pipelined input is buffered. A disconnect is not detected while paused."""
 
 _BODY_TOO_LARGE: Final = make_problem(
-    ProblemKind.TOO_LARGE, f"only a POST may have a body of over {ROOMLESS_BYTES} bytes"
+    ProblemKind.TOO_LARGE, f"only a POST may have a body of over {SMALL_BODY_BYTES} bytes"
 )
 _OK: Final = 200
 _CHUNKED: Final = (b"transfer-encoding", b"chunked")
@@ -72,7 +72,7 @@ class HttpConnection(asyncio.Protocol):
     """The fair-scheduling source for that address. See `sources`."""
     is_proxy: bool = False
     """True if the peer is a trusted proxy, whose X-Forwarded-For header is used."""
-    work: Job | None = None
+    job: Job | None = None
     """The job that is handling the current request."""
     unread_since: float | None = None
     """When the client stopped reading or the close began. None while the client reads."""
@@ -101,8 +101,8 @@ class HttpConnection(asyncio.Protocol):
     _is_head_only: bool = False
     _is_streaming: bool = False
     """True while a streaming response is in progress."""
-    _has_room: bool = False
-    _answered: asyncio.Future[None] | None = None
+    _has_reservation: bool = False
+    _responded: asyncio.Future[None] | None = None
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -134,13 +134,13 @@ class HttpConnection(asyncio.Protocol):
         if not admitted.take(self, self.source):
             transport.abort()
         elif admitted.excess > 0:
-            self._loop.call_soon(self._service.make_room)
+            self._loop.call_soon(self._service.evict_excess)
 
     def data_received(self, data: bytes) -> None:
         """Handle a complete request immediately, and buffer any other input."""
         if self._lingering_since is not None:
             return
-        if not self._buffer and self.work is None and self.unread_since is None:
+        if not self._buffer and self.job is None and self.unread_since is None:
             used = self._take(data)
             if used == len(data):
                 return
@@ -151,7 +151,7 @@ class HttpConnection(asyncio.Protocol):
         self._buffer += data
         if self._is_due and self._chunks is not None:
             self._limit_buffer()  # chunks arrive faster than they are decoded
-        self._go_on_soon()
+        self._process_soon()
 
     def eof_received(self) -> bool:
         """Return whether to keep the connection open for responses (RFC 9112 §9.6).
@@ -172,33 +172,33 @@ class HttpConnection(asyncio.Protocol):
         """Resume processing, because the client is reading again."""
         self.unread_since = None
         self._can_write.set()
-        self._go_on_soon()
+        self._process_soon()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio API
         """Release the connection's resources and abandon its current request."""
-        service, work = self._service, self.work
+        service, job = self._service, self.job
         self._buffer.clear()
         self._can_write.set()
         service.connections.discard(self)
         service.admitted.leave(self)
         service.reading.leave(self)
-        self._leave_room()
-        self.work = None
-        self._note_answered()
-        if work is not None:
-            work.leave(self)
+        self._release()
+        self.job = None
+        self._note_responded()
+        if job is not None:
+            job.leave(self)
         self.gone.set_result(None)
 
     # Requests
 
-    def _go_on_soon(self) -> None:
+    def _process_soon(self) -> None:
         """Schedule the next buffered request, unless the connection is busy."""
-        if self.work is not None or self.unread_since is not None:
+        if self.job is not None or self.unread_since is not None:
             self._limit_buffer()
         elif not self._is_due and self._buffer:
             self._is_due = True
             # Defer it, because the node may be calling this method in the middle of a step.
-            self._loop.call_soon(self._service.api.fair.run, self.source, self._go_on)
+            self._loop.call_soon(self._service.api.fair.run, self.source, self._process_buffer)
 
     def _limit_buffer(self) -> None:
         """Stop reading while too much input is buffered."""
@@ -211,28 +211,28 @@ class HttpConnection(asyncio.Protocol):
     def _has_pending_request(self) -> bool:
         """True if a request is in progress, or buffered input is still to be parsed."""
         is_blocked = self.unread_since is not None and bool(self._buffer)
-        return self.work is not None or self._is_due or is_blocked
+        return self.job is not None or self._is_due or is_blocked
 
     def _close_after_eof(self) -> None:
         """Close a half-closed connection once every complete request has its response."""
         if self._has_eof and not self._has_pending_request:
             self.transport.close()
 
-    def _go_on(self) -> None:
+    def _process_buffer(self) -> None:
         """Parse buffered input, up to one request."""
         self._is_due = False
-        is_busy = self.work is not None or self.unread_since is not None
+        is_busy = self.job is not None or self.unread_since is not None
         if is_busy or self.transport.is_closing():
             return
         used = self._take(self._buffer) if self._buffer else 0
         del self._buffer[:used]
         if used and self._buffer:
-            self._go_on_soon()
+            self._process_soon()
         else:
-            self._read_on()
+            self._resume_reading()
             self._close_after_eof()
 
-    def _read_on(self) -> None:
+    def _resume_reading(self) -> None:
         if self.is_paused and not self.transport.is_closing():
             self.is_paused = False
             self.transport.resume_reading()
@@ -244,7 +244,7 @@ class HttpConnection(asyncio.Protocol):
             try:
                 return self._take_step(data)
             except ProblemError as error:
-                self._answer_last(error_reply(error))
+                self._respond_and_close(error_reply(error))
         return len(data)
 
     def _take_step(self, data: bytes | bytearray) -> int:
@@ -260,20 +260,20 @@ class HttpConnection(asyncio.Protocol):
         fields, start = head.sender.fields, len(head.text)
         end = start + fields.body_bytes
         if end <= len(data) and not fields.is_chunked:
-            if fields.body_bytes > ROOMLESS_BYTES:
-                self._hold_room(head, fields.body_bytes)
+            if fields.body_bytes > SMALL_BODY_BYTES:
+                self._reserve(head, fields.body_bytes)
             self._begin(head, bytes(data[start:end]))
             return end
-        if head.refusal is None:
+        if head.rejection is None:
             self._await_body(head, is_alone=start == len(data))
             return start
-        self._answer_last(head.refusal)
+        self._respond_and_close(head.rejection)
         return len(data)
 
     def _fail(self, fault: Exception) -> None:
         """Log an internal error and respond with 500. A request must never stop the node."""
         self._service.report(fault)
-        self._answer_last(problem_reply(INTERNAL))
+        self._respond_and_close(problem_reply(INTERNAL))
 
     def _await_body(self, head: RequestHead, *, is_alone: bool) -> None:
         """Prepare to receive a body. `is_alone` is true if only the head has arrived."""
@@ -285,9 +285,9 @@ class HttpConnection(asyncio.Protocol):
         fields = head.sender.fields
         if fields.is_chunked:
             self._chunks = ChunkedBody(body_limit(head.call.route))
-        self._hold_room(head, fields.body_bytes)
+        self._reserve(head, fields.body_bytes)
         expected = b",".join(fields.values(b"expect")).lower()
-        if is_alone and expected == b"100-continue" and not head.call.line.is_old:
+        if is_alone and expected == b"100-continue" and not head.call.line.is_http_1_0:
             self.transport.write(CONTINUE)
 
     def _take_body(self, head: RequestHead, data: bytes | bytearray) -> int:
@@ -299,8 +299,8 @@ class HttpConnection(asyncio.Protocol):
             body = bytes(data[:used])
         else:
             used = chunks.take(data)
-            if not chunks.is_whole:
-                self._hold_room(head, chunks.size_bytes + len(data) - used)
+            if not chunks.is_complete:
+                self._reserve(head, chunks.size_bytes + len(data) - used)
                 return used
             body = chunks.body
         self._begin(self._service.renew(head), body)
@@ -309,17 +309,17 @@ class HttpConnection(asyncio.Protocol):
     def _begin(self, head: RequestHead, body: bytes) -> None:
         self._head = self._chunks = self._begun_at = self._idle_since = None
         line, options = head.call.line, head.sender.fields.connection
-        if line.is_old:
+        if line.is_http_1_0:
             # An HTTP/1.0 proxy may have framed a chunked body differently (RFC 9112 §6.1).
             is_kept = b"keep-alive" in options and not head.sender.fields.is_chunked
             self._connection = KEEP_ALIVE if is_kept else CLOSE
         else:
             self._connection = CLOSE if b"close" in options else b""
         self._is_head_only = line.method == "HEAD"
-        if head.refusal is None:
-            self._service.carry_out(self, head, body)
+        if head.rejection is None:
+            self._service.dispatch(self, head, body)
         else:
-            self._service.refuse(self, head, head.refusal)
+            self._service.refuse(self, head, head.rejection)
 
     def _note_beginning(self, data: bytes | bytearray) -> None:
         """Start the arrival timeout for a partial head. Raises ProblemError if it is not HTTP."""
@@ -329,27 +329,27 @@ class HttpConnection(asyncio.Protocol):
         if not self._buffer:
             check_beginning(bytes(data))
 
-    def _hold_room(self, head: RequestHead, size_bytes: int) -> None:
+    def _reserve(self, head: RequestHead, size_bytes: int) -> None:
         """Reserve memory for a large body until its response. Raises ProblemError on failure."""
-        if size_bytes <= ROOMLESS_BYTES:
+        if size_bytes <= SMALL_BODY_BYTES:
             return
         if head.call.line.method != "POST":
             raise ProblemError(_BODY_TOO_LARGE)
-        if not self._service.room.take(self, self.source, min(size_bytes, MAX_BODY_BYTES)):
+        if not self._service.budget.take(self, self.source, min(size_bytes, MAX_BODY_BYTES)):
             raise ProblemError(full_problem())
-        self._has_room = True
+        self._has_reservation = True
 
-    def _leave_room(self) -> None:
-        if self._has_room:
-            self._has_room = False
-            self._service.room.leave(self)
+    def _release(self) -> None:
+        if self._has_reservation:
+            self._has_reservation = False
+            self._service.budget.leave(self)
 
     # Responses
 
-    def answer(self, reply: Reply) -> None:
+    def respond(self, reply: Reply) -> None:
         """Send the response to the current request."""
         if self.transport.is_closing():
-            self.work = None  # The response can no longer be sent.
+            self.job = None  # The response can no longer be sent.
             return
         service = self._service
         service.api.counts[reply.status] += 1
@@ -361,7 +361,7 @@ class HttpConnection(asyncio.Protocol):
         self.transport.write(data)
         self._finish()
 
-    async def answer_stream(self, reply: StreamReply) -> None:
+    async def respond_stream(self, reply: StreamReply) -> None:
         """Send a streaming response, no faster than the client reads."""
         if self.transport.is_closing() or (self._has_eof and reply.run is not None):
             self.transport.close()
@@ -383,14 +383,14 @@ class HttpConnection(asyncio.Protocol):
         self._is_streaming = False
         self._finish()
 
-    def answer_fault(self, reply: Reply) -> None:
+    def respond_error(self, reply: Reply) -> None:
         """Send an internal error response, or abort the connection if a response has started."""
         if self._is_streaming:
             self.transport.abort()
         else:
-            self.answer(reply)
+            self.respond(reply)
 
-    def _answer_last(self, reply: Reply) -> None:
+    def _respond_and_close(self, reply: Reply) -> None:
         """Send a final response, then discard input until the client closes the connection.
 
         Closing with unread input would reset the connection and could lose the response (RFC 9112
@@ -402,31 +402,31 @@ class HttpConnection(asyncio.Protocol):
         self._lingering_since = self._loop.time()
         self._head = self._chunks = self._begun_at = self._idle_since = None
         self._buffer.clear()
-        self._leave_room()
-        self._read_on()
+        self._release()
+        self._resume_reading()
         if self.transport.can_write_eof():  # TLS transports do not support a half-close.
             with suppress(OSError):  # The client reset the connection, and the loop will close it.
                 self.transport.write_eof()
 
     def _finish(self) -> None:
         """After a response, close the connection or continue with the next request."""
-        self.work = None
-        if self._answered is not None:
-            self._note_answered()
-        self._leave_room()
+        self.job = None
+        if self._responded is not None:
+            self._note_responded()
+        self._release()
         if self._connection is CLOSE:
             self.transport.close()
             return
         self._idle_since = self._loop.time()
         if self._buffer:
-            self._go_on_soon()
+            self._process_soon()
         elif self._has_eof:
             self._close_after_eof()
 
-    def _note_answered(self) -> None:
-        if self._answered is not None:
-            self._answered.set_result(None)
-            self._answered = None
+    def _note_responded(self) -> None:
+        if self._responded is not None:
+            self._responded.set_result(None)
+            self._responded = None
 
     async def _write_chunk(self, data: bytes) -> None:
         await self._write_part(b"%x\r\n%b\r\n" % (len(data), data))
@@ -446,52 +446,52 @@ class HttpConnection(asyncio.Protocol):
         return self.transport.get_write_buffer_size() + on_wire
 
     @property
-    def is_at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """True if the connection is idle, or its client has probably disconnected."""
         if self._has_eof:
             return True
         begun_at = self._begun_at
         if begun_at is not None and self._loop.time() < begun_at + FIRST_REQUEST_S:
             return False
-        is_asked = self.work is not None or self._head is not None or bool(self._buffer)
-        return not is_asked and not self.unsent_bytes
+        has_request = self.job is not None or self._head is not None or bool(self._buffer)
+        return not has_request and not self.unsent_bytes
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Enforce the connection's timeouts. The server calls this once per second."""
         if self.transport.is_closing():
-            self._look_at_end(now)
+            self._check_closing(now)
         elif self.unread_since is not None:
             if now - self.unread_since >= UNREAD_TIMEOUT_S:
                 self.transport.abort()
         elif self._lingering_since is not None:
             if now - self._lingering_since >= LINGER_S:
                 self.transport.close()
-        elif self._begun_at is not None and self.work is None:
-            self._look_at_arrival(now - self._begun_at)
+        elif self._begun_at is not None and self.job is None:
+            self._check_arrival(now - self._begun_at)
         elif self._idle_since is not None and now - self._idle_since >= KEEP_ALIVE_S:
             self.transport.close()
 
     def stop(self) -> asyncio.Future[None] | None:
         """Close now if idle. Otherwise return a future that completes after the last response."""
         self._is_stopping = True
-        if self.work is None and self._head is None:
+        if self.job is None and self._head is None:
             if not self.transport.is_closing():
                 self.transport.close()
             return None
-        if self._answered is None:
-            self._answered = self._loop.create_future()
-        return self._answered
+        if self._responded is None:
+            self._responded = self._loop.create_future()
+        return self._responded
 
-    def answer_stopping(self) -> None:
+    def respond_stopping(self) -> None:
         """Send a 503 response to a request that is still in progress at the shutdown deadline."""
-        work = self.work
-        if work is not None:
-            self.answer_fault(problem_reply(work.stopping))
-            work.leave(self)
+        job = self.job
+        if job is not None:
+            self.respond_error(problem_reply(job.stopping))
+            job.leave(self)
         elif self._head is not None:
-            self._answer_last(problem_reply(STOPPING))
+            self._respond_and_close(problem_reply(STOPPING))
 
-    def _look_at_end(self, now: float) -> None:
+    def _check_closing(self, now: float) -> None:
         """Abort a closing connection if its client stalls the close.
 
         Many TLS clients never acknowledge close_notify.
@@ -501,13 +501,13 @@ class HttpConnection(asyncio.Protocol):
         elif now - self.unread_since >= UNREAD_TIMEOUT_S or not self.unsent_bytes:
             self.transport.abort()
 
-    def _look_at_arrival(self, seconds: float) -> None:
+    def _check_arrival(self, seconds: float) -> None:
         """Respond with 408 if the current request is arriving too slowly."""
         received = len(self._buffer) + (0 if self._chunks is None else self._chunks.size_bytes)
         if seconds >= ARRIVAL_TIMEOUT_S:
             detail = f"the request was not complete within {ARRIVAL_TIMEOUT_S} s"
-        elif self._has_room and is_too_slow(received, seconds):
-            detail = f"a large body must arrive at {LEAST_BYTES_PER_S} bytes per second or faster"
+        elif self._has_reservation and is_too_slow(received, seconds):
+            detail = f"a large body must arrive at {MIN_BYTES_PER_S} bytes per second or faster"
         else:
             return
-        self._answer_last(problem_reply(make_problem(ProblemKind.TOO_SLOW, detail)))
+        self._respond_and_close(problem_reply(make_problem(ProblemKind.TOO_SLOW, detail)))

@@ -55,7 +55,7 @@ class Credentials:
         )
         self._config = config
         self._open_files: tuple[str, ...] = ()
-        self._look_at_modes()
+        self._check_modes()
 
     @property
     def tls(self) -> ssl.SSLContext | None:
@@ -72,7 +72,7 @@ class Credentials:
 
     def refresh(self) -> bool:
         """Reload changed files and drop expired tokens. Return whether the clients changed."""
-        self._look_at_modes()
+        self._check_modes()
         if self._tls.refresh():
             _log.info("certificate_renewed")
         before = self._clients.value
@@ -92,7 +92,7 @@ class Credentials:
             self.clients = {key: one for key, one in clients.items() if not one.is_expired(now_s)}
         return bool(expired)
 
-    def _look_at_modes(self) -> None:
+    def _check_modes(self) -> None:
         before, self._open_files = self._open_files, open_files(self._config)
         for one in self._open_files:
             if one not in before:
@@ -105,16 +105,16 @@ class _WatchedFiles(Generic[_Value]):
     def __init__(self, read: Callable[[], _Value], *files: Path | None) -> None:
         self._read = read
         self._files = [file for file in files if file is not None]
-        self._seen = self._look()
+        self._seen = self._stamps()
         self.value = read()
         self.fault: str | None = None
 
     def refresh(self) -> bool:
         """Reload if a file changed or the last load failed. Return whether a reload succeeded."""
-        looked = self._look()
-        if looked == self._seen and self.fault is None:
+        stamps = self._stamps()
+        if stamps == self._seen and self.fault is None:
             return False
-        self._seen = looked
+        self._seen = stamps
         try:
             self.value = self._read()
         except ConfigError as error:
@@ -125,7 +125,7 @@ class _WatchedFiles(Generic[_Value]):
         self.fault = None
         return True
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
+    def _stamps(self) -> list[tuple[int, int, int] | None]:
         """Return the inode, ctime and size of each file, to detect changes."""
         return [_stamp(file) for file in self._files]
 

@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
 HANDSHAKE_S: Final = 5.0
 """How long a client may stay silent during the handshake."""
-_WHOLE_S: Final = 30.0
+_TOTAL_S: Final = 30.0
 """The time limit for a whole handshake, including the time spent waiting to be scheduled."""
-_FAREWELL_S: Final = 1.0
+_LINGER_S: Final = 1.0
 """How long a rejected client has to read the error response."""
 _HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS handshake record (RFC 8446 §5.1)."""
@@ -43,10 +43,10 @@ class _BufferingProtocol(asyncio.Protocol):
     """Buffers client data until the real protocol is attached."""
 
     def __init__(self) -> None:
-        self.said = b""
+        self.buffered = b""
 
     def data_received(self, data: bytes) -> None:
-        self.said += data
+        self.buffered += data
 
 
 class _PendingHandshake(_BufferingProtocol):
@@ -59,10 +59,10 @@ class _PendingHandshake(_BufferingProtocol):
     def __init__(self, task: asyncio.Task[None]) -> None:
         super().__init__()
         self.task = task
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     @property
-    def is_at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """True if the client has not started the handshake."""
         return self.tls is None
 
@@ -72,7 +72,7 @@ class _PendingHandshake(_BufferingProtocol):
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
         self.wire.pause_reading()
-        self._news.set()
+        self._wakeup.set()
 
     def eof_received(self) -> None:
         if self.tls is not None:
@@ -80,43 +80,43 @@ class _PendingHandshake(_BufferingProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_gone = True
-        self._news.set()
+        self._wakeup.set()
         if self.tls is not None:
             self.tls.connection_lost(exc)
 
-    def note_end(self, agreeing: asyncio.Task[asyncio.Transport | None]) -> None:
+    def note_end(self, handshake: asyncio.Task[asyncio.Transport | None]) -> None:
         """Wake the waiting task, because the handshake has completed or failed."""
-        if not agreeing.cancelled():
-            agreeing.exception()  # Mark it as retrieved, in case the client is gone.
-        self._news.set()
+        if not handshake.cancelled():
+            handshake.exception()  # Mark it as retrieved, in case the client is gone.
+        self._wakeup.set()
 
-    async def news(self) -> None:
+    async def wait_for_data(self) -> None:
         """Wait for more data or the end of the handshake. Raises OSError on timeout or close."""
         async with asyncio.timeout(HANDSHAKE_S):
-            await self._news.wait()
-        self._news.clear()
+            await self._wakeup.wait()
+        self._wakeup.clear()
         if self.is_gone:
             raise ConnectionResetError
 
-    async def refuse(self, answer: bytes) -> NoReturn:
+    async def refuse(self, response: bytes) -> NoReturn:
         """Send a final response. Always raises OSError, on disconnect or timeout."""
-        self.wire.write(answer)
+        self.wire.write(response)
         self.wire.write_eof()
-        async with asyncio.timeout(_FAREWELL_S):
+        async with asyncio.timeout(_LINGER_S):
             while True:
-                self.said = b""  # Closing with unread input would reset the connection.
+                self.buffered = b""  # Closing with unread input would reset the connection.
                 self.wire.resume_reading()
-                await self.news()
+                await self.wait_for_data()
 
     def pass_on(self) -> None:
         """Pass the buffered data to the TLS layer, and resume reading."""
         assert self.tls is not None
         self.wire.resume_reading()  # Resume first, because the TLS layer may pause again.
-        while self.said and not self.is_gone:
-            buffer = memoryview(self.tls.get_buffer(len(self.said)))
-            part = self.said[: len(buffer)]
+        while self.buffered and not self.is_gone:
+            buffer = memoryview(self.tls.get_buffer(len(self.buffered)))
+            part = self.buffered[: len(buffer)]
             buffer[: len(part)] = part
-            self.said = self.said[len(part) :]
+            self.buffered = self.buffered[len(part) :]
             self.tls.buffer_updated(len(part))
 
 
@@ -139,84 +139,84 @@ class HandshakeLimiter:
         assert tls is not None, "TLS cannot be turned off while the server runs"
         task = asyncio.current_task()
         assert task is not None
-        newcomer = _PendingHandshake(task)
+        client = _PendingHandshake(task)
         try:
-            if not self._admit(newcomer, accepted):
+            if not self._admit(client, accepted):
                 accepted.close()
                 return
-            await loop.connect_accepted_socket(lambda: newcomer, accepted)
+            await loop.connect_accepted_socket(lambda: client, accepted)
             with suppress(OSError):  # The client disconnected, timed out or failed the handshake.
-                await self._let_in(newcomer, make, tls)
+                await self._attach(client, make, tls)
         finally:
-            self._admitted.leave(newcomer)
+            self._admitted.leave(client)
 
-    def _admit(self, newcomer: _PendingHandshake, accepted: socket.socket) -> bool:
+    def _admit(self, client: _PendingHandshake, accepted: socket.socket) -> bool:
         try:
             source = source_of(accepted.getpeername()[0])
         except OSError:  # The client has disconnected.
             return False
-        if not self._admitted.take(newcomer, source):
+        if not self._admitted.take(client, source):
             return False
-        for leaving in self._admitted.make_room():
+        for leaving in self._admitted.evict_excess():
             leaving.task.cancel()
         return True
 
-    async def _let_in(
-        self, newcomer: _PendingHandshake, make: Callable[[], asyncio.Protocol], tls: ssl.SSLContext
+    async def _attach(
+        self, client: _PendingHandshake, make: Callable[[], asyncio.Protocol], tls: ssl.SSLContext
     ) -> None:
         """Complete the handshake and attach the HTTP protocol. Raises OSError.
 
         A plain HTTP client gets an error response, so that its request has a definite outcome.
         """
-        wire, early = newcomer.wire, _BufferingProtocol()
+        wire, early = client.wire, _BufferingProtocol()
         try:
-            await newcomer.news()
-            if not newcomer.said.startswith(_HANDSHAKE):
+            await client.wait_for_data()
+            if not client.buffered.startswith(_HANDSHAKE):
                 self._service.api.counts[_PLAIN.status] += 1
-                await newcomer.refuse(self._service.responses.encode(_PLAIN, CLOSE))
-            transport = await self._agree(newcomer, early, tls)
-            if newcomer.is_gone:
+                await client.refuse(self._service.responses.encode(_PLAIN, CLOSE))
+            transport = await self._handshake(client, early, tls)
+            if client.is_gone:
                 return  # The protocol would never receive `connection_lost`.
             protocol = make()
             assert isinstance(protocol, HttpConnection)
-            assert newcomer.tls is not None
+            assert client.tls is not None
             protocol.wire = wire
             transport.set_protocol(protocol)
-            wire.set_protocol(newcomer.tls)  # It receives the flow-control callbacks from now on.
+            wire.set_protocol(client.tls)  # It receives the flow-control callbacks from now on.
             protocol.connection_made(transport)
-            if early.said and not transport.is_closing():
-                protocol.data_received(early.said)
-            newcomer.pass_on()
+            if early.buffered and not transport.is_closing():
+                protocol.data_received(early.buffered)
+            client.pass_on()
         except BaseException:
             wire.abort()
             raise
 
-    async def _agree(
-        self, newcomer: _PendingHandshake, early: _BufferingProtocol, tls: ssl.SSLContext
+    async def _handshake(
+        self, client: _PendingHandshake, early: _BufferingProtocol, tls: ssl.SSLContext
     ) -> asyncio.Transport:
         """Run the handshake, one step per event-loop iteration. Raises OSError."""
         loop = asyncio.get_running_loop()
-        agreeing = loop.create_task(
+        handshake = loop.create_task(
             loop.start_tls(
-                newcomer.wire,
+                client.wire,
                 early,
                 tls,
                 server_side=True,
-                ssl_handshake_timeout=_WHOLE_S,
+                ssl_handshake_timeout=_TOTAL_S,
                 ssl_shutdown_timeout=UNREAD_TIMEOUT_S,
             )
         )
-        agreeing.add_done_callback(newcomer.note_end)
+        handshake.add_done_callback(client.note_end)
         try:
             await asyncio.sleep(0)  # Let `start_tls` install its protocol. Reading is still paused.
-            newcomer.tls = cast("asyncio.BufferedProtocol", newcomer.wire.get_protocol())
-            newcomer.wire.set_protocol(newcomer)
-            while not agreeing.done():
+            client.tls = cast("asyncio.BufferedProtocol", client.wire.get_protocol())
+            client.wire.set_protocol(client)
+            while not handshake.done():
                 await self._turns.take()
-                newcomer.pass_on()
-                await newcomer.news()
-            transport = await agreeing
+                client.pass_on()
+                await client.wait_for_data()
+            transport = await handshake
         finally:
-            await cancelled(agreeing)
+            await cancelled(handshake)
         assert transport is not None
         return transport

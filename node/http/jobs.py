@@ -29,7 +29,7 @@ from bitnexus.node.api.problems import (
     make_problem,
     problem_reply,
 )
-from bitnexus.node.api.reads import answer_receipt, barrier, receipt_reply
+from bitnexus.node.api.reads import barrier, fetch_receipt_reply, receipt_reply
 from bitnexus.node.api.reply import Reply, StreamReply
 from bitnexus.node.api.submit import (
     options_of,
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.node.outcomes import Outcome
 
-    Answering = Callable[[], Awaitable[Reply | StreamReply]]
+    ReplyFactory = Callable[[], Awaitable[Reply | StreamReply]]
 
 MAX_REQUESTS: Final = 256
 """The most requests per batch, which takes a few milliseconds."""
@@ -86,15 +86,15 @@ class Requester(Protocol):
     host: str
     source: str
     is_proxy: bool
-    work: Job | None
+    job: Job | None
 
-    def answer(self, reply: Reply) -> None:
+    def respond(self, reply: Reply) -> None:
         """Send the response to the current request."""
 
-    def answer_fault(self, reply: Reply) -> None:
+    def respond_error(self, reply: Reply) -> None:
         """Send an internal error response."""
 
-    async def answer_stream(self, reply: StreamReply) -> None:
+    async def respond_stream(self, reply: StreamReply) -> None:
         """Send a streaming response."""
 
 
@@ -124,22 +124,22 @@ class Job(ABC):
     def leave(self, connection: Requester) -> None:
         """Remove a connection that no longer waits for its response."""
 
-    def answer(self, connections: Sequence[Requester | None], replies: Sequence[Reply]) -> None:
+    def respond(self, connections: Sequence[Requester | None], replies: Sequence[Reply]) -> None:
         """Send each connection its response, if it is still waiting for this job."""
         for connection, reply in zip(connections, replies, strict=True):
-            if connection is not None and connection.work is self:
-                connection.answer(reply)
+            if connection is not None and connection.job is self:
+                connection.respond(reply)
 
-    def answer_all(self, reply: Reply) -> None:
+    def respond_all(self, reply: Reply) -> None:
         """Send the same response to all waiting connections."""
-        self.answer(self._connections, [reply] * len(self._connections))
+        self.respond(self._connections, [reply] * len(self._connections))
 
     def fail(self, connections: Sequence[Requester | None], fault: Exception) -> None:
         """Log an internal error and respond with 500. A request must never stop the node."""
         self._service.report(fault)
         for connection in connections:
-            if connection is not None and connection.work is self:
-                connection.answer_fault(problem_reply(INTERNAL))
+            if connection is not None and connection.job is self:
+                connection.respond_error(problem_reply(INTERNAL))
 
 
 class BatchJob(Job):
@@ -161,7 +161,7 @@ class BatchJob(Job):
         self._connections.append(connection)
         self._items.append(item)
         self._size_bytes += len(item)
-        connection.work = self
+        connection.job = self
 
     @abstractmethod
     def begin(self) -> None:
@@ -195,7 +195,7 @@ class SubmitBatch(BatchJob):
                 refuse_while_full(node)
                 transactions = read_plain_singles(self._items, new_transaction_ids)
                 if transactions is None:
-                    transactions = self._part_from_others()
+                    transactions = self._split_off_slow_path()
                 self._items.clear()  # Free the bodies, because the wait may be long.
                 if not transactions:
                     return
@@ -208,7 +208,7 @@ class SubmitBatch(BatchJob):
                 )
                 self._connections.clear()
             except HANDLED_ERRORS as error:
-                self.answer_all(error_reply(error))
+                self.respond_all(error_reply(error))
 
     def leave(self, connection: Requester) -> None:
         """Withdraw a connection's transaction, so that the node stops retrying it."""
@@ -219,7 +219,7 @@ class SubmitBatch(BatchJob):
         self._callers[slot] = None
         self._service.api.node.abandon(self._call, slot)
 
-    def _part_from_others(self) -> list[bytes]:
+    def _split_off_slow_path(self) -> list[bytes]:
         """Start separate jobs for batches and invalid bodies. Return the other transactions."""
         stay: list[Requester] = []
         transactions: list[bytes] = []
@@ -229,8 +229,8 @@ class SubmitBatch(BatchJob):
                 single = SingleJob(
                     self._service, connection, connection.source, stopping=self.stopping
                 )
-                asked = ApiRequest({}, self._query, body, source=connection.source)
-                single.start(partial(record_transactions, self._service.api, asked))
+                request = ApiRequest({}, self._query, body, source=connection.source)
+                single.start(partial(record_transactions, self._service.api, request))
             else:
                 stay.append(connection)
                 transactions += plain
@@ -243,7 +243,7 @@ class SubmitBatch(BatchJob):
         connections = self._callers[slot:end]
         self._callers[slot:end] = [None] * len(outcomes)
         with Guard(partial(self.fail, connections)):
-            self.answer(connections, single_replies(outcomes))
+            self.respond(connections, single_replies(outcomes))
 
 
 class ReceiptBatch(BatchJob):
@@ -270,18 +270,18 @@ class ReceiptBatch(BatchJob):
                 await barrier(node, self._query)
                 statuses = node.receipts_at_hand(self._items)
             except HANDLED_ERRORS as error:
-                self.answer_all(error_reply(error))
+                self.respond_all(error_reply(error))
                 return
             for connection, transaction_id, status in zip(
                 self._connections, self._items, statuses, strict=True
             ):
-                if connection.work is not self:
+                if connection.job is not self:
                     continue
                 if status is None:
                     single = SingleJob(self._service, connection, connection.source)
-                    single.start(partial(answer_receipt, node, transaction_id))
+                    single.start(partial(fetch_receipt_reply, node, transaction_id))
                 else:
-                    connection.answer(receipt_reply(status))
+                    connection.respond(receipt_reply(status))
 
 
 class SingleJob(Job):
@@ -302,25 +302,25 @@ class SingleJob(Job):
         self.stopping = stopping
         self._source = source
         self._connections.append(connection)
-        connection.work = self
+        connection.job = self
 
-    def begin(self, handler: Handler, asked: ApiRequest) -> None:
+    def begin(self, handler: Handler, request: ApiRequest) -> None:
         """Schedule a handler. A coroutine handler runs in a task."""
-        answer = partial(handler, self._service.api, asked)
+        make_reply = partial(handler, self._service.api, request)
         if _waits(handler):
-            self.start(cast("Answering", answer))
+            self.start(cast("ReplyFactory", make_reply))
         else:
             self._service.api.fair.run(
-                self._source, partial(self._answer_now, cast("Callable[[], Reply]", answer))
+                self._source, partial(self._respond_now, cast("Callable[[], Reply]", make_reply))
             )
 
-    def answer_soon(self, reply: Reply) -> None:
+    def respond_soon(self, reply: Reply) -> None:
         """Schedule the sending of a prepared response."""
-        self._service.api.fair.run(self._source, partial(self.answer_all, reply))
+        self._service.api.fair.run(self._source, partial(self.respond_all, reply))
 
-    def start(self, answer: Answering) -> None:
+    def start(self, make_reply: ReplyFactory) -> None:
         """Schedule a task that awaits a response and sends it."""
-        begin = partial(self._start_task, answer)
+        begin = partial(self._start_task, make_reply)
         self._service.api.fair.run(self._source, begin, more_s=FIRST_STEP_S)
 
     def leave(self, connection: Requester) -> None:
@@ -331,32 +331,32 @@ class SingleJob(Job):
             self._service.api.fair.run(self._source, self._task.cancel, more_s=FIRST_STEP_S)
         self._task = None  # Break the reference cycle through the task's traceback.
 
-    def _answer_now(self, answer: Callable[[], Reply]) -> None:
+    def _respond_now(self, make_reply: Callable[[], Reply]) -> None:
         if not self._connections:
             return
         with Guard(partial(self.fail, self._connections)):
             try:
-                reply = answer()
+                reply = make_reply()
             except HANDLED_ERRORS as error:
                 reply = error_reply(error)
-            self.answer_all(reply)
+            self.respond_all(reply)
 
-    def _start_task(self, answer: Answering) -> None:
+    def _start_task(self, make_reply: ReplyFactory) -> None:
         if self._connections:  # Otherwise the client has disconnected.
-            self._task = self._service.start(self._finish(answer))
+            self._task = self._service.start(self._finish(make_reply))
 
-    async def _finish(self, answer: Answering) -> None:
+    async def _finish(self, make_reply: ReplyFactory) -> None:
         with Guard(partial(self.fail, self._connections)):
             try:
-                reply = await answer()
+                reply = await make_reply()
             except HANDLED_ERRORS as error:
                 reply = error_reply(error)
             if isinstance(reply, Reply):
-                self.answer_all(reply)
+                self.respond_all(reply)
             else:
                 with closing(reply):
                     if self._connections:  # the client may have disconnected already
-                        await self._connections[0].answer_stream(reply)
+                        await self._connections[0].respond_stream(reply)
 
 
 class Batcher:
@@ -377,14 +377,14 @@ class Batcher:
             batch = self._joinable[id(query)] = kind(self._service, query)
             self._waiting.append((id(query), batch))
             if not self._is_due:
-                self._go_on()
+                self._schedule()
         batch.join(connection, item)
 
     def _begin_some(self) -> None:
         """Start at least one batch. Stop after a full batch or when the time slice ends."""
         self._is_due = False
         if len(self._waiting) > 1:
-            self._go_on()  # Schedule ahead of the node, so that it handles both at once.
+            self._schedule()  # Schedule ahead of the node, so that it handles both at once.
         end = time.monotonic() + TURN_S
         has_time = True
         while self._waiting and has_time:
@@ -395,6 +395,6 @@ class Batcher:
             batch.begin()
             has_time = not is_full and time.monotonic() < end
 
-    def _go_on(self) -> None:
+    def _schedule(self) -> None:
         self._is_due = True
         asyncio.get_running_loop().call_soon(self._begin_some)

@@ -55,7 +55,7 @@ class RequestLine(msgspec.Struct, frozen=True):
     path: bytes
     query: bytes
     authority: bytes | None
-    is_old: bool
+    is_http_1_0: bool
     """True for HTTP/1.0."""
 
 
@@ -99,8 +99,10 @@ def parse_line(line: bytes) -> RequestLine:
         raise ProblemError(make_problem(ProblemKind.VERSION, "use HTTP/1.1 or HTTP/1.0"))
     if method == b"CONNECT":
         raise ProblemError(_NO_TUNNEL)
-    is_old = version == b"1.0"
-    return RequestLine(method.decode(), path or b"/", query, authority or None, is_old=is_old)
+    is_http_1_0 = version == b"1.0"
+    return RequestLine(
+        method.decode(), path or b"/", query, authority or None, is_http_1_0=is_http_1_0
+    )
 
 
 def parse_fields(block: bytes) -> HeaderFields:
@@ -163,7 +165,7 @@ class ChunkedBody:
         self._limit_bytes = limit_bytes
         self._body = bytearray()
         self._extension_bytes = 0
-        self.is_whole = False
+        self.is_complete = False
 
     @property
     def size_bytes(self) -> int:
@@ -221,5 +223,5 @@ class ChunkedBody:
         end += len(HEAD_END)
         if end > len(HEAD_END):
             parse_fields(bytes(data[:end]))
-        self.is_whole = True
+        self.is_complete = True
         return line_bytes + end

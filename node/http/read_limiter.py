@@ -20,11 +20,13 @@ from bitnexus.node.limits.fair_scheduling import TURN_S
 if TYPE_CHECKING:
     from bitnexus.node.limits.fair_scheduling import FairScheduler
 
-AT_WILL: Final = 256
+MAX_ACTIVE_READERS: Final = 256
 """The most connections that the event loop reads from directly."""
 READ_S: Final = 0.000_05
 """The estimated time to read from one connection and start its request."""
-assert AT_WILL > 2 * TURN_S / READ_S, "a connection must be read before it is deactivated"
+assert MAX_ACTIVE_READERS > 2 * TURN_S / READ_S, (
+    "a connection must be read before it is deactivated"
+)
 
 _HAS_EPOLL: Final = hasattr(select, "epoll")
 
@@ -44,7 +46,7 @@ class ReadLimiter:
 
     def __init__(self, fair: FairScheduler) -> None:
         self._fair = fair
-        self._at_will: OrderedDict[Readable, None] = OrderedDict()
+        self._active: OrderedDict[Readable, None] = OrderedDict()
         """The connections that the loop reads from, in order of activation."""
         self._watched: dict[int, Readable] = {}
         self._descriptors: dict[Readable, int] = {}
@@ -53,9 +55,9 @@ class ReadLimiter:
 
     def join(self, connection: Readable) -> None:
         """Activate a connection. If too many are active, move the oldest to the epoll."""
-        self._at_will[connection] = None
-        if len(self._at_will) > AT_WILL and _HAS_EPOLL:
-            longest_silent, _ = self._at_will.popitem(last=False)
+        self._active[connection] = None
+        if len(self._active) > MAX_ACTIVE_READERS and _HAS_EPOLL:
+            longest_silent, _ = self._active.popitem(last=False)
             self._watch(longest_silent)
 
     def join_again(self, connection: Readable) -> None:
@@ -65,7 +67,7 @@ class ReadLimiter:
 
     def leave(self, connection: Readable) -> None:
         """Remove a connection that is closed or paused."""
-        self._at_will.pop(connection, None)
+        self._active.pop(connection, None)
         descriptor = self._descriptors.pop(connection, None)
         if descriptor is not None:
             del self._watched[descriptor]
@@ -98,7 +100,7 @@ class ReadLimiter:
             else:
                 self._epoll.modify(descriptor, once)
         except OSError:  # Out of descriptors or memory, so leave the connection active.
-            self._at_will[connection] = None
+            self._active[connection] = None
             return
         self._descriptors[connection] = descriptor
         self._watched[descriptor] = connection
@@ -106,7 +108,7 @@ class ReadLimiter:
 
     def _on_ready(self) -> None:
         assert self._epoll is not None
-        for descriptor, _ in self._epoll.poll(0, AT_WILL):
+        for descriptor, _ in self._epoll.poll(0, MAX_ACTIVE_READERS):
             connection = self._watched[descriptor]
             self._fair.run(connection.source, partial(self._read, connection), more_s=READ_S)
 

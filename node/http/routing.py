@@ -49,7 +49,7 @@ class RouteMatch(msgspec.Struct, frozen=True):
     route: Route | None = None
     path: Mapping[str, str] = {}
     query: Query = Query({})
-    refusal: Reply | None = None
+    rejection: Reply | None = None
     fault: Reply | None = None
 
 
@@ -94,30 +94,30 @@ class Router:
         place = self._places.get((path, ""))
         if place is not None and not place.parameter:
             return _call_at(place, line, {})
-        folder, slash, last = path.rpartition("/")
-        place = self._places.get((folder + slash, ""))
+        prefix, slash, last = path.rpartition("/")
+        place = self._places.get((prefix + slash, ""))
         if place is not None and place.parameter:
             return _call_at(place, line, {place.parameter: last})
-        folder, slash, part = folder.rpartition("/")
-        place = self._places.get((folder + slash, f"/{last}"))
+        prefix, slash, part = prefix.rpartition("/")
+        place = self._places.get((prefix + slash, f"/{last}"))
         if place is not None:
             return _call_at(place, line, {place.parameter: part})
         if path == _SERVER and line.method == "OPTIONS":
             return RouteMatch(
-                line, refusal=_options((b"allow", b"GET, HEAD, POST, PATCH, DELETE, OPTIONS"))
+                line, rejection=_options((b"allow", b"GET, HEAD, POST, PATCH, DELETE, OPTIONS"))
             )
         problem = make_problem(ProblemKind.NOT_FOUND, f"no endpoint at {path[:_MAX_SHOWN]}")
-        return RouteMatch(line, refusal=problem_reply(problem))
+        return RouteMatch(line, rejection=problem_reply(problem))
 
 
 def _call_at(place: _PathRoutes, line: RequestLine, parts: dict[str, str]) -> RouteMatch:
     found = place.routes.get(line.method)
     if found is None:
         if line.method == "OPTIONS":
-            return RouteMatch(line, refusal=_options(place.allow))
+            return RouteMatch(line, rejection=_options(place.allow))
         detail = f"{line.method} is not allowed for this path; see the Allow header"
         problem = make_problem(ProblemKind.METHOD_NOT_ALLOWED, detail)
-        return RouteMatch(line, refusal=problem_reply(problem, (place.allow,)))
+        return RouteMatch(line, rejection=problem_reply(problem, (place.allow,)))
     route, read_query = found
     try:
         for name, part in parts.items():

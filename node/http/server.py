@@ -31,7 +31,7 @@ STOP_TIMEOUT_S: Final = 5.0
 UNREAD_TOTAL_BYTES: Final = 64 << 20
 """The limit on unsent response bytes over all connections. One page can take megabytes."""
 
-_LOOK_S: Final = 1.0
+_CHECK_S: Final = 1.0
 """The interval in which every connection is checked once."""
 _PARTS: Final = 10
 _FEW: Final = 100
@@ -78,7 +78,7 @@ class HttpServer:
         self._on_failure = on_failure
         self._credentials = credentials
         self._acceptor: Acceptor | None = None
-        self._looking: asyncio.Task[None] | None = None
+        self._checker: asyncio.Task[None] | None = None
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         most = _MAX_CONNECTIONS if self._tls() is None else _MAX_ENCRYPTED
         # Use a quarter of the open-file limit. The client port may use half, and the node the rest.
@@ -126,29 +126,29 @@ class HttpServer:
         self._acceptor = Acceptor(
             listener, lambda _address: HttpConnection(self.service), connect=connect
         )
-        self._looking = asyncio.get_running_loop().create_task(self._look_each_second())
-        self._looking.add_done_callback(self._on_looking_end)
+        self._checker = asyncio.get_running_loop().create_task(self._check_periodically())
+        self._checker.add_done_callback(self._on_checker_end)
 
     async def stop(self) -> None:
         """Stop accepting, wait up to STOP_TIMEOUT_S for requests in progress, then close."""
-        acceptor, looking = self._acceptor, self._looking
-        if acceptor is None or looking is None:
+        acceptor, checker = self._acceptor, self._checker
+        if acceptor is None or checker is None:
             return
-        self._acceptor = self._looking = None
-        looking.cancel()
+        self._acceptor = self._checker = None
+        checker.cancel()
         acceptor.close()
         await acceptor.wait_closed()
         self.service.api.events.stop()
         connections = list(self.connections)
-        answers = [answer for one in connections if (answer := one.stop()) is not None]
-        if answers:
-            await asyncio.wait(answers, timeout=STOP_TIMEOUT_S)
+        pending = [future for one in connections if (future := one.stop()) is not None]
+        if pending:
+            await asyncio.wait(pending, timeout=STOP_TIMEOUT_S)
             for connection in connections:
-                connection.answer_stopping()
+                connection.respond_stopping()
         await self._close_connections()
         self.service.reading.close()
 
-    def look(self, now: float, part: int = 0, parts: int = 1) -> None:
+    def check_timeouts(self, now: float, part: int = 0, parts: int = 1) -> None:
         """Check the timeouts of one part of the connections. Part 0 also reloads the credentials.
 
         Checking thousands of connections takes milliseconds, hence the parts. A connection may be
@@ -156,7 +156,7 @@ class HttpServer:
         """
         connections = list(self.connections)
         for connection in connections[part::parts]:
-            connection.look(now)
+            connection.check_timeouts(now)
         if part:
             return
         self.service.responses.set_time(time.time())
@@ -177,19 +177,19 @@ class HttpServer:
             if not connection.gone.done():
                 connection.transport.abort()
 
-    async def _look_each_second(self) -> None:
+    async def _check_periodically(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             parts = _PARTS if len(self.connections) > _FEW else 1
             for part in range(parts):
-                await asyncio.sleep(_LOOK_S / parts)
-                self.look(loop.time(), part, parts)
+                await asyncio.sleep(_CHECK_S / parts)
+                self.check_timeouts(loop.time(), part, parts)
 
-    def _on_looking_end(self, looking: asyncio.Task[None]) -> None:
+    def _on_checker_end(self, checker: asyncio.Task[None]) -> None:
         """Report a crash of the periodic check, which should only end by cancellation."""
-        if looking.cancelled():
+        if checker.cancelled():
             return
-        fault = looking.exception()
+        fault = checker.exception()
         assert fault is not None
         if self._on_failure is None:
             raise fault
@@ -210,4 +210,4 @@ class HttpServer:
         self._node.access_digest = self._credentials.access_digest
         if has_others:
             self.service.forget_clients()
-            self.service.api.events.cut_all()
+            self.service.api.events.abort_all()

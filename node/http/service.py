@@ -14,7 +14,7 @@ import msgspec
 import structlog
 
 from bitnexus.node.access import ANYBODY, Client
-from bitnexus.node.api.authorization import STRANGER, require_user
+from bitnexus.node.api.authorization import UNKNOWN_CLIENT, require_user
 from bitnexus.node.api.context import ApiContext, ApiRequest
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
 from bitnexus.node.api.explorer import load_explorer
@@ -67,13 +67,13 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 API_VERSION: Final = "1.0.0"
-ROOM_BYTES: Final = 64 << 20
+BUDGET_BYTES: Final = 64 << 20
 """The memory budget for the large bodies of all requests in progress. Exceeding it gives 429."""
-ROOM_SHARE_BYTES: Final = 32 << 20
+BUDGET_SHARE_BYTES: Final = 32 << 20
 """The part of the memory budget that one source may use."""
 MAX_CHANGE_BYTES: Final = 16 << 10
-SOON_READ_BYTES: Final = 256 << 10
-assert ROOM_SHARE_BYTES > MAX_BODY_BYTES
+EARLY_REJECT_BYTES: Final = 256 << 10
+assert BUDGET_SHARE_BYTES > MAX_BODY_BYTES
 
 _REMEMBERED: Final = 1024
 """The size of each cache: heads, request lines and header blocks. They take a few MiB at most."""
@@ -98,7 +98,7 @@ class RequestContext(msgspec.Struct, frozen=True):
 
     fields: HeaderFields
     client: Client
-    refusal: Reply | None
+    rejection: Reply | None
     """The error response if the Host header is invalid or names another server."""
     name: str | None
     """The client's name, if it sent a valid token."""
@@ -113,7 +113,7 @@ class RequestHead(msgspec.Struct, frozen=True):
 
     call: RouteMatch
     sender: RequestContext
-    refusal: Reply | None
+    rejection: Reply | None
     """The error response if the request is rejected regardless of its body."""
     text: bytes
     """The raw bytes of the head."""
@@ -130,16 +130,16 @@ class ServedConnection(Requester, Protocol):
         """The number of response bytes buffered for the client."""
 
     @property
-    def is_at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """True if no request is in progress."""
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Enforce the connection's timeouts."""
 
     def stop(self) -> asyncio.Future[None] | None:
         """Close now if idle. Otherwise return a future that completes after the last response."""
 
-    def answer_stopping(self) -> None:
+    def respond_stopping(self) -> None:
         """Send a 503 response to a request that is still in progress."""
 
 
@@ -165,7 +165,7 @@ class Service:
         self.api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
         self.connections: set[ServedConnection] = set()
         self.admitted: ConnectionLimit[ServedConnection] = ConnectionLimit(max_connections)
-        self.room = ByteBudget(ROOM_BYTES, share_bytes=ROOM_SHARE_BYTES)
+        self.budget = ByteBudget(BUDGET_BYTES, share_bytes=BUDGET_SHARE_BYTES)
         self.reading = ReadLimiter(self.api.fair)
         self.responses = ResponseEncoder()
         self.sources = sources or SourceResolver()
@@ -207,18 +207,18 @@ class Service:
         Rejecting early closes the connection, which costs more than reading a small body.
         """
         fields = head.sender.fields
-        is_short = not fields.is_chunked and fields.body_bytes <= SOON_READ_BYTES
+        is_short = not fields.is_chunked and fields.body_bytes <= EARLY_REJECT_BYTES
         if is_submit(head.call.route) and not is_short and self.api.node.is_full:
             raise ProblemError(full_problem())
 
-    def carry_out(self, connection: Requester, head: RequestHead, body: bytes) -> None:
+    def dispatch(self, connection: Requester, head: RequestHead, body: bytes) -> None:
         """Dispatch a complete request that has passed the checks of its head."""
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
         assert route is not None
         # Scoped tokens and idempotency keys need extra checks, so they are not batched.
-        is_alike = client.users is None and not sender.has_key
-        if is_alike and route is SUBMIT_ROUTE and len(body) <= MAX_AT_ONCE_BYTES:
+        is_batchable = client.users is None and not sender.has_key
+        if is_batchable and route is SUBMIT_ROUTE and len(body) <= MAX_AT_ONCE_BYTES:
             self._batches.join(SubmitBatch, connection, call.query, body)
             return
         if client.users is None and route.handler is read_receipt:
@@ -235,13 +235,13 @@ class Service:
         elif body and not route.body:
             self.refuse(connection, head, _NO_BODY)
             return
-        asked = self._ask(connection, head, body)
-        SingleJob(self, connection, asked.source, stopping=stopping).begin(route.handler, asked)
+        request = self._make_request(connection, head, body)
+        SingleJob(self, connection, request.source, stopping=stopping).begin(route.handler, request)
 
     def refuse(self, connection: Requester, head: RequestHead, reply: Reply) -> None:
         """Send an error response. It goes through fair scheduling like any other request."""
         source = self._source(connection, head.sender)
-        SingleJob(self, connection, source).answer_soon(reply)
+        SingleJob(self, connection, source).respond_soon(reply)
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task and keep a reference to it until it finishes."""
@@ -250,9 +250,9 @@ class Service:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def make_room(self) -> None:
+    def evict_excess(self) -> None:
         """Abort the connections that must be evicted to stay within the connection limit."""
-        for connection in self.admitted.make_room():
+        for connection in self.admitted.evict_excess():
             connection.transport.abort()
 
     def report(self, fault: Exception) -> None:
@@ -271,25 +271,25 @@ class Service:
     def _read_head(self, text: bytes) -> RequestHead:
         line_end = text.find(_LINE_END)
         call, sender = self._find_call(text[:line_end]), self._find_sender(text[line_end:])
-        return RequestHead(call, sender, self._refusal(call, sender), text)
+        return RequestHead(call, sender, self._rejection(call, sender), text)
 
-    def _refusal(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
+    def _rejection(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
         """Return the error response if the head alone rejects the request, else None."""
         line, route, fields = call.line, call.route, sender.fields
-        is_elsewhere = sender.refusal
-        if line.authority is not None or line.is_old:
-            is_elsewhere = self._authentication.host_refusal(fields, line)
-        if is_elsewhere is not None:
-            return is_elsewhere
+        host_error = sender.rejection
+        if line.authority is not None or line.is_http_1_0:
+            host_error = self._authentication.host_rejection(fields, line)
+        if host_error is not None:
+            return host_error
         for named in fields.values(_CLUSTER_ID):
             if named.lower() != self.api.node.cluster_id.hex().encode("ascii"):
                 return _OTHER_CLUSTER
         if route is None:
-            return call.refusal
+            return call.rejection
         client = sender.client
         may = client.may if route.for_users else client.rights
         if route.needs and route.needs.isdisjoint(may):
-            return self._authentication.refusal(client, fields, route.needs)
+            return self._authentication.rejection(client, fields, route.needs)
         if client.users is not None and "user_id" in call.path:
             try:
                 require_user(client, call.path["user_id"])
@@ -297,19 +297,19 @@ class Service:
                 return error_reply(error)
         if call.fault is not None or route.method == "GET":
             return call.fault
-        return _body_refusal(route, fields)
+        return _body_rejection(route, fields)
 
     def _read_sender(self, block: bytes) -> RequestContext:
         fields = parse_fields(block)
         client = self._authentication.client_of(fields)
-        name = None if client in {ANYBODY, STRANGER} else client.name
+        name = None if client in {ANYBODY, UNKNOWN_CLIENT} else client.name
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
-        refusal = self._authentication.host_refusal(fields)
+        rejection = self._authentication.host_rejection(fields)
         return RequestContext(
-            fields, client, refusal, name, has_key, self._cors.response_fields(fields)
+            fields, client, rejection, name, has_key, self._cors.response_fields(fields)
         )
 
-    def _ask(self, connection: Requester, head: RequestHead, body: bytes) -> ApiRequest:
+    def _make_request(self, connection: Requester, head: RequestHead, body: bytes) -> ApiRequest:
         """Build the request object for a handler."""
         call, sender = head.call, head.sender
         line, headers = call.line, sender.fields.headers
@@ -326,7 +326,7 @@ class Service:
             target=line.path + (b"?" + line.query if line.query else b""),
             headers=headers,
             scheme=self._scheme,
-            cut=connection.transport.abort,
+            abort=connection.transport.abort,
         )
 
 
@@ -335,7 +335,7 @@ def body_limit(route: Route | None) -> int:
     return MAX_BODY_BYTES if is_submit(route) else MAX_CHANGE_BYTES
 
 
-def _body_refusal(route: Route, fields: HeaderFields) -> Reply | None:
+def _body_rejection(route: Route, fields: HeaderFields) -> Reply | None:
     """Return the error response for a cross-origin request or invalid body headers, else None."""
     headers = fields.headers
     has_body = fields.is_chunked or bool(fields.body_bytes)

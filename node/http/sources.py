@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
-_MOST_HOPS: Final = 16
+_MAX_HOPS: Final = 16
 """The most `X-Forwarded-For` entries that are read."""
 _CLIENT: Final = "client "
 """The prefix of a client's source. It cannot collide with an address, which has no space."""
@@ -44,7 +44,7 @@ class SourceResolver:
             return _CLIENT + client
         if not self.is_proxy(host):
             return self.address(host)
-        for entry in reversed(forwarded.rsplit(b",", _MOST_HOPS)[-_MOST_HOPS:]):
+        for entry in reversed(forwarded.rsplit(b",", _MAX_HOPS)[-_MAX_HOPS:]):
             address = _parse_entry(entry)
             if address is None:
                 break

@@ -236,7 +236,7 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
         reference, text = _cut_reference(text)
     try:
         submission = _run(text)
-        for doubt in submission.doubts:
+        for doubt in submission.deferred_errors:
             raise doubt.error  # A file is new input, even if it has ids.
     except ProblemError as error:
         detail = error.problem.detail

@@ -78,7 +78,7 @@ def check_numbers(text: bytes) -> None:
         json.loads(text.decode(), parse_float=_check_number, parse_int=str)
 
 
-def advice(number: str) -> str:
+def precision_error(number: str) -> str:
     """Return the error message for a number that would lose precision."""
     short = number if len(number) <= _MAX_SHOWN else number[:_MAX_SHOWN] + "..."
     return f"{short} would be recorded as {float(number)!r}: write it as text, in quotes"
@@ -86,4 +86,4 @@ def advice(number: str) -> str:
 
 def _check_number(number: str) -> None:
     if not is_exact(number):
-        raise ChangedNumberError(advice(number))
+        raise ChangedNumberError(precision_error(number))

@@ -35,12 +35,12 @@ class DeferredError(NamedTuple):
 
 
 async def check_deferred_errors(
-    node: ReceiptReader, doubts: Iterable[DeferredError], *, timeout_s: float
+    node: ReceiptReader, deferred_errors: Iterable[DeferredError], *, timeout_s: float
 ) -> None:
     """Raise the first deferred error whose transaction is new."""
-    for doubt in doubts:
-        if await is_new(node, doubt.transaction_id, timeout_s=timeout_s):
-            raise doubt.error
+    for deferred in deferred_errors:
+        if await is_new(node, deferred.transaction_id, timeout_s=timeout_s):
+            raise deferred.error
 
 
 async def is_new(node: ReceiptReader, transaction_id: bytes, *, timeout_s: float) -> bool:

@@ -40,7 +40,7 @@ def spelling_fault(user_id: str) -> str | None:
     return None
 
 
-def are_taken(user_ids: Sequence[str]) -> bool:
+def are_valid_names(user_ids: Sequence[str]) -> bool:
     """Return whether all user ids are valid for new transactions. Has a fast path for ASCII."""
     text = "".join(user_ids)
     if text.isascii() and text.isprintable() and " " not in text:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-LEAST_BYTES_PER_S: Final = 256 << 10
+MIN_BYTES_PER_S: Final = 256 << 10
 RATE_GRACE_S: Final = 2.0
 """How long a request may take before the minimum rate applies."""
 
@@ -46,19 +46,19 @@ class ByteBudget:
         self._waiting: dict[object, tuple[str, int, Callable[[], None]]] = {}
         self.used_bytes = 0
 
-    def take(self, who: object, source: str, size_bytes: int) -> bool:
+    def take(self, holder: object, source: str, size_bytes: int) -> bool:
         """Set a holder's reservation to `size_bytes`. Return False if that does not fit."""
-        if not self._fits(who, source, size_bytes):
+        if not self._fits(holder, source, size_bytes):
             return False
-        self._set(who, source, size_bytes)
+        self._set(holder, source, size_bytes)
         return True
 
     def hold(
         self,
-        who: object,
+        holder: object,
         source: str,
         size_bytes: int,
-        on_room: Callable[[], None],
+        on_granted: Callable[[], None],
         *,
         kept_bytes: int = 0,
     ) -> bool:
@@ -67,68 +67,68 @@ class ByteBudget:
         A repeated call keeps its position in the queue. While waiting, the holder retains at most
         `kept_bytes`, which it must be able to free without more memory, or holders would deadlock.
         """
-        held_bytes = self._held_bytes(who)
+        held_bytes = self._held_bytes(holder)
         if size_bytes > held_bytes and (
-            self._would_overtake(who, source) or not self._fits(who, source, size_bytes)
+            self._would_overtake(holder, source) or not self._fits(holder, source, size_bytes)
         ):
-            self._waiting[who] = (source, size_bytes, on_room)
-            self._set(who, source, min(held_bytes, kept_bytes))
+            self._waiting[holder] = (source, size_bytes, on_granted)
+            self._set(holder, source, min(held_bytes, kept_bytes))
             self._serve()
-            return who not in self._waiting
-        was_waiting = self._waiting.pop(who, None) is not None
-        self._set(who, source, size_bytes)
+            return holder not in self._waiting
+        was_waiting = self._waiting.pop(holder, None) is not None
+        self._set(holder, source, size_bytes)
         if was_waiting or size_bytes < held_bytes:
             self._serve()
         return True
 
-    def leave(self, who: object) -> None:
+    def leave(self, holder: object) -> None:
         """Release a holder's reservation and remove it from the queue."""
-        self._waiting.pop(who, None)
-        self._set(who, "", 0)
+        self._waiting.pop(holder, None)
+        self._set(holder, "", 0)
         self._serve()
 
-    def _held_bytes(self, who: object) -> int:
-        return self._held[who][1] if who in self._held else 0
+    def _held_bytes(self, holder: object) -> int:
+        return self._held[holder][1] if holder in self._held else 0
 
-    def _would_overtake(self, who: object, source: str) -> bool:
+    def _would_overtake(self, holder: object, source: str) -> bool:
         """Return whether an earlier request in the queue has priority over `holder`.
 
         A request that waits for its own source's share does not block other sources.
         """
         for one, (first, size_bytes, _) in self._waiting.items():
-            if one == who:
+            if one == holder:
                 return False
             if first == source or self._by_source[first] + size_bytes <= self._share_bytes:
                 return True
         return False
 
-    def _fits(self, who: object, source: str, size_bytes: int) -> bool:
-        more = size_bytes - self._held_bytes(who)
+    def _fits(self, holder: object, source: str, size_bytes: int) -> bool:
+        more = size_bytes - self._held_bytes(holder)
         if more <= 0:
             return True
         is_shared = self._by_source[source] + more <= self._share_bytes
         return is_shared and self.used_bytes + more <= self._limit_bytes
 
-    def _set(self, who: object, source: str, size_bytes: int) -> None:
-        before, held_bytes = self._held.pop(who, ("", 0))
+    def _set(self, holder: object, source: str, size_bytes: int) -> None:
+        before, held_bytes = self._held.pop(holder, ("", 0))
         self._by_source[before] -= held_bytes
         if not self._by_source[before]:
             del self._by_source[before]
         self.used_bytes += size_bytes - held_bytes
         if size_bytes:
-            self._held[who] = source, size_bytes
+            self._held[holder] = source, size_bytes
             self._by_source[source] += size_bytes
 
     def _serve(self) -> None:
         """Grant queued requests in order, skipping sources that have used up their share."""
         passed_over: set[str] = set()
-        for who, (source, size_bytes, on_room) in list(self._waiting.items()):
-            if who not in self._waiting or source in passed_over:
+        for holder, (source, size_bytes, on_granted) in list(self._waiting.items()):
+            if holder not in self._waiting or source in passed_over:
                 continue  # Granted by an earlier callback, or not first in its source.
-            if self._fits(who, source, size_bytes):
-                del self._waiting[who]
-                self._set(who, source, size_bytes)
-                on_room()
+            if self._fits(holder, source, size_bytes):
+                del self._waiting[holder]
+                self._set(holder, source, size_bytes)
+                on_granted()
             elif self._by_source[source] + size_bytes <= self._share_bytes:
                 return
             else:
@@ -137,7 +137,7 @@ class ByteBudget:
 
 def is_too_slow(received_bytes: int, seconds: float) -> bool:
     """Return whether a large request is arriving below the minimum rate."""
-    return received_bytes < LEAST_BYTES_PER_S * (seconds - RATE_GRACE_S)
+    return received_bytes < MIN_BYTES_PER_S * (seconds - RATE_GRACE_S)
 
 
 def source_of(host: str) -> str:

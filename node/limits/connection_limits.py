@@ -19,7 +19,7 @@ class Evictable(Protocol):
     """A connection or an event stream that can be evicted at the limit."""
 
     @property
-    def is_at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """True if no request is in progress."""
 
 
@@ -58,14 +58,14 @@ class ConnectionLimit(Generic[_Client]):
         if not self._by_source[source]:
             del self._by_source[source]
 
-    def make_room(self) -> list[_Client]:
+    def evict_excess(self) -> list[_Client]:
         """Release the slots of the excess connections, and return those connections to close.
 
         This takes milliseconds if no connection is idle, so call it once per event-loop iteration.
         """
         if not self.excess:
             return []
-        return self._free(lambda client: client.is_at_rest) + self._free(lambda _client: True)
+        return self._free(lambda client: client.is_idle) + self._free(lambda _client: True)
 
     def _free(self, may_go: Callable[[_Client], bool]) -> list[_Client]:
         share = self.limit // len(self._by_source)

@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 
 TURN_S: Final = 0.005
 """The time slice per event-loop iteration. The last step may exceed it."""
-MOST_STEPS: Final = 16
+MAX_STEPS: Final = 16
 """The most coroutine steps per event-loop iteration, even if recent steps were short."""
 
-_FADING: Final = 0.9
+_DECAY: Final = 0.9
 """The decay of the step-time estimate after each shorter step."""
 _KEPT_SOURCES: Final = 1_024
 """Above this many sources, idle sources that are not ahead of the fair share are dropped."""
@@ -70,7 +70,7 @@ class FairQueue(Generic[Item]):
         self._count = 0
         self._level_s = 0.0
         """The virtual time: each source's usage under equal sharing. New sources start here."""
-        self._most_sources = _KEPT_SOURCES
+        self._max_sources = _KEPT_SOURCES
 
     def __len__(self) -> int:
         return self._count
@@ -100,7 +100,7 @@ class FairQueue(Generic[Item]):
             self._push(source, known)
         elif not self._count:
             self._sources.clear()  # Usage matters only while items are queued.
-        elif len(self._sources) > self._most_sources:
+        elif len(self._sources) > self._max_sources:
             self._forget_idle()
         return source, item
 
@@ -121,7 +121,7 @@ class FairQueue(Generic[Item]):
             for source, known in self._sources.items()
             if known.items or known.used_s > self._level_s
         }
-        self._most_sources = max(_KEPT_SOURCES, 2 * len(self._sources))
+        self._max_sources = max(_KEPT_SOURCES, 2 * len(self._sources))
 
 
 class FairScheduler:
@@ -184,7 +184,7 @@ class FairScheduler:
                 if isinstance(work, tuple):
                     self._work(source, *work)
                 elif not work.done():  # Otherwise the waiting task was cancelled.
-                    self._let_step(source, work)
+                    self._resume_step(source, work)
         finally:
             self._expect_next()  # Runs after the resumed steps, even if some work raised.
 
@@ -199,7 +199,7 @@ class FairScheduler:
             self._left_s -= used_s
             self._queue.charge(source, used_s)
 
-    def _let_step(self, source: str, turn: asyncio.Future[None]) -> None:
+    def _resume_step(self, source: str, turn: asyncio.Future[None]) -> None:
         """Resume a coroutine in the next iteration. Charge an estimate now and correct it later.
 
         The loop runs callbacks in order, so the step runs between the two clock readings.
@@ -218,7 +218,7 @@ class FairScheduler:
     def _note_step_end(self, source: str, guess_s: float) -> None:
         used_s = self._clock() - self._step_began_s
         self._queue.charge(source, used_s - guess_s)
-        self._step_s = max(used_s, _FADING * self._step_s, self._turn_s / MOST_STEPS)
+        self._step_s = max(used_s, _DECAY * self._step_s, self._turn_s / MAX_STEPS)
 
 
 class FairSemaphore:

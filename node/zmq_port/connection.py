@@ -40,10 +40,10 @@ from bitnexus.node.zmq_port.messages import (
 from bitnexus.node.zmq_port.validation import (
     BatchValidator,
     DeferredRequest,
-    are_quickly_taken,
+    deferred_name_error,
     find_refusal,
     look_up,
-    name_doubt,
+    pass_fast_check,
     transaction_problem,
 )
 from bitnexus.node.zmq_port.zmtp import Session, ZmtpError, ZmtpViolation
@@ -85,24 +85,24 @@ class PortConnection(asyncio.Protocol):
             advice=_ADVICE,
         )
         self._is_over = False
-        self._heard_at = self._begun_at = self._pinged_at = port.now
+        self._received_at = self._begun_at = self._pinged_at = port.now
         self._frames_seen = self._expected = 0
         self.unread_since: float | None = None
         """When the client stopped reading; None while it reads."""
         self._is_paused = self._is_stopping = False
         self._paused_at = port.now
-        self._is_holding_room = self._is_waiting_for_room = False
+        self._has_reservation = self._is_waiting_for_memory = False
         self._arrived = bytearray()
         self._inbox: deque[bytes] = deque()
         self._inbox_bytes = self._open_bytes = 0
         self._requests: deque[Submit | LookUp] = deque()
-        self._examination: BatchValidator | None = None
+        self._validator: BatchValidator | None = None
         self._look_ups: deque[LookUp | DeferredRequest] = deque()
-        self._looking: asyncio.Task[None] | None = None
+        self._look_up_task: asyncio.Task[None] | None = None
         self._calls: dict[int, Submission] = {}
         self._last_call = 0
-        self._unanswered = self._unanswered_transactions = 0
-        self._answers: list[tuple[int, Sequence[Fields]]] = []
+        self._in_flight = self._transactions_in_flight = 0
+        self._responses: list[tuple[int, Sequence[Fields]]] = []
 
     # asyncio callbacks
 
@@ -140,8 +140,8 @@ class PortConnection(asyncio.Protocol):
         with self._port.guard(self):
             self._is_over = True
             self._port.forget(self)
-            if self._looking is not None:
-                self._looking.cancel()
+            if self._look_up_task is not None:
+                self._look_up_task.cancel()
             calls, self._calls = list(self._calls.values()), {}
             for call in calls:
                 self._port.node.abandon(call)
@@ -154,14 +154,14 @@ class PortConnection(asyncio.Protocol):
         return 0 if self.unread_since is None else self._transport.get_write_buffer_size()
 
     @property
-    def is_stranger(self) -> bool:
+    def is_unauthenticated(self) -> bool:
         """True if the client has not completed the handshake."""
         return not self._session.is_open
 
     @property
-    def is_answering(self) -> bool:
+    def is_busy(self) -> bool:
         """True if requests are in flight or responses are waiting to be sent."""
-        return bool(self._calls or self._answers or self._look_ups or self._looking)
+        return bool(self._calls or self._responses or self._look_ups or self._look_up_task)
 
     def work(self) -> bool:
         """Process one slice of input. Return whether more can be processed right away."""
@@ -179,43 +179,43 @@ class PortConnection(asyncio.Protocol):
                 self._requests.popleft()
                 self._queue_look_up(request)
                 left -= 1
-            elif self._examination is None and is_full:
+            elif self._validator is None and is_full:
                 # Reject it without validation, which would delay the queued transactions.
                 self._requests.popleft()
-                self._answer(request.number, (problem_fields(full_problem()),))
+                self._respond(request.number, (problem_fields(full_problem()),))
                 left -= 1
             elif len(request.transactions) == 1:
                 self._requests.popleft()
                 key = (request.wait, request.timeout_ms)
                 singles.setdefault(key, []).append((request.number, request.transactions[0]))
-                self._unanswered_transactions += 1
+                self._transactions_in_flight += 1
                 left -= 1
                 left_bytes -= len(request.transactions[0])
             else:
-                seen, seen_bytes = self._examine(request, left, left_bytes)
+                seen, seen_bytes = self._validate(request, left, left_bytes)
                 left -= seen
                 left_bytes -= seen_bytes
         for (wait, timeout_ms), group in singles.items():
             self._begin(wait, timeout_ms, group)
         if not self._requests:
             self._open_bytes = 0
-        if self._is_holding_room:
-            self._hold_room()
+        if self._has_reservation:
+            self._reserve()
         self._regulate()
         return self._has_work()
 
     def flush(self) -> None:
         """Send all ready responses in one frame."""
-        answers, self._answers = self._answers, []
+        answers, self._responses = self._responses, []
         if self._is_over or not answers:
             return
         self._session.queue(encode_answers(answers))
         self._write(self._session.take_output())
-        self._unanswered -= len(answers)
+        self._in_flight -= len(answers)
         if self._is_paused or self._requests or self._inbox:
             self._regulate()
 
-    def look_at_times(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Drop the connection if a timeout has expired, and ping a silent client."""
         limits = self._limits
         if self._is_over:
@@ -225,10 +225,10 @@ class PortConnection(asyncio.Protocol):
         elif self.unread_since is not None and now - self.unread_since > limits.unread_s:
             self.drop(DropReason.UNREAD)
         elif not self._session.is_open:
-            if now - self._heard_at > limits.handshake_s:
+            if now - self._received_at > limits.handshake_s:
                 self.drop(DropReason.HANDSHAKE_TIME)
         elif not self._is_paused:
-            self._look_at_silence(now)
+            self._check_silence(now)
 
     def drop(self, reason: StrEnum) -> None:
         """Abort the connection and count the reason, unless it is already closing."""
@@ -243,7 +243,7 @@ class PortConnection(asyncio.Protocol):
         self._is_stopping = True
         self._regulate()
 
-    def give_up_calls(self) -> None:
+    def abandon_calls(self) -> None:
         """Abandon the submits in flight, and report their outcome as unknown."""
         for call in list(self._calls.values()):
             self._port.node.abandon(call)
@@ -285,7 +285,7 @@ class PortConnection(asyncio.Protocol):
 
     def _may_take(self) -> bool:
         """Return whether input can be decrypted now, because all earlier input is processed."""
-        is_next = not (self._inbox or self._requests or self._is_waiting_for_room)
+        is_next = not (self._inbox or self._requests or self._is_waiting_for_memory)
         return bool(self._arrived) and is_next and self._may_work()
 
     def _next_arrived(self) -> bytes:
@@ -311,31 +311,31 @@ class PortConnection(asyncio.Protocol):
         self._write(session.take_output())
         now = self._port.now
         if session.is_open:
-            self._heard_at = now
+            self._received_at = now
         if session.frames_taken != self._frames_seen or session.expected_bytes != self._expected:
             self._frames_seen, self._expected = session.frames_taken, session.expected_bytes
             self._begun_at = now
         if messages:
             self._inbox.extend(messages)
             self._inbox_bytes += sum(map(len, messages))
-        if len(data) > self._limits.large_bytes or session.expected_bytes or self._is_holding_room:
-            self._hold_room()
+        if len(data) > self._limits.large_bytes or session.expected_bytes or self._has_reservation:
+            self._reserve()
 
-    def _hold_room(self) -> None:
+    def _reserve(self) -> None:
         """Reserve memory for large messages. If none is available, pause reading until it is."""
         kept = self._inbox_bytes + self._open_bytes + self._session.buffered_bytes
         needed = self._inbox_bytes + self._open_bytes + self._session.expected_bytes
         if needed <= self._limits.large_bytes:
             needed = 0
-        if not needed and not self._is_holding_room:
+        if not needed and not self._has_reservation:
             return
-        self._is_holding_room = needed > 0
-        self._is_waiting_for_room = not self._port.hold_room(self, needed, kept)
+        self._has_reservation = needed > 0
+        self._is_waiting_for_memory = not self._port.reserve(self, needed, kept)
         self._regulate()
 
-    def on_room(self) -> None:
+    def on_granted(self) -> None:
         """Resume after the memory for a large message has been granted."""
-        self._is_waiting_for_room = False
+        self._is_waiting_for_memory = False
         self._regulate()
 
     def _open_next(self) -> bool:
@@ -350,7 +350,7 @@ class PortConnection(asyncio.Protocol):
         except DECODE_ERRORS as error:
             return self._refuse_message(message, error)
         self._requests.extend(requests)
-        self._unanswered += len(requests)
+        self._in_flight += len(requests)
         self._port.requests += len(requests)
         return True
 
@@ -365,10 +365,10 @@ class PortConnection(asyncio.Protocol):
         if place == "`$[0]`":
             detail = f"must be {VERSION}, the protocol version that this node supports"
         problem = fault_error(ProblemKind.INVALID_CONTENT, place.strip("`") or "$", detail).problem
-        self._unanswered += len(numbers)
+        self._in_flight += len(numbers)
         self._port.requests += len(numbers)
         for number in numbers:
-            self._answer(number, (problem_fields(problem),))
+            self._respond(number, (problem_fields(problem),))
         return False
 
     # Processing
@@ -377,28 +377,28 @@ class PortConnection(asyncio.Protocol):
         return (
             not (self._is_over or self._is_stopping)
             and self.unread_since is None
-            and self._unanswered - len(self._requests) < self._limits.unanswered_requests
-            and self._unanswered_transactions < self._limits.unanswered_transactions
+            and self._in_flight - len(self._requests) < self._limits.unanswered_requests
+            and self._transactions_in_flight < self._limits.unanswered_transactions
         )
 
     def _has_work(self) -> bool:
         return self._may_take() or (bool(self._requests or self._inbox) and self._may_work())
 
-    def _examine(self, request: Submit, count: int, size_bytes: int) -> tuple[int, int]:
+    def _validate(self, request: Submit, count: int, size_bytes: int) -> tuple[int, int]:
         """Validate one slice of a batch. After the last slice, submit or reject the batch."""
-        examination = self._examination
-        if examination is None:
-            examination = self._examination = BatchValidator(request)
-        seen = examination.go_on(count, size_bytes)
-        if examination.is_done:
+        validator = self._validator
+        if validator is None:
+            validator = self._validator = BatchValidator(request)
+        seen = validator.advance(count, size_bytes)
+        if validator.is_done:
             self._requests.popleft()
-            self._examination = None
-            if examination.problem is not None:
-                self._answer(request.number, (problem_fields(examination.problem),))
+            self._validator = None
+            if validator.problem is not None:
+                self._respond(request.number, (problem_fields(validator.problem),))
             else:
-                self._unanswered_transactions += len(request.transactions)
-                if examination.doubts:
-                    self._queue_look_up(DeferredRequest(request, examination.doubts))
+                self._transactions_in_flight += len(request.transactions)
+                if validator.deferred_errors:
+                    self._queue_look_up(DeferredRequest(request, validator.deferred_errors))
                 else:
                     numbers = (request.number,)
                     self._offer(request.wait, request.timeout_ms, request.transactions, numbers)
@@ -406,15 +406,15 @@ class PortConnection(asyncio.Protocol):
 
     def _begin(self, wait: Wait, timeout_ms: int, group: list[tuple[int, bytes]]) -> None:
         """Validate single-transaction requests, and submit the valid ones in one call."""
-        if not are_quickly_taken([raw for _, raw in group]):
+        if not pass_fast_check([raw for _, raw in group]):
             taken = []
             for number, raw in group:
                 if (problem := transaction_problem(raw)) is not None:
-                    self._unanswered_transactions -= 1
-                    self._answer(number, (problem_fields(problem),))
-                elif (doubt := name_doubt(raw)) is not None:
+                    self._transactions_in_flight -= 1
+                    self._respond(number, (problem_fields(problem),))
+                elif (deferred := deferred_name_error(raw)) is not None:
                     request = Submit(number, wait, timeout_ms, (raw,))
-                    self._queue_look_up(DeferredRequest(request, [doubt]))
+                    self._queue_look_up(DeferredRequest(request, [deferred]))
                 else:
                     taken.append((number, raw))
             group = taken
@@ -436,10 +436,10 @@ class PortConnection(asyncio.Protocol):
                 on_done=partial(self._on_done, place, numbers),
             )
         except LedgerError as error:
-            self._unanswered_transactions -= len(transactions)
+            self._transactions_in_flight -= len(transactions)
             refusal = (problem_fields(error_problem(error)),)
             for number in numbers:
-                self._answer(number, refusal)
+                self._respond(number, refusal)
             return
         self._port.transactions += len(transactions)
         if not call.is_done:
@@ -448,7 +448,7 @@ class PortConnection(asyncio.Protocol):
     def _on_done(self, place: int, numbers: tuple[int, ...], outcomes: list[Outcome]) -> None:
         """Queue the responses for a completed submit. The node may call this synchronously."""
         self._calls.pop(place, None)
-        self._unanswered_transactions -= len(outcomes)
+        self._transactions_in_flight -= len(outcomes)
         if self._is_over:
             return
         # The node's loop calls this method, so an exception must affect only this connection.
@@ -458,22 +458,22 @@ class PortConnection(asyncio.Protocol):
     def _queue_outcomes(self, numbers: tuple[int, ...], outcomes: list[Outcome]) -> None:
         if len(numbers) == len(outcomes):
             for number, outcome in zip(numbers, outcomes, strict=True):
-                self._answers.append((number, (outcome_fields(outcome),)))
+                self._responses.append((number, (outcome_fields(outcome),)))
         else:
             (number,) = numbers
-            self._answers.append((number, [outcome_fields(outcome) for outcome in outcomes]))
+            self._responses.append((number, [outcome_fields(outcome) for outcome in outcomes]))
         self._port.flush_soon(self)
 
-    def _answer(self, number: int, outcomes: Sequence[Fields]) -> None:
-        self._answers.append((number, outcomes))
+    def _respond(self, number: int, outcomes: Sequence[Fields]) -> None:
+        self._responses.append((number, outcomes))
         self._port.flush_soon(self)
 
     # Look-ups run sequentially, because they are not on the hot path.
 
     def _queue_look_up(self, request: LookUp | DeferredRequest) -> None:
         self._look_ups.append(request)
-        if self._looking is None:
-            self._looking = asyncio.get_running_loop().create_task(self._look_up_all())
+        if self._look_up_task is None:
+            self._look_up_task = asyncio.get_running_loop().create_task(self._look_up_all())
 
     async def _look_up_all(self) -> None:
         with self._port.guard(self):
@@ -483,19 +483,19 @@ class PortConnection(asyncio.Protocol):
                     await self._settle(request)
                     continue
                 fields = await look_up(self._port.node, request)
-                self._answer(request.number, (fields,))
-            self._looking = None
+                self._respond(request.number, (fields,))
+            self._look_up_task = None
 
-    async def _settle(self, doubtful: DeferredRequest) -> None:
+    async def _settle(self, deferred: DeferredRequest) -> None:
         """Submit a request if its deferred errors concern only retries. Otherwise reject it."""
-        request = doubtful.request
-        problem = await find_refusal(self._port.node, doubtful)
+        request = deferred.request
+        problem = await find_refusal(self._port.node, deferred)
         if problem is None:
             numbers = (request.number,)
             self._offer(request.wait, request.timeout_ms, request.transactions, numbers)
         else:
-            self._unanswered_transactions -= len(request.transactions)
-            self._answer(request.number, (problem_fields(problem),))
+            self._transactions_in_flight -= len(request.transactions)
+            self._respond(request.number, (problem_fields(problem),))
 
     # Flow control
 
@@ -513,7 +513,7 @@ class PortConnection(asyncio.Protocol):
         may_work = self._may_work()
         if self._has_work():
             self._port.wake(self)
-        is_waiting = self._is_waiting_for_room or bool(self._inbox or self._requests)
+        is_waiting = self._is_waiting_for_memory or bool(self._inbox or self._requests)
         is_full = is_waiting or bool(self._arrived) or not may_work
         if is_full == self._is_paused:
             return
@@ -525,7 +525,7 @@ class PortConnection(asyncio.Protocol):
         else:
             # Time spent paused does not count against the client's timeouts.
             pause_s = now - self._paused_at
-            self._heard_at = min(now, self._heard_at + pause_s)
+            self._received_at = min(now, self._received_at + pause_s)
             self._begun_at = min(now, self._begun_at + pause_s)
             self._transport.resume_reading()
 
@@ -537,9 +537,9 @@ class PortConnection(asyncio.Protocol):
             is_large and is_too_slow(session.buffered_bytes, seconds)
         )
 
-    def _look_at_silence(self, now: float) -> None:
+    def _check_silence(self, now: float) -> None:
         session, limits = self._session, self._limits
-        silent_s = now - self._heard_at
+        silent_s = now - self._received_at
         longest_s = limits.silent_s if session.speaks_ping else limits.unpinged_silent_s
         if session.ttl_s is not None:
             longest_s = min(longest_s, max(session.ttl_s, limits.tick_s))
@@ -548,7 +548,8 @@ class PortConnection(asyncio.Protocol):
         elif silent_s > longest_s:
             self.drop(DropReason.SILENT)
         elif (
-            session.speaks_ping and now - max(self._heard_at, self._pinged_at) > limits.ping_after_s
+            session.speaks_ping
+            and now - max(self._received_at, self._pinged_at) > limits.ping_after_s
         ):
             self._pinged_at = now
             session.queue_ping()

@@ -206,12 +206,12 @@ def outcome_fields(outcome: Outcome) -> Fields:
     return problem_fields(refusal_problem(outcome))
 
 
-def taken_fields(identifier: bytes) -> Fields:
+def pending_fields(identifier: bytes) -> Fields:
     """Return the wire form of a pending transaction."""
     return (_ACCEPTED, identifier)
 
 
-def nothing_fields() -> Fields:
+def not_found_fields() -> Fields:
     """Return the wire form of a look-up that found nothing."""
     return (_NOTHING,)
 

@@ -64,18 +64,18 @@ class ClientPort:
         self.keys = KeyPair.of(parse_key(identity.curve_secret_z85.decode("ascii")))
         self._public_key = identity.public_key
         self.limits = limits or PortLimits()
-        self.room = ByteBudget(
+        self.budget = ByteBudget(
             self.limits.large_total_bytes, share_bytes=self.limits.large_source_bytes
         )
         self.dropped: Counter[str] = Counter()
         self.requests = self.transactions = 0
         self._client_keys = frozenset(client_keys)
-        self._accepted = self._turned_away = 0
+        self._accepted = self._rejected = 0
         self._connections: dict[PortConnection, str] = {}
         self._by_source: Counter[str] = Counter()
         self._has_changed = asyncio.Event()
         self._awake: dict[PortConnection, None] = {}
-        self._answering: dict[PortConnection, None] = {}
+        self._to_flush: dict[PortConnection, None] = {}
         self._is_turn_due = self._is_flush_due = False
         self._acceptor: Acceptor | None = None
         self._tick: asyncio.TimerHandle | None = None
@@ -98,7 +98,7 @@ class ClientPort:
         return {
             "client_connections": len(self._connections),
             "client_connections_accepted_total": self._accepted,
-            "client_connections_turned_away_total": self._turned_away,
+            "client_connections_turned_away_total": self._rejected,
             "client_requests_total": self.requests,
             "client_transactions_total": self.transactions,
         } | {f"client_dropped_{reason}_total": self.dropped[reason] for reason in reasons}
@@ -124,9 +124,9 @@ class ClientPort:
         await acceptor.wait_closed()
         for connection in list(self._connections):
             connection.stop()
-        await self._wait_until(lambda: not self._is_answering(), self.limits.stop_s)
+        await self._wait_until(lambda: not self._is_busy(), self.limits.stop_s)
         for connection in list(self._connections):
-            connection.give_up_calls()
+            connection.abandon_calls()
             connection.close()
         await self._wait_until(lambda: not self._connections, _CLOSE_S)
         for connection in list(self._connections):
@@ -149,11 +149,11 @@ class ClientPort:
         if is_free and len(self._connections) >= self._max_connections:
             is_free = self._evict_unauthenticated()
         if not is_free:
-            self._turned_away += 1
+            self._rejected += 1
             return False
         self._accepted += 1
         if self._tick is None:
-            self._look_later()
+            self._schedule_check()
         self._connections[connection] = source
         self._by_source[source] += 1
         return True
@@ -161,20 +161,20 @@ class ClientPort:
     def _evict_unauthenticated(self) -> bool:
         """Drop the oldest connection that is still in its handshake. Return False if none is."""
         for connection in self._connections:
-            if connection.is_stranger:
+            if connection.is_unauthenticated:
                 connection.drop(DropReason.CROWDED_OUT)
                 self.forget(connection)
                 return True
         return False
 
-    def hold_room(self, connection: PortConnection, size_bytes: int, kept_bytes: int) -> bool:
+    def reserve(self, connection: PortConnection, size_bytes: int, kept_bytes: int) -> bool:
         """Reserve memory for large messages. Return False if the connection must wait for it.
 
         While it waits, the connection retains at most `kept_bytes` of its reservation.
         """
         source = self._connections.get(connection, "")
-        on_room = connection.on_room
-        return self.room.hold(connection, source, size_bytes, on_room, kept_bytes=kept_bytes)
+        on_granted = connection.on_granted
+        return self.budget.hold(connection, source, size_bytes, on_granted, kept_bytes=kept_bytes)
 
     def forget(self, connection: PortConnection) -> None:
         """Release the resources of a closed connection."""
@@ -185,8 +185,8 @@ class ClientPort:
         if not self._by_source[source]:
             del self._by_source[source]
         self._awake.pop(connection, None)
-        self._answering.pop(connection, None)
-        self.room.leave(connection)
+        self._to_flush.pop(connection, None)
+        self.budget.leave(connection)
         self._has_changed.set()
 
     def wake(self, connection: PortConnection) -> None:
@@ -196,14 +196,14 @@ class ClientPort:
 
     def flush_soon(self, connection: PortConnection) -> None:
         """Schedule a flush of the connection's responses for the next event-loop iteration."""
-        self._answering[connection] = None
+        self._to_flush[connection] = None
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
 
     def guard(self, connection: PortConnection) -> Guard:
         """Return a guard that logs an internal error and drops only this connection."""
-        return Guard(partial(_give_up, connection))
+        return Guard(partial(_drop_on_error, connection))
 
     # Scheduling and timeouts
 
@@ -230,23 +230,23 @@ class ClientPort:
 
     def _flush(self) -> None:
         self._is_flush_due = False
-        answering, self._answering = self._answering, {}
-        for connection in answering:
+        to_flush, self._to_flush = self._to_flush, {}
+        for connection in to_flush:
             with self.guard(connection):
                 connection.flush()
         self._has_changed.set()
 
-    def _look_later(self) -> None:
-        self._tick = self._loop.call_later(self.limits.tick_s, self._look_at_times)
+    def _schedule_check(self) -> None:
+        self._tick = self._loop.call_later(self.limits.tick_s, self._check_timeouts)
 
-    def _look_at_times(self) -> None:
+    def _check_timeouts(self) -> None:
         self._tick = None
         if self._connections:
-            self._look_later()
+            self._schedule_check()
         now = self.now
         for connection in list(self._connections):
             with self.guard(connection):
-                connection.look_at_times(now)
+                connection.check_timeouts(now)
         for connection in unread_beyond(self._connections, self.limits.unsent_total_bytes):
             connection.drop(DropReason.UNREAD)
 
@@ -258,11 +258,11 @@ class ClientPort:
                     self._has_changed.clear()
                     await self._has_changed.wait()
 
-    def _is_answering(self) -> bool:
-        return any(connection.is_answering for connection in self._connections)
+    def _is_busy(self) -> bool:
+        return any(connection.is_busy for connection in self._connections)
 
 
-def _give_up(connection: PortConnection, fault: Exception) -> None:
+def _drop_on_error(connection: PortConnection, fault: Exception) -> None:
     """Log an internal error and drop the connection on which it occurred."""
     _log.error("a client port connection failed with an internal error", exc_info=fault)
     connection.drop(DropReason.NODE_FAULT)

@@ -27,14 +27,14 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.transaction_decoder import check_batch, without_repeats
 from bitnexus.node.input.rules import DeferredError, check_deferred_errors
-from bitnexus.node.input.user_names import are_taken, name_fault
+from bitnexus.node.input.user_names import are_valid_names, name_fault
 from bitnexus.node.outcomes import Receipt, TransactionState
 from bitnexus.node.zmq_port.messages import (
     CLUSTER_ID_LOOK_UP,
-    nothing_fields,
+    not_found_fields,
     outcome_fields,
+    pending_fields,
     problem_fields,
-    taken_fields,
 )
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class BatchValidator:
     def __init__(self, request: Submit) -> None:
         self.problem: Problem | None = None
         """The first error found. If it is set, no part of the batch may be recorded."""
-        self.doubts: list[DeferredError] = []
+        self.deferred_errors: list[DeferredError] = []
         """The deferred errors to check before the batch is submitted."""
         self._transactions = request.transactions
         self._next = 0
@@ -67,13 +67,13 @@ class BatchValidator:
         """True if every transaction is validated or an error was found."""
         return self.problem is not None or self._next == len(self._transactions)
 
-    def go_on(self, count: int, size_bytes: int) -> tuple[int, int]:
+    def advance(self, count: int, size_bytes: int) -> tuple[int, int]:
         """Validate up to `count` transactions or `size_bytes`. Return the count and bytes done."""
         start = self._next
         seen_bytes = 0
         part = self._transactions[start : start + count]
         part_bytes = sum(map(len, part))
-        if part and not self.is_done and part_bytes <= size_bytes and are_quickly_taken(part):
+        if part and not self.is_done and part_bytes <= size_bytes and pass_fast_check(part):
             self._next += len(part)
             seen_bytes = part_bytes
         while not self.is_done and self._next - start < count and seen_bytes < size_bytes:
@@ -82,8 +82,8 @@ class BatchValidator:
             self._next += 1
             place = f"{_BATCH}[{self._next - 1}]"
             self.problem = transaction_problem(raw, place)
-            if self.problem is None and (doubt := name_doubt(raw, place)) is not None:
-                self.doubts.append(doubt)
+            if self.problem is None and (deferred := deferred_name_error(raw, place)) is not None:
+                self.deferred_errors.append(deferred)
         if self.is_done and self.problem is None:
             try:
                 # One id with two contents in a batch is a client error, not a conflict.
@@ -93,13 +93,13 @@ class BatchValidator:
         return max(1, self._next - start), seen_bytes
 
 
-def are_quickly_taken(transactions: Sequence[bytes]) -> bool:
+def pass_fast_check(transactions: Sequence[bytes]) -> bool:
     """Return True if all transactions pass the fast check. False requires full validation."""
     user_ids = plain_user_ids(transactions)
-    return user_ids is not None and are_taken(user_ids)
+    return user_ids is not None and are_valid_names(user_ids)
 
 
-def name_doubt(raw: bytes, place: str = "$") -> DeferredError | None:
+def deferred_name_error(raw: bytes, place: str = "$") -> DeferredError | None:
     """Return a deferred error if the user id is invalid for a new transaction."""
     fault = name_fault(decode_transaction(raw).user_id)
     if fault is None:
@@ -127,14 +127,14 @@ class DeferredRequest(NamedTuple):
     """A submit that is valid only if the transactions with deferred errors are retries."""
 
     request: Submit
-    doubts: list[DeferredError]
+    deferred_errors: list[DeferredError]
 
 
-async def find_refusal(node: Node, doubtful: DeferredRequest) -> Problem | None:
+async def find_refusal(node: Node, deferred: DeferredRequest) -> Problem | None:
     """Check a request's deferred errors. Return the problem, or None if they are all retries."""
     try:
-        timeout_s = doubtful.request.timeout_ms / 1_000
-        await check_deferred_errors(node, doubtful.doubts, timeout_s=timeout_s)
+        timeout_s = deferred.request.timeout_ms / 1_000
+        await check_deferred_errors(node, deferred.deferred_errors, timeout_s=timeout_s)
     except HANDLED_ERRORS as error:
         return error_problem(error)
     return None
@@ -155,5 +155,5 @@ async def look_up(node: Node, request: LookUp) -> Fields:
     if status.receipt is not None:
         return outcome_fields(status.receipt)
     if status.state is TransactionState.PENDING:
-        return taken_fields(request.id)
-    return nothing_fields()
+        return pending_fields(request.id)
+    return not_found_fields()

@@ -102,7 +102,7 @@ class _State(Enum):
     GREETING = auto()
     HELLO = auto()
     INITIATE = auto()
-    MISFIT = auto()
+    WRONG_SOCKET = auto()
     """The peer is a REQ socket, which can receive the error only after it sends a request."""
     OPEN = auto()
     CLOSED = auto()
@@ -260,7 +260,7 @@ class Session:
                 return self._max_message_bytes + MESSAGE_OVERHEAD_BYTES
 
     def _take_frame(self, flags: int, body: memoryview, messages: list[bytes]) -> None:
-        if self._state is _State.MISFIT:
+        if self._state is _State.WRONG_SOCKET:
             self._advise(b"")
         elif self._state is _State.OPEN:
             # RFC 26 defines MESSAGE as a command, but libzmq omits the flag. Accept both.
@@ -306,7 +306,7 @@ class Session:
         kind = _properties(metadata).get(_SOCKET_TYPE)
         self._output.append(_frame(_COMMAND, self._curve.ready(_OWN_METADATA)))
         if kind == b"REQ":
-            self._state = _State.MISFIT
+            self._state = _State.WRONG_SOCKET
             return
         if kind != b"DEALER":
             self._advise()

@@ -28,7 +28,7 @@ from bitnexus.node.zmq_port.messages import (
     Submit,
     encode_answers,
     encode_requests,
-    nothing_fields,
+    not_found_fields,
     outcome_fields,
 )
 
@@ -64,7 +64,7 @@ def messages():
         encode_requests([Submit(7, Wait.COMMITTED, 10_000, (raw,))]).hex(),
         encode_requests([LookUp(8, receipt.id, is_linearizable=True, timeout_ms=5_000)]).hex(),
         encode_answers([(7, [outcome_fields(receipt)])]).hex(),
-        encode_answers([(8, [nothing_fields()])]).hex(),
+        encode_answers([(8, [not_found_fields()])]).hex(),
     }
 
 

@@ -51,7 +51,7 @@ class Consumer:
         """Do as a connection does."""
         try:
             wanted = parse_query(query, EVENT_PARAMETERS)
-            asked = ApiRequest({}, wanted, headers=headers, source=source, cut=self._cut)
+            asked = ApiRequest({}, wanted, headers=headers, source=source, abort=self._cut)
             reply = await follow_blocks(SimpleNamespace(events=feed), asked)
         except HANDLED_ERRORS as error:
             self.replies.append(error_reply(error))

@@ -29,7 +29,7 @@ def submit(body=GOOD, fields=b""):
 
 def let_pass(server, seconds):
     """Have a server look at its connections as it will after so long."""
-    server.look(asyncio.get_running_loop().time() + seconds)
+    server.check_timeouts(asyncio.get_running_loop().time() + seconds)
 
 
 async def until(condition):

@@ -93,7 +93,7 @@ async def port_stage(*, client_keys=(), limits=None):
         await port.stop()
         loop.set_exception_handler(None)
     assert [] == stage.loop_errors
-    assert 0 == port.room.used_bytes
+    assert 0 == port.budget.used_bytes
     assert {} == port._connections
     assert not port._by_source
     assert 0 == port.dropped["node_fault"]

@@ -360,7 +360,7 @@ def test_times_always_have_six_digits(moment):
 
 @pytest.mark.parametrize("query", [b"limit=7", b"limit=7&", b"&limit=7", b"limit=7&&order=asc"])
 def test_empty_parts_say_nothing(query):
-    assert 7 == parse_query(query, HISTORY_PARAMETERS).whole("limit")
+    assert 7 == parse_query(query, HISTORY_PARAMETERS).integer("limit")
 
 
 _BLOCKS = st.tuples(

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from bitnexus.node.api.problems import full_problem
-from bitnexus.node.http.service import SOON_READ_BYTES
+from bitnexus.node.http.service import EARLY_REJECT_BYTES
 from bitnexus.node.outcomes import NodeFailedError, Refusal, RefusalReason
 from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
 
@@ -40,7 +40,7 @@ async def test_a_full_node_does_not_even_read(stage, body):
     assert 429 == response.status_code
     assert 1 <= int(response.headers["retry-after"]) <= 3
     is_last = response.headers.get("connection") == "close"
-    assert is_last == (len(body) > SOON_READ_BYTES)
+    assert is_last == (len(body) > EARLY_REJECT_BYTES)
     problem_of(response, 429, "queue-full")
     assert [] == stage.node.submits
     stage.node.is_full = False

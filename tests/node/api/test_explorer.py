@@ -4,12 +4,12 @@ import re
 
 import pytest
 
-from bitnexus.node.api.explorer import WEB_FOLDER, load_explorer
+from bitnexus.node.api.explorer import WEB_DIRECTORY, load_explorer
 from tests.node.api_fixture import problem_of, stage
 
 __all__ = ["stage"]
 
-OWN_SCRIPTS = sorted(WEB_FOLDER.glob("*.js"))
+OWN_SCRIPTS = sorted(WEB_DIRECTORY.glob("*.js"))
 HTML_WAYS = re.compile(
     r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|dangerously|srcdoc|DOMParser"
     r"|\beval\(|new Function|javascript:|setTimeout\(\s*[\"']"
@@ -44,7 +44,7 @@ async def test_the_page_and_its_files_fit_the_policy(stage):
     page = (await stage.get("/")).text
     assert re.findall(r"<script(?![^>]*\bsrc=)", page) == []
     assert re.findall(r"<style|\sstyle=|\son[a-z]+=", page) == []
-    for path in [*OWN_SCRIPTS, *WEB_FOLDER.glob("*.css"), *WEB_FOLDER.glob("*.svg")]:
+    for path in [*OWN_SCRIPTS, *WEB_DIRECTORY.glob("*.css"), *WEB_DIRECTORY.glob("*.svg")]:
         text = path.read_text(encoding="utf-8").replace("http://www.w3.org/2000/svg", "")
         assert re.findall(r"[a-z]://|(?:src|href)=\"//|url\(", text) == [], path.name
 
@@ -113,5 +113,5 @@ def test_the_page_works_at_an_address_with_a_token_in_it():
         for url in re.findall(r"\bfetch\((\w+)", script.read_text(encoding="utf-8"))
     ]
     assert [("api.js", "url")] == fetches
-    text = (WEB_FOLDER / "api.js").read_text(encoding="utf-8")
+    text = (WEB_DIRECTORY / "api.js").read_text(encoding="utf-8")
     assert "const url = new URL(path, location.origin + location.pathname);" in text

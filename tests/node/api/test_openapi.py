@@ -56,7 +56,7 @@ async def test_every_route_is_in_the_document(stage):
         names += [parameter.name for parameter in route.parameters]
         names += [name for name, _ in route.header_parameters]
         assert names == [parameter["name"] for parameter in operation.get("parameters", [])]
-        statuses = {str(answer.status) for answer in route.answers}
+        statuses = {str(answer.status) for answer in route.responses}
         to_strangers = {"401", "403"} if route.needs else set()
         assert statuses | to_strangers == set(operation["responses"])
         assert bool(route.body) == ("requestBody" in operation)

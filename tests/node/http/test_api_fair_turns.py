@@ -10,7 +10,7 @@ import pytest
 from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, READING, BodyDecodeLimiter
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES
 from bitnexus.node.limits.fair_scheduling import (
-    MOST_STEPS,
+    MAX_STEPS,
     FairQueue,
     FairScheduler,
     FairSemaphore,
@@ -94,7 +94,7 @@ async def test_short_steps_share_turns_and_a_first_long_one_is_bounded(turns, cl
     await asyncio.gather(*(ask(PIECE_S / 100) for _ in range(200)))
     steps = [asyncio.create_task(ask(PIECE_S)) for _ in range(100)]
     longest_s = await clock.longest_turn_s(lambda: all(step.done() for step in steps))
-    assert (MOST_STEPS + 1) * PIECE_S >= longest_s
+    assert (MAX_STEPS + 1) * PIECE_S >= longest_s
 
 
 async def test_a_newcomer_goes_before_hundreds_of_another_source(turns, clock):

@@ -272,7 +272,7 @@ async def test_faults_take_turns(stage, monkeypatch):
     left = [len(lines)]
     while left[-1]:
         await asyncio.sleep(0)
-        left.append(sum(line.end.work is not None for line in lines))
+        left.append(sum(line.end.job is not None for line in lines))
     assert 1 == max(before - after for before, after in pairwise(left))
     for line in lines:
         await line.close()

@@ -540,7 +540,7 @@ async def test_one_source_keeps_no_other_out(stage):
     assert (await resting.ask(LIVE)).startswith(b"HTTP/1.1 200 ")
     stage.node.gate = asyncio.Event()
     waiting.writer.write(submit())
-    await until(lambda: waiting.end.work)
+    await until(lambda: waiting.end.job)
     other = await Line(stage).open(source="127.0.0.2")
     async with asyncio.timeout(5):
         assert b"" == await resting.reader.read()
@@ -555,20 +555,20 @@ async def test_one_source_keeps_no_other_out(stage):
 async def test_when_a_connection_counts_as_idle(stage):
     """All is answered and read, and nothing has come since; a newcomer has a moment to ask."""
     line = await Line(stage).open()
-    assert not line.end.is_at_rest
+    assert not line.end.is_idle
     line.end._begun_at = asyncio.get_running_loop().time() - FIRST_REQUEST_S
-    assert line.end.is_at_rest
+    assert line.end.is_idle
     for request in (submit(), LIVE):
         await line.ask(request)
-        assert line.end.is_at_rest
+        assert line.end.is_idle
         line.end.data_received(request[:-2])
         line.end._begun_at = asyncio.get_running_loop().time() - FIRST_REQUEST_S
-        assert not line.end.is_at_rest
+        assert not line.end.is_idle
         line.end.data_received(request[-2:])
         await line.answer()
     record_long_history(stage)
     await leave_unread(line, 6)
-    assert not line.end.is_at_rest
+    assert not line.end.is_idle
     line.writer.transport.abort()
 
 

@@ -117,7 +117,7 @@ def test_tiny_chunks_take_no_more_memory_than_the_body():
     size = 1 << 16
     body, data = ChunkedBody(size), bytearray(chunks(bytes(size), 2))
     tracemalloc.start()
-    while not body.is_whole:
+    while not body.is_complete:
         del data[: body.take(data)]
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()

@@ -158,7 +158,7 @@ async def test_handshakes_have_a_turn_each(tmp_path):
             client.writer.write(said[:1])
         connect = server._acceptor and server._acceptor._connect
         newcomers = connect.__self__._admitted._sources
-        await until(lambda: 20 == sum(not one.is_at_rest for one in newcomers))
+        await until(lambda: 20 == sum(not one.is_idle for one in newcomers))
         for client in clients:
             client.writer.write(said[1:])
         for client in clients:

@@ -33,7 +33,7 @@ LEDGER = b"/api/v1/ledger"
     ],
 )
 def test_a_line_is_taken_apart(target, path, query, authority):
-    expected = RequestLine("GET", path, query, authority, is_old=False)
+    expected = RequestLine("GET", path, query, authority, is_http_1_0=False)
     assert expected == parse_line(b"GET " + target + b" HTTP/1.1")
 
 
@@ -99,9 +99,9 @@ def test_chunks_are_put_together_however_they_come(chunks, piece_bytes, extensio
     sent = chunked(chunks, extension, trailer) + b"GET / "
     for at in range(0, len(sent), piece_bytes):
         data += sent[at : at + piece_bytes]
-        if not body.is_whole:
+        if not body.is_complete:
             del data[: body.take(data)]
-    assert (True, b"".join(chunks), b"GET / ") == (body.is_whole, body.body, bytes(data))
+    assert (True, b"".join(chunks), b"GET / ") == (body.is_complete, body.body, bytes(data))
 
 
 @pytest.mark.parametrize(
@@ -156,5 +156,5 @@ def test_a_public_name_is_allowed_or_guarded_by_tokens(listening_on, has_clients
         allowed_hosts=["allowed.example"],
         clients=lambda: {} if has_clients else None,
     )
-    refusal = authentication.host_refusal(parse_fields(b"\r\nHost: %b\r\n\r\n" % host))
+    refusal = authentication.host_rejection(parse_fields(b"\r\nHost: %b\r\n\r\n" % host))
     assert is_meant == (refusal is None)

@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from bitnexus.node.http.connection import ARRIVAL_TIMEOUT_S, ROOMLESS_BYTES
-from bitnexus.node.http.service import ROOM_SHARE_BYTES
+from bitnexus.node.http.connection import ARRIVAL_TIMEOUT_S, SMALL_BODY_BYTES
+from bitnexus.node.http.service import BUDGET_SHARE_BYTES
 from bitnexus.node.limits.buffer_limits import RATE_GRACE_S
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.http_line import GOOD, LIVE, STATUS, let_pass, reset, until
@@ -23,8 +23,8 @@ LARGE = 8 << 20
 HEAD = SUBMIT_HEAD + b"Content-Length: %d\r\n\r\n" % LARGE
 READ_HEAD = b"GET %b/alice?min_index=1 HTTP/1.1\r\nHost: localhost\r\n" % TRANSACTIONS.encode()
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
-SMALL_BODY = b" " * ROOMLESS_BYTES
-SMALL_CHUNK = b"%x\r\n%b\r\n" % (ROOMLESS_BYTES, SMALL_BODY)
+SMALL_BODY = b" " * SMALL_BODY_BYTES
+SMALL_CHUNK = b"%x\r\n%b\r\n" % (SMALL_BODY_BYTES, SMALL_BODY)
 
 
 async def connection_of(stage):
@@ -75,15 +75,15 @@ async def test_a_source_with_its_share_is_told_when_to_come_again(stage):
     """Unread; small bodies still pass, and what a sender leaves is free for the next."""
     async with Senders(stage) as senders:
         await senders.begin(HEAD)
-        room = (await connection_of(stage))._service.room
-        for _ in range(ROOM_SHARE_BYTES // LARGE - 1):
+        room = (await connection_of(stage))._service.budget
+        for _ in range(BUDGET_SHARE_BYTES // LARGE - 1):
             await senders.begin(HEAD)
-        await until(lambda: room.used_bytes == ROOM_SHARE_BYTES)
+        await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
         await _find_no_room(stage, senders)
         senders.writers[0].transport.abort()
-        await until(lambda: room.used_bytes == ROOM_SHARE_BYTES - LARGE)
+        await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES - LARGE)
         await senders.begin(HEAD)
-        await until(lambda: room.used_bytes == ROOM_SHARE_BYTES)
+        await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
 
 
 async def _find_no_room(stage, senders):
@@ -97,10 +97,10 @@ async def _find_no_room(stage, senders):
 async def test_a_body_in_chunks_takes_its_room_as_it_comes(stage):
     """It does not say how long it will be; when it is answered its room is free."""
     chunked = SUBMIT_HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
-    size = ROOMLESS_BYTES + 1
+    size = SMALL_BODY_BYTES + 1
     async with Senders(stage) as senders:
         reader = await senders.begin(chunked + b"%x\r\n" % size + b" " * size)
-        room = (await connection_of(stage))._service.room
+        room = (await connection_of(stage))._service.budget
         await until(lambda: room.used_bytes >= size)
         senders.writers[0].write(b"\r\n0\r\n\r\n")
         await reader.readuntil(b"\r\n")
@@ -112,18 +112,18 @@ async def test_a_slow_sender_of_much_loses_its_room(stage):
     async with Senders(stage) as senders:
         reader = await senders.begin(HEAD)
         connection = await connection_of(stage)
-        await until(lambda: connection._service.room.used_bytes == LARGE)
+        await until(lambda: connection._service.budget.used_bytes == LARGE)
         let_pass(stage.server, RATE_GRACE_S - 1)
-        assert connection._service.room.used_bytes == LARGE
+        assert connection._service.budget.used_bytes == LARGE
         let_pass(stage.server, RATE_GRACE_S + 1)
-        assert 0 == connection._service.room.used_bytes
+        assert 0 == connection._service.budget.used_bytes
         assert [b"408"] == STATUS.findall(await reader.read())
 
 
 async def test_a_large_body_has_all_its_time_from_its_turn_on(stage, monkeypatch):
     """While a slow read before it is answered nobody takes it."""
     applied = hold_reads(stage, monkeypatch)
-    size = ROOMLESS_BYTES + 1
+    size = SMALL_BODY_BYTES + 1
     head = SUBMIT_HEAD + b"Connection: close\r\nContent-Length: %d\r\n\r\n" % size
     async with Senders(stage) as senders:
         reader = await senders.begin(READ_HEAD + b"\r\n" + head)
@@ -140,18 +140,18 @@ async def test_a_large_body_has_all_its_time_from_its_turn_on(stage, monkeypatch
 async def test_a_connection_that_is_gone_holds_no_room(stage):
     """Though its request is answered only then, and had a large one behind it."""
     stage.node.gate = asyncio.Event()
-    size = ROOMLESS_BYTES + 1
+    size = SMALL_BODY_BYTES + 1
     first = SUBMIT_HEAD + b"Content-Length: %d\r\n\r\n" % size + GOOD.ljust(size)
     async with Senders(stage) as senders:
         await senders.begin(first + HEAD + b" ")
         connection = await connection_of(stage)
         await until(lambda: bool(connection._buffer))
-        assert size == connection._service.room.used_bytes
+        assert size == connection._service.budget.used_bytes
         reset(senders.writers[0])
         await connection.gone
         stage.node.gate.set()
         await stage.post(GOOD)
-        assert 0 == connection._service.room.used_bytes
+        assert 0 == connection._service.budget.used_bytes
 
 
 @pytest.mark.parametrize("head", [HEAD, READ_HEAD + b"Content-Length: %d\r\n\r\n" % LARGE])
@@ -163,11 +163,11 @@ async def test_a_body_holds_no_room_before_its_turn(stage, monkeypatch, head):
         await reader.readuntil(b'"live"}')
         connection = await connection_of(stage)
         await until(lambda: bool(applied._waiters))
-        assert 0 == connection._service.room.used_bytes
+        assert 0 == connection._service.budget.used_bytes
         senders.writers[0].write(b" ")
         applied.set()
         if head is HEAD:
-            await until(lambda: connection._service.room.used_bytes == LARGE)
+            await until(lambda: connection._service.budget.used_bytes == LARGE)
         else:
             assert [b"200", b"413"] == STATUS.findall(await reader.read())
 
@@ -180,10 +180,10 @@ async def test_a_body_that_finds_no_room_at_its_turn_is_refused(stage):
         reader = await senders.begin(first + HEAD + b" ")
         connection = await connection_of(stage)
         await until(lambda: bool(connection._buffer))
-        assert connection._service.room.take("another", connection.source, ROOM_SHARE_BYTES)
+        assert connection._service.budget.take("another", connection.source, BUDGET_SHARE_BYTES)
         stage.node.gate.set()
         assert [b"201", b"429"] == STATUS.findall(await reader.read())
-        connection._service.room.leave("another")
+        connection._service.budget.leave("another")
 
 
 @pytest.mark.parametrize(
@@ -201,14 +201,14 @@ async def test_a_read_that_waits_holds_no_room(stage, monkeypatch, body):
         assert [b"413"] == STATUS.findall(answer)
         assert b"content-type: application/problem+json\r\n" in answer
         assert b"urn:bitnexus:problem:too-large" in answer
-        assert 0 == (await connection_of(stage))._service.room.used_bytes
+        assert 0 == (await connection_of(stage))._service.budget.used_bytes
         applied.set()
 
 
 @pytest.mark.parametrize(
     "body",
     [
-        b"Content-Length: %d\r\n\r\n" % ROOMLESS_BYTES + SMALL_BODY,
+        b"Content-Length: %d\r\n\r\n" % SMALL_BODY_BYTES + SMALL_BODY,
         CHUNKED + SMALL_CHUNK + b"0\r\n\r\n",
     ],
     ids=["by its length", "by its chunks"],

@@ -146,8 +146,8 @@ async def test_a_fault_in_looking_at_connections_is_told(monkeypatch):
     def fail(*_):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(server_module, "_LOOK_S", 0)
-    monkeypatch.setattr(HttpServer, "look", fail)
+    monkeypatch.setattr(server_module, "_CHECK_S", 0)
+    monkeypatch.setattr(HttpServer, "check_timeouts", fail)
     server = HttpServer(FakeNode(), "127.0.0.1", 0, on_failure=hear)
     await server.start()
     await told.wait()

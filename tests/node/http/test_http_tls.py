@@ -72,7 +72,7 @@ async def test_a_connection_is_closed_once(tmp_path):
         connection = await connection_to(server)
         connection.transport.close()
         connection.stop()
-        connection.answer_stopping()
+        connection.respond_stopping()
         assert 0 == connection.unsent_bytes
         writer.transport.abort()
 

@@ -28,7 +28,7 @@ CLIENTS = 60
 @pytest.fixture(autouse=True)
 def few(monkeypatch):
     """Let few connections be read from."""
-    monkeypatch.setattr(read_limiter, "AT_WILL", AT_WILL)
+    monkeypatch.setattr(read_limiter, "MAX_ACTIVE_READERS", AT_WILL)
     monkeypatch.setattr(read_limiter, "READ_S", read_limiter.TURN_S / IN_TURN)
 
 
@@ -75,13 +75,13 @@ async def test_clients_that_go_at_one_moment_are_noticed_in_turns(stage, lines, 
     stage.node.gate = asyncio.Event()
     for line in lines:
         line.writer.write(submit())
-    await until(lambda: all(line.end.work is not None for line in lines))
+    await until(lambda: all(line.end.job is not None for line in lines))
     for line in lines:
         reset(line.writer)
     gone = asyncio.gather(*(line.end.gone for line in lines))
     assert AT_WILL + IN_TURN + 1 >= await most_in_a_turn("connection_lost", gone, monkeypatch)
     known = stage.server.service.reading
-    assert ([], {}, {}) == (list(known._at_will), known._watched, known._descriptors)
+    assert ([], {}, {}) == (list(known._active), known._watched, known._descriptors)
 
 
 @pytest.mark.asyncio
@@ -111,7 +111,7 @@ def test_connections_by_tls_have_their_turns_too(tmp_path):
                 client.writer.write(await client.last_words())
             await until(lambda: count == len(server.connections))
             known = server.service.reading
-            assert AT_WILL == len(known._at_will) == len(known._watched)
+            assert AT_WILL == len(known._active) == len(known._watched)
             for client in clients:
                 client.writer.write(client.encrypted(ASKED[:-2] + b"Connection: close\r\n\r\n"))
             for client in clients:
@@ -135,7 +135,7 @@ def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
             connection.is_paused = True
             connection.transport.pause_reading()
             server.service.reading.leave(connection)
-            connection._read_on()
+            connection._resume_reading()
             client.writer.write(client.encrypted(ASKED[:-2] + b"Connection: close\r\n\r\n"))
             assert (await asyncio.wait_for(client.read(), 60)).startswith(b"HTTP/1.1 200 ")
             client.writer.close()

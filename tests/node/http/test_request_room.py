@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from bitnexus.node.limits.buffer_limits import (
-    LEAST_BYTES_PER_S,
+    MIN_BYTES_PER_S,
     RATE_GRACE_S,
     ByteBudget,
     is_too_slow,
@@ -139,8 +139,8 @@ def test_request_that_cannot_wait_is_answered_at_once():
     [
         (0, RATE_GRACE_S, False),
         (0, RATE_GRACE_S + 0.1, True),
-        (LEAST_BYTES_PER_S, RATE_GRACE_S + 1, False),
-        (LEAST_BYTES_PER_S, RATE_GRACE_S + 1.1, True),
+        (MIN_BYTES_PER_S, RATE_GRACE_S + 1, False),
+        (MIN_BYTES_PER_S, RATE_GRACE_S + 1.1, True),
     ],
 )
 def test_a_least_rate_is_asked_for(received, seconds, expected):
@@ -153,7 +153,7 @@ class Client:
     """One connection from an address."""
 
     source: str
-    is_at_rest: bool = True
+    is_idle: bool = True
 
 
 class Admission:
@@ -162,9 +162,9 @@ class Admission:
     def __init__(self, limit):
         self.admitted = ConnectionLimit(limit)
 
-    def let_in(self, source, count, *, is_at_rest=True):
+    def let_in(self, source, count, *, is_idle=True):
         """So many come one after the other; those who are let in."""
-        clients = [Client(source, is_at_rest) for _ in range(count)]
+        clients = [Client(source, is_idle) for _ in range(count)]
         return [one for one in clients if self.admitted.take(one, source)]
 
 
@@ -173,7 +173,7 @@ def test_one_source_may_take_all_places_and_no_more():
     stage = Admission(10)
     first, *_ = clients = stage.let_in("proxy", 12)
     assert 10 == len(clients)
-    assert [] == stage.admitted.make_room()
+    assert [] == stage.admitted.evict_excess()
     for _ in range(2):
         stage.admitted.leave(first)
     assert 1 == len(stage.let_in("proxy", 2))
@@ -185,32 +185,32 @@ def test_largest_source_is_evicted_down_to_an_equal_share():
     stage.let_in("few", 2)
     stage.let_in("many", 8)
     assert 3 == len(stage.let_in("new", 10))
-    assert ["many"] * 3 == [one.source for one in stage.admitted.make_room()]
+    assert ["many"] * 3 == [one.source for one in stage.admitted.evict_excess()]
     assert [] == stage.let_in("many", 1)
     assert [] == stage.let_in("new", 1)
     assert 1 == len(stage.let_in("few", 9))
-    assert ["many"] == [one.source for one in stage.admitted.make_room()]
+    assert ["many"] == [one.source for one in stage.admitted.evict_excess()]
 
 
 def test_idle_connection_is_evicted_first():
     """Of a source with more than its share; nobody else does, were it the only one at rest."""
     stage = Admission(6)
-    stage.let_in("many", 4, is_at_rest=False)
+    stage.let_in("many", 4, is_idle=False)
     (resting,) = stage.let_in("many", 1)
     stage.let_in("few", 1)
-    assert 1 == len(stage.let_in("new", 1, is_at_rest=False))
-    assert [resting] == stage.admitted.make_room()
-    assert 1 == len(stage.let_in("new", 1, is_at_rest=False))
-    assert ["many"] == [one.source for one in stage.admitted.make_room()]
+    assert 1 == len(stage.let_in("new", 1, is_idle=False))
+    assert [resting] == stage.admitted.evict_excess()
+    assert 1 == len(stage.let_in("new", 1, is_idle=False))
+    assert ["many"] == [one.source for one in stage.admitted.evict_excess()]
 
 
 def test_burst_of_connections_leaves_each_source_its_share():
     """They are not all taken from one."""
     stage = Admission(12)
     for source in ("one", "two"):
-        stage.let_in(source, 6, is_at_rest=False)
-    assert 4 == len(stage.let_in("new", 9, is_at_rest=False))
-    assert ["one", "one", "two", "two"] == [one.source for one in stage.admitted.make_room()]
+        stage.let_in(source, 6, is_idle=False)
+    assert 4 == len(stage.let_in("new", 9, is_idle=False))
+    assert ["one", "one", "two", "two"] == [one.source for one in stage.admitted.evict_excess()]
 
 
 def test_more_sources_than_places_are_turned_away():

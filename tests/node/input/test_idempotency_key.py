@@ -15,7 +15,7 @@ from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.transaction_decoder import read_submission
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.rules import check_deferred_errors
-from bitnexus.node.input.user_names import are_taken, name_fault
+from bitnexus.node.input.user_names import are_valid_names, name_fault
 from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.runtime.calls import new_transaction
 from bitnexus.node.runtime.node import Node
@@ -163,7 +163,7 @@ def test_other_names_are_taken(user_id):
 
 @given(st.lists(st.text(min_size=1, max_size=4) | st.sampled_from([name for name, _ in REFUSED])))
 def test_many_names_are_told_as_one_by_one(user_ids):
-    assert are_taken(user_ids) == all(name_fault(one) is None for one in user_ids)
+    assert are_valid_names(user_ids) == all(name_fault(one) is None for one in user_ids)
 
 
 @pytest.mark.parametrize("user_id", [name for name, _ in REFUSED])
@@ -171,9 +171,9 @@ def test_a_retry_of_a_recorded_id_gets_past_the_rules(user_id):
     submission = read(user_id, id=str(uuid4()))
     node = FakeNode()
     with pytest.raises(ProblemError, match="user_id"):
-        asyncio.run(check_deferred_errors(node, submission.doubts, timeout_s=1))
+        asyncio.run(check_deferred_errors(node, submission.deferred_errors, timeout_s=1))
     node.seal(submission.transactions)
-    asyncio.run(check_deferred_errors(node, submission.doubts, timeout_s=1))
+    asyncio.run(check_deferred_errors(node, submission.deferred_errors, timeout_s=1))
 
 
 @pytest.mark.asyncio

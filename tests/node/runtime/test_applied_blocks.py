@@ -60,7 +60,7 @@ async def test_an_applied_block_that_is_not_there_is_a_fault_and_is_not_waited_f
     node.applied_blocks = applied
     feed = EventFeed(node)
     stream = feed.open(
-        StreamPosition(SAVED + 1), view=EventEncoding.HEADER, source="", cut=lambda: None
+        StreamPosition(SAVED + 1), view=EventEncoding.HEADER, source="", abort=lambda: None
     )
     stream.unverified = None
 

@@ -230,10 +230,10 @@ async def test_a_batch_is_examined_in_slices():
     """By count and by bytes, at least one at a time, and the fault is found where it is."""
     raws = [new_raw() for _ in range(10)]
     examination = BatchValidator(submit(1, *raws, b"x", *raws))
-    assert (4, 4 * len(raws[0])) == examination.go_on(4, 1_000_000)
-    assert (1, len(raws[0])) == examination.go_on(4, 1)
+    assert (4, 4 * len(raws[0])) == examination.advance(4, 1_000_000)
+    assert (1, len(raws[0])) == examination.advance(4, 1)
     assert not examination.is_done
-    examination.go_on(100, 1_000_000)
+    examination.advance(100, 1_000_000)
     assert examination.is_done
     assert "$.transactions[10]" == examination.problem.errors[0].path
 
@@ -316,7 +316,7 @@ async def test_a_stop_lets_look_ups_be_answered(monkeypatch):
             client.request(LookUp(1, bytes(16), False, 1_000), LookUp(2, bytes(16), False, 1_000))
             await stage.until(lambda: bool(stage.port.requests))
             (connection,) = stage.port._connections
-            await stage.until(lambda: connection._looking is not None)
+            await stage.until(lambda: connection._look_up_task is not None)
             stopping = asyncio.create_task(stage.port.stop())
             await asyncio.sleep(0)
             gate.set()

@@ -309,9 +309,9 @@ async def test_large_messages_share_a_room_and_come_in_turn():
         await hog.shake_hands()
         await honest.shake_hands()
         hog.send(head + bytes(1_000))
-        await stage.until(lambda: stage.port.room.used_bytes > MAX_MESSAGE_BYTES)
+        await stage.until(lambda: stage.port.budget.used_bytes > MAX_MESSAGE_BYTES)
         honest.request(submit(1, 10_000))
-        await stage.until(lambda: len(stage.port.room._waiting) == 1)
+        await stage.until(lambda: len(stage.port.budget._waiting) == 1)
         small = await RawClient(stage).__aenter__()
         await small.shake_hands()
         small.request(submit(1))
@@ -347,7 +347,7 @@ async def test_large_messages_in_a_row_do_not_wait_for_each_other():
             ends.append(first[-100:] + client.curve.message(encode_requests([large(2, 75)])))
         sessions = [connection._session for connection in stage.port._connections]
         await stage.until(lambda: all(one.buffered_bytes > 70 * 60_000 for one in sessions))
-        assert stage.port.room.used_bytes > 2 * 70 * 60_000
+        assert stage.port.budget.used_bytes > 2 * 70 * 60_000
         for client, end in zip((one, other), ends, strict=True):
             client.send(end)
         for client in (one, other):
@@ -361,10 +361,10 @@ async def test_a_large_message_that_comes_slowly_is_dropped():
         await hog.shake_hands()
         (connection,) = stage.port._connections
         hog.send(head + bytes(1_000))
-        await stage.until(lambda: stage.port.room.used_bytes > MAX_MESSAGE_BYTES)
-        connection.look_at_times(stage.port.now + RATE_GRACE_S - 1)
+        await stage.until(lambda: stage.port.budget.used_bytes > MAX_MESSAGE_BYTES)
+        connection.check_timeouts(stage.port.now + RATE_GRACE_S - 1)
         assert 0 == stage.port.dropped["arrival_time"]
-        connection.look_at_times(stage.port.now + RATE_GRACE_S + 1)
+        connection.check_timeouts(stage.port.now + RATE_GRACE_S + 1)
         assert 1 == stage.port.dropped["arrival_time"]
 
 
@@ -390,7 +390,7 @@ async def test_a_large_message_in_bursts_wins_no_time(monkeypatch):
             connection.data_received(bytes(20_000))
             assert connection._is_paused
         await stage.at_rest()
-        connection.look_at_times(clock.now)
+        connection.check_timeouts(clock.now)
         assert 1 == stage.port.dropped["arrival_time"]
 
 
@@ -410,12 +410,12 @@ async def test_a_message_is_not_late_for_what_the_port_did_not_read(monkeypatch)
         await stage.at_rest()
         assert connection._is_paused
         clock.now += 100
-        connection.look_at_times(clock.now)
+        connection.check_timeouts(clock.now)
         stage.node.gate.set()
         assert {1} == set(await client.answers_to(1))
         await stage.at_rest()
         assert not connection._is_paused
-        connection.look_at_times(clock.now)
+        connection.check_timeouts(clock.now)
         client.send(second[1_000:])
         assert {2} == set(await client.answers_to(1))
         assert 0 == sum(stage.port.dropped.values())
