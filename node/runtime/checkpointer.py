@@ -87,7 +87,7 @@ class Checkpointer:
         self.checkpointed_index = -1
         """The last block known to be in the database, copied by any node; -1 if there is none."""
         self.rows = 0
-        """How many transactions this checkpointer has copied."""
+        """The number of transactions that this checkpointer has copied."""
         self.is_writer = False
         """True while this checkpointer is copying instead of standing by."""
         self.errors = 0
@@ -106,7 +106,7 @@ class Checkpointer:
 
     @property
     def lag(self) -> int:
-        """How many committed blocks are not known to be in the database."""
+        """The number of committed blocks that are not known to be in the database."""
         return max(0, self._source.commit_index - self.checkpointed_index)
 
     @property
