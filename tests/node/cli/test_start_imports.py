@@ -13,14 +13,14 @@ from tests.node.real_nodes import cluster_folders
 
 ROOT = Path(__file__).parents[3]
 SUBMIT_TO_NOWHERE = f"""
-import sys, bitnexus.cluster.__main__ as command
+import sys, bitnexus.cluster.cli.main as command
 sys.argv[1:] = ["submit", "--user", "u", "--kind", "k", "--payload", '{{"amount": "1.00"}}']
 sys.argv += ["--node", "http://{NOWHERE}", "--timeout", "0.01"]
 try: command.main()
 except SystemExit: pass
 """
 STATUS_OF_NOWHERE = """
-import sys, bitnexus.cluster.__main__ as command
+import sys, bitnexus.cluster.cli.main as command
 sys.argv[1:] = ["status", "--node", "nowhere"]
 try: command.main()
 except SystemExit: pass

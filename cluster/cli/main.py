@@ -1,0 +1,27 @@
+"""The entry point of the `bitnexus` command.
+
+This module is separate from `app` so that Ctrl-C during the CLI's imports ends the process
+without a traceback.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+
+
+def main() -> None:
+    handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if handles_sigint:  # a background job of a script ignores SIGINT
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    from bitnexus.node.cli.app import app
+    from bitnexus.node.cli.group import called_alone
+
+    run = called_alone(app, sys.argv[1:])
+    if run is None:  # a cluster command, --help or a usage error
+        from bitnexus.cluster.cli.app import app as whole
+
+        run = called_alone(whole, sys.argv[1:]) or whole
+    if handles_sigint:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+    run(prog_name="bitnexus")
