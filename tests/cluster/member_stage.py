@@ -125,14 +125,14 @@ class Town:
                 for name, node in self.nodes.items():
                     if node._raft.leadership is not None:
                         return name
-                await first_of(node._loop.wait_leader_news() for node in self.nodes.values())
+                await first_of(node._loop.wait_leader_change() for node in self.nodes.values())
 
     async def stays_quiet(self):
         """Whether nobody hears of another leader for a while, and no term rises."""
         terms = {name: node._raft.term for name, node in self.nodes.items()}
         try:
             async with asyncio.timeout(QUIET_S):
-                await first_of(node._loop.wait_leader_news() for node in self.nodes.values())
+                await first_of(node._loop.wait_leader_change() for node in self.nodes.values())
         except TimeoutError:
             return terms == {name: node._raft.term for name, node in self.nodes.items()}
         return False
