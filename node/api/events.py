@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 HEARTBEAT_S: Final = 3.0
-"""An idle stream sends a keep-alive after this time, or a third later. Clients wait 7 s."""
+"""An idle stream sends a keep-alive after 3 to 4 s. Clients time out after 7 s."""
 LEADER_TIMEOUT_S: Final = 5.0
 """How long a node may be without a leader before its streams end: several elections."""
 DEFAULT_STREAMS: Final = 1_000
@@ -457,7 +457,7 @@ async def _serve(
 ) -> None:
     """Send events, no faster than the client reads, until the node stops or cannot continue."""
     put = partial(stream.put, write)
-    # An id without data is no event, but sets the position at which the client reconnects.
+    # An id without data dispatches no event, but sets the position for a reconnect.
     start = b"id: %d\n\n" % (stream.next - 1) if stream.next else b""
     await put(b"retry: %d\n\n%b" % (_RETRY_MS, start))
     while not stream.is_gone:

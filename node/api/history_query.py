@@ -152,16 +152,16 @@ def encode_cursor(place: Place, user_id: str) -> str:
 def decode_cursor(text: str, user_id: str) -> Place:
     """Decode a cursor to a position in a user's history. Raises CursorError."""
     if len(text) != _TEXT_LENGTH or not text.isascii():
-        raise CursorError("is not a cursor")
+        raise CursorError("is not a valid cursor")
     try:
         raw = base64.b64decode(text + _PADDING, altchars=b"-_", validate=True)
     except binascii.Error as error:
-        raise CursorError("is not a cursor") from error
+        raise CursorError("is not a valid cursor") from error
     index, position = _PLACE.unpack(raw[: _PLACE.size])
     if index > _MAX_INDEX or position > MAX_POSITION:
-        raise CursorError("is not a cursor")
+        raise CursorError("is not a valid cursor")
     place = Place(index, position)
     # Re-encoding verifies the checksum and the unused bits of the last character.
     if encode_cursor(place, user_id) != text:
-        raise CursorError("is not a cursor of this user")
+        raise CursorError("is not a valid cursor for this user")
     return place

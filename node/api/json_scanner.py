@@ -151,7 +151,7 @@ class _Scanner:
             keys.add(key)
             self._expect(":", "a colon")
             self._take_value(self._next())
-            if self._expect(",}", "a comma or the end") == "}":
+            if self._expect(",}", "a comma or a closing bracket") == "}":
                 return
             token = self._next()
 
@@ -163,7 +163,7 @@ class _Scanner:
             return
         for number in count(1):
             self._take_value(token)
-            if self._expect(",]", "a comma or the end") == "]":
+            if self._expect(",]", "a comma or a closing bracket") == "]":
                 return
             self._path[-1] = show_step(number)
             token = self._next()
@@ -180,7 +180,7 @@ class _Scanner:
         """Decode a string token, rejecting unpaired surrogates and NUL."""
         try:
             text: str = json.loads(token)
-        except ValueError:  # before Python 3.11.5 `re` lets a broken escape through
+        except ValueError:  # Before Python 3.11.5, `re` accepts a broken escape.
             raise self._fault(_NO_TEXT) from None
         if any("\ud800" <= character <= "\udfff" for character in text):
             raise self._fault(f"{subject}contains an unpaired surrogate or invalid UTF-8")

@@ -141,7 +141,7 @@ def test_a_cursor_that_was_altered_is_refused(at, letter):
 
 def test_a_cursor_of_another_user_is_refused():
     """It would skip rows without a word."""
-    with pytest.raises(CursorError, match="of this user"):
+    with pytest.raises(CursorError, match="for this user"):
         decode_cursor(encode_cursor(Place(7, 3), "bob"), "alice")
 
 

@@ -96,7 +96,7 @@ BAD_PAYLOADS = [
     (b'{"a" 1}', 400, ".a", "expected a colon"),
     (b"{a:1}", 400, "", "is not JSON"),
     (b'{"a":{"b":}}', 400, ".a.b", "expected a value"),
-    (b"[1 2]", 400, "[0]", "expected a comma or the end"),
+    (b"[1 2]", 400, "[0]", "expected a comma or a closing bracket"),
     (b"01", 400, "", "'01' is not JSON"),
     (b"+1", 400, "", "is not JSON"),
     (b"1.", 400, "", "is not JSON"),
