@@ -191,11 +191,10 @@ class Leadership:
             ),
         )
 
-    def transfer_to_voter_with_space(self, now_us: int) -> None:
-        """Start a leadership transfer to an eligible voter with free disk space, if any."""
+    def successor_with_space(self, now_us: int) -> MemberId | None:
+        """Return the best voter for a leadership transfer, or None if its disk is full."""
         target = self.successor(now_us)
-        if target is not None and self.followers[target].is_disk_full is False:
-            self.transfer_leadership(target, now_us)
+        return None if target is None or self.followers[target].is_disk_full else target
 
     def plan(self, change: Change, now_us: int) -> None:
         """Raise ChangeError unless `change` may be sealed now.

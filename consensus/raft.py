@@ -247,6 +247,13 @@ class Raft:
         return self.is_disk_full or not self.leadership.majority_has_space(self._now_us)
 
     @property
+    def successor_for_full_disk(self) -> MemberId | None:
+        """The voter to which a leader with a full disk hands over at its next heartbeat."""
+        if self.leadership is None or not self.is_disk_full:
+            return None
+        return self.leadership.successor_with_space(self._now_us)
+
+    @property
     def wrong_clocks(self) -> dict[MemberId, int]:
         """The offset of each voter whose clock deviates. Empty unless this member is the leader."""
         return {} if self.leadership is None else self._clocks.wrong(self.voters)
@@ -728,8 +735,8 @@ class Raft:
             return
         if leadership.transfer is not None and self._now_us >= leadership.transfer.deadline_us:
             leadership.transfer = None
-        if self.is_disk_full and leadership.transfer is None:
-            leadership.transfer_to_voter_with_space(self._now_us)
+        if leadership.transfer is None and (target := self.successor_for_full_disk) is not None:
+            leadership.transfer_leadership(target, self._now_us)
         self._promote(leadership)
 
     def _promote(self, leadership: Leadership) -> None:

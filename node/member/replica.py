@@ -501,7 +501,9 @@ class Replica:
         if self._leadership is None:
             self.dropped["forward to no leader"] += 1
             return
-        if self._leadership.transfer is not None and self.raft.lacks_disk_space:
+        if self.raft.lacks_disk_space and (
+            self._leadership.transfer is not None or self.raft.successor_for_full_disk is not None
+        ):
             self.dropped["forward to a full leader"] += 1
             return  # the follower resends them to the next leader
         news = self._dedup.without_duplicates(forward.transactions, self.dropped)

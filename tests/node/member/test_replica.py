@@ -266,6 +266,17 @@ def test_full_queue_refuses_at_the_leader_and_through_a_follower():
     assert ids(100, 101, 1, 2) == network.committed_ids(network.leader)
 
 
+def test_forward_to_a_leader_whose_disk_just_filled_is_committed_by_the_next(network, leader):
+    """The leader starts its transfer only at the next heartbeat."""
+    network.run_for(200_000)
+    leader.raft.set_disk_full(is_disk_full=True)
+    outcomes = network.submit(network.followers()[0], transaction(1))
+    network.settle()
+    network.run_for(500_000)
+    assert [Receipt] == list(map(type, outcomes))
+    assert network.leader is not leader
+
+
 def test_follower_refuses_when_it_holds_too_much_itself():
     """Without a leader a member's own waiting transactions are bounded as well."""
     network = ReplicaNetwork(limits=QueueLimits(transactions=2))
