@@ -327,7 +327,7 @@ def test_every_kind_is_simulated_or_named_as_one_that_is_not():
     )
     assert {str(kind) for kind in FaultKind} == rows.keys()
     assert {str(kind) for kind in ONLY_REAL} == {
-        kind for kind, words in rows.items() if words.startswith("left out")
+        kind for kind, words in rows.items() if words.startswith("Skipped")
     }
     assert STRIKES.keys() | ONLY_REAL == set(FaultKind)
 
