@@ -1,18 +1,15 @@
-"""Authorization over HTTP: the clients of the access file, their tokens and their rights.
+"""Reads and edits the access file, which lists the HTTP clients with their tokens and rights.
 
-A token is 32 random bytes, so that its SHA-256, which is all that the file has of it, tells nothing
-and needs no salt. Every node has the same file, and reads it again when it changes. The commands
-that change it replace it in one step, and leave alone what people wrote into it. Knows no HTTP;
-relies on the configuration's way to read TOML, and on flock.
+A token is 32 random bytes, so the file stores only its unsalted SHA-256. Every node has a copy of
+the file and reloads it when it changes. Edits are atomic and preserve comments.
 
-Tokens in the chain would stay there for ever, and none could be added or taken away while there is
-no majority, when an administrator is needed most. Signed tokens would need a list of those that
-were taken back.
+Tokens are not stored in the chain, because they could not be changed without a quorum, when an
+administrator is needed most. Signed tokens would need a revocation list.
 
     [billing]
     token = "sha256:<64 hex digits>"
     may = ["record", "read"]
-    users = ["shop-*", "alice"]     # may be left out: then for all users
+    users = ["shop-*", "alice"]     # optional, defaults to all users
     expires = 2027-03-01T00:00:00Z  # optional
 """
 
@@ -45,7 +42,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _PREFIX: Final = "bnx_"
-"""By it, who finds a token where none should be knows what it opens."""
+"""Makes a leaked token recognizable."""
 _TOKEN_BYTES: Final = 32
 _DIGEST: Final = re.compile("sha256:([0-9a-f]{64})")
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
@@ -57,13 +54,13 @@ It is not a key of its own because version 0.2 refuses a file with unknown keys,
 a downgrade. No version records a new transaction for this user: the name begins with a space.
 """
 _LOCK_TIMEOUT_S: Final = 10.0
-"""How long to wait for other commands; each takes some milliseconds."""
+"""How long to wait for another command's lock on the access file."""
 _LOCK_POLL_S: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
 class Users:
-    """Some users: those with one of `ids`, and those whose id begins with one of `prefixes`."""
+    """A set of users, defined by exact ids and id prefixes."""
 
     ids: frozenset[str]
     prefixes: tuple[str, ...]
@@ -73,23 +70,20 @@ class Users:
 
     @property
     def patterns(self) -> list[str]:
-        """As the access file has them."""
+        """The set in the notation of the access file."""
         return sorted([*self.ids, *(prefix + _ANY_REST for prefix in self.prefixes)])
 
 
 class Client(NamedTuple):
-    """Somebody who is let in."""
+    """An authenticated API client and its rights."""
 
     name: str
     rights: frozenset[Right]
-    """What it may do with the data of all users: nothing where it is held to some.
-
-    So a call that does not look at the users it tells of refuses such a client.
-    """
+    """The rights over all users. Empty for a scoped client, so that unscoped routes deny it."""
     users: Users | None = None
-    """The users that it is held to; None: it is held to none."""
+    """The users that the client is scoped to, or None if it is not scoped."""
     rights_for_users: frozenset[Right] = frozenset()
-    """What it may do with the data of these alone."""
+    """The rights over the users in `users`."""
     strict_ids: bool = False
     """Whether the client must send the key of each derived id. See `require_own_ids`."""
     expires: datetime | None = None
@@ -100,12 +94,12 @@ class Client(NamedTuple):
 
     @property
     def may(self) -> frozenset[Right]:
-        """Its rights as the access file has them."""
+        """All of the client's rights, as listed in the access file."""
         return self.rights | self.rights_for_users
 
 
 ANYBODY: Final = Client("anybody", ALL_RIGHTS)
-"""Who asks a node that lets everybody in."""
+"""The client of every request to a node without an access file."""
 
 
 class NoClientError(ConfigError):
@@ -120,11 +114,7 @@ class _Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load_clients(file: Path) -> Mapping[bytes, Client]:
-    """The clients in an access file, by the digests of their tokens; it may let nobody in.
-
-    Raises:
-        ConfigError: it cannot be read, or breaks a rule.
-    """
+    """Return an access file's clients by token digest. Raises ConfigError."""
     return _read_clients(read_toml(file), file)
 
 
@@ -137,14 +127,14 @@ def add_client(
     strict_ids: bool = True,
     expires: datetime | None = None,
 ) -> str:
-    """Add a client to an access file, made where there is none; return its new token.
+    """Add a client to an access file, creating the file if needed. Return the new token.
 
-    With `users` it is held to those that these patterns name. `strict_ids` applies only to a
-    client that has `users` and may record.
+    `users` are patterns that scope the client. `strict_ids` applies only to a scoped client that
+    may record.
 
     Raises:
-        ConfigError: the name will not do, or a pattern, or the file; nothing was changed.
-        OSError: it cannot be written.
+        ConfigError: the name, a pattern or the file is invalid. Nothing was changed.
+        OSError: the file cannot be written.
     """
     _check_name(name, file)
     token = _PREFIX + secrets.token_urlsafe(_TOKEN_BYTES)
@@ -154,48 +144,48 @@ def add_client(
     entry = access_entry(name, token, rights, patterns)
     if expires is not None:
         entry += f"expires = {format_time(expires)}\n"
-    _read_clients(tomllib.loads(entry), file)  # a pattern may be at fault
-    file = file.resolve()  # a link stays one
+    _read_clients(tomllib.loads(entry), file)  # validates the patterns
+    file = file.resolve()  # preserve a symlink
     with _locked(file):
         before = ""
         if file.exists():
             if any(client.name == name for client in load_clients(file).values()):
-                raise ConfigError(file=file, key=name, detail="is there already")
+                raise ConfigError(file=file, key=name, detail="already exists")
             before = _text_of(file).rstrip("\r\n")
         _replace(file, f"{before}\n\n{entry}" if before else entry)
     return token
 
 
 def remove_client(file: Path, name: str) -> None:
-    """Take a client off an access file; comments and the order of the others stay.
+    """Remove a client from an access file, preserving comments and order.
 
     Raises:
-        NoClientError: it is not there.
-        ConfigError: the file will not do; nothing was changed.
-        OSError: it cannot be written.
+        NoClientError: the file has no such client.
+        ConfigError: the file is invalid. Nothing was changed.
+        OSError: the file cannot be written.
     """
-    file = file.resolve()  # a link stays one
-    load_clients(file)  # or a name mistyped would leave a lock behind
+    file = file.resolve()  # preserve a symlink
+    load_clients(file)  # fail before creating a lock file for a mistyped path
     with _locked(file):
         if all(client.name != name for client in load_clients(file).values()):
-            raise NoClientError(file=file, key=name, detail="is not there")
+            raise NoClientError(file=file, key=name, detail="no such client")
         after = _without(_text_of(file), name)
         if after is None:
-            detail = "is written in a way that only a person can take off"
+            detail = "cannot be removed automatically: edit the file by hand"
             raise ConfigError(file=file, key=name, detail=detail)
         _replace(file, after)
 
 
 def digest_of(token: bytes) -> bytes:
-    """What the access file has of a token, and a node looks it up by.
+    """Return the SHA-256 of a token, which is its key in the access file.
 
-    How long the look-up takes tells of the digest at most, and nobody can choose digests.
+    The lookup need not be constant-time, because an attacker cannot choose a digest.
     """
     return hashlib.sha256(token).digest()
 
 
 def access_entry(name: str, token: str, rights: frozenset[Right], users: Iterable[str] = ()) -> str:
-    """A client as it stands in the access file; without `users` it is held to none."""
+    """Format a client's TOML table for the access file. Without `users` it is not scoped."""
     values: dict[str, object] = {
         "token": f"sha256:{digest_of(token.encode()).hex()}",
         "may": [str(right) for right in Right if right in rights],
@@ -229,7 +219,7 @@ def clients_digest(clients: Mapping[bytes, Client]) -> bytes:
 def changes_between(
     before: Mapping[bytes, Client] | None, after: Mapping[bytes, Client] | None
 ) -> dict[str, str]:
-    """Return which clients came, went, and changed in what, as the names for a line of log."""
+    """Return log fields that list the added, removed and changed clients."""
     old, new = (
         {one.name: (token, one) for token, one in (m or {}).items()} for m in (before, after)
     )
@@ -247,7 +237,7 @@ def changes_between(
 
 
 def _read_clients(document: Mapping[str, object], file: Path) -> Mapping[bytes, Client]:
-    """The clients in what an access file says; raises ConfigError as `load_clients`."""
+    """Validate a parsed access file and return its clients. Raises ConfigError."""
     clients: dict[bytes, Client] = {}
     for name, table in document.items():
         _check_name(name, file)
@@ -257,19 +247,21 @@ def _read_clients(document: Mapping[str, object], file: Path) -> Mapping[bytes, 
             raise error_in(error, file, table=name) from error
         digest = _DIGEST.fullmatch(entry.token)
         if digest is None:
-            detail = "is no digest of a token, as `bitnexus token new` writes it"
+            detail = "must be a token digest (sha256:<64 hex digits>) from `bitnexus token new`"
             raise ConfigError(file=file, key=f"{name}.token", detail=detail)
         if not entry.may:
             detail = f"must have one of {', '.join(Right)}"
             raise ConfigError(file=file, key=f"{name}.may", detail=detail)
         other = clients.setdefault(bytes.fromhex(digest[1]), _client(name, entry, file))
         if other.name != name:
-            raise ConfigError(file=file, key=f"{name}.token", detail=f"is that of {other.name}")
+            raise ConfigError(
+                file=file, key=f"{name}.token", detail=f"is the same as the token of {other.name}"
+            )
     return clients
 
 
 def _check_name(name: str, file: Path) -> None:
-    """Raise ConfigError for what no client can be called."""
+    """Raise ConfigError if the client name is invalid."""
     if not _NAME.fullmatch(name):
         raise ConfigError(file=file, key=name, detail="must be 1 to 63 letters, digits, _ and -")
 
@@ -278,11 +270,11 @@ def _client(name: str, entry: _Entry, file: Path) -> Client:
     if entry.users is UNSET:
         return Client(name, entry.may, expires=entry.expires)
     if Right.ADMINISTER in entry.may:
-        detail = "cannot go with the right to administer: who adds a member sees all users"
+        detail = "cannot be combined with the administer right, which gives access to all users"
         raise ConfigError(file=file, key=f"{name}.users", detail=detail)
     patterns = set(entry.users) - {STRICT_IDS}
     if not patterns:
-        detail = "names nobody: leave it out to let the client have all users"
+        detail = "is empty: omit it to allow all users"
         raise ConfigError(file=file, key=f"{name}.users", detail=detail)
     for position, pattern in enumerate(entry.users):
         if (fault := _pattern_fault(pattern)) is not None:
@@ -295,32 +287,31 @@ def _client(name: str, entry: _Entry, file: Path) -> Client:
 
 
 def _pattern_fault(pattern: str) -> str | None:
-    """Say why a pattern will not do: it is the id of a user, or how one begins and then a `*`."""
+    """Return why a pattern is invalid, or None. A pattern is a user id, or a prefix and `*`."""
     user_id = pattern.removesuffix(_ANY_REST)
     if _ANY_REST in user_id:
-        return "has a * that is not its end"
+        return "may have a * only at its end"
     if pattern == _ANY_REST:
-        return "is everybody: leave it out to let the client have all users"
+        return "matches everything: omit it to allow all users"
     try:
         encode_transaction(transaction_id=bytes(16), user_id=user_id, kind="-", payload=None)
     except InvalidTransactionError as error:
-        return f"is no user's id: {error.detail}"
+        return f"is not a valid user id: {error.detail}"
     return None
 
 
 @contextmanager
 def _locked(file: Path) -> Iterator[None]:
-    """Keep other commands from an access file while the block runs.
+    """Lock an access file against concurrent edits.
 
-    The lock is on a file beside it, which stays: each change, and many an editor, puts another file
-    in the place of the access file itself.
+    The lock is on a separate, permanent file, because every edit replaces the access file.
     """
     lock = file.with_name(f"{file.name}.lock")
     flags = os.O_CLOEXEC | os.O_NOFOLLOW
     try:
         descriptor = os.open(lock, flags | os.O_CREAT | os.O_RDWR, 0o644)
     except PermissionError:
-        # Another user's command made it. A descriptor to read is enough, but for a network mount.
+        # Another user created the lock file. Read access is enough, except on a network mount.
         descriptor = os.open(lock, flags | os.O_RDONLY)
     try:
         ends_s = time.monotonic() + _LOCK_TIMEOUT_S
@@ -343,29 +334,29 @@ def _lock(descriptor: int) -> bool:
 
 
 def _text_of(file: Path) -> str:
-    """Return a file's text with the line ends that it has."""
+    """Return a file's text without translating its line endings."""
     with file.open("rb") as stream:
         return b"".join(utf8_chunks(stream)).decode()
 
 
 def _replace(file: Path, text: str) -> None:
-    """Put a text in the place of a file's; after a crash it is the old one or the new one."""
+    """Replace a file's contents atomically and durably."""
     try:
         write_atomically(file, text)
     except OSError as error:
         with suppress(OSError):
             file.with_name(f"{file.name}.new").unlink()
         if error.errno == errno.EBUSY:
-            detail = "is mounted by itself and cannot be replaced: change it where it comes from"
+            detail = "is a bind mount and cannot be replaced: edit the source of the mount"
             raise ConfigError(file=file, key="", detail=detail) from error
         raise
-    sync_directory(file.parent)  # or a power cut could let in again who was taken off
+    sync_directory(file.parent)  # otherwise a power loss could restore a revoked token
 
 
 def _without(text: str, name: str) -> str | None:
-    """Return an access file without one client; None where its lines cannot be told.
+    """Return the file's text without one client, or None if its lines cannot be isolated.
 
-    They are the fewest whose absence changes nothing else, so that comments after them stay too.
+    As few lines as possible are removed, so that the comments after them are preserved.
     """
     wanted = tomllib.loads(text)
     del wanted[name]
@@ -376,7 +367,7 @@ def _without(text: str, name: str) -> str | None:
             continue
         for end in range(start + 1, len(lines) + 1):
             if end > start + 1 and lines[end - 1].lstrip().startswith("["):
-                break  # another client's
+                break  # the next client's table
             if _says(lines[:start] + lines[end:], wanted):
                 return _joined(lines[:start], lines[end:])
     return None
@@ -390,7 +381,7 @@ def _says(lines: list[str], wanted: dict[str, object]) -> bool:
 
 
 def _joined(above: list[str], below: list[str]) -> str:
-    """Return both as one text with an empty line between, or a comment would change its client."""
+    """Join two parts with a blank line, so that a comment does not attach to another client."""
     parts = ["\n".join(part).strip("\r\n") for part in (above, below)]
     text = "\n\n".join(part for part in parts if part)
     return f"{text}\n" if text else ""

@@ -1,9 +1,8 @@
-"""Has the C library keep freed memory for the next block, where it would return it to the kernel.
+"""Tunes glibc's malloc to keep freed memory instead of returning it to the kernel.
 
-A node and its index process allocate and free some megabytes with each batch. By default glibc
-unmaps them at once, and the kernel must clear and map each page again: that is a tenth of what
-batches cost. It is a setting of the whole process, so a node within an application leaves it alone.
-Relies on `mallopt(3)`; with another C library nothing is done.
+Each batch allocates and frees several megabytes. By default glibc unmaps them immediately, and
+faulting the pages in again costs a tenth of the batch time. `mallopt(3)` affects the whole process,
+so an embedded node does not call it. Other C libraries are left unchanged.
 """
 
 from __future__ import annotations
@@ -13,9 +12,9 @@ import os
 from typing import Final
 
 KEPT_BYTES: Final = 32 << 20
-"""So much free memory at the end of a heap stays with the process."""
+"""The amount of free memory at the top of the heap that the process keeps."""
 MAPPED_BYTES: Final = 8 << 20
-"""From this size on an allocation is mapped by itself, and unmapped when it is freed."""
+"""Allocations of at least this size use mmap and are unmapped when freed."""
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 

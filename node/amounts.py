@@ -14,21 +14,21 @@ from typing import Final, NamedTuple, TypeGuard
 from bitnexus.consensus.currencies import DECIMALS
 
 MAX_CURRENCY_LETTERS: Final = 64
-"""Longer text is no currency."""
+"""A longer string is not treated as a currency."""
 _DECIMAL: Final = re.compile(r"[+-]?[0-9]{1,40}(?:\.[0-9]{1,40})?")
 EXACT: Final = Context(prec=120, traps=[Inexact, InvalidOperation])
-"""Adds more amounts than there can be without ever rounding one."""
+"""A decimal context with enough precision that sums are never rounded."""
 
 
 class Amount(NamedTuple):
-    """How much, and of which currency, if that is said."""
+    """An exact amount, and its currency if the payload has one."""
 
     value: Decimal
     currency: str | None
 
 
 def amount_of(payload: object) -> Amount | None:
-    """Return the amount in a payload, None where it has none that is exact."""
+    """Return the exact amount in a payload, or None if it has none."""
     if not isinstance(payload, dict):
         return None
     currency = payload.get("currency")

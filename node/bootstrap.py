@@ -1,7 +1,6 @@
-"""Loads a node's identity, and what it must know of its cluster before it has a chain.
+"""Loads the files that a node needs before it has a chain, and opens the chain.
 
-Read once at the start from the data folder: the identity, the genesis, and for a node that joins a
-running cluster `join.json`, which names members to ask for blocks. Relies on the configuration.
+These are the identity, the genesis and, for a joining node, the seed members in `join.json`.
 """
 
 from __future__ import annotations
@@ -67,9 +66,9 @@ class _JoinDocument(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """What a node was told when it joined: the cluster's incarnation, and who was a member.
+    """The contents of `join.json`: the cluster's incarnation and members when the node joined.
 
-    `index` was committed then: what a chain that has not come so far says of them may be old.
+    `index` was the commit index at that time. A shorter chain may have an outdated member list.
     """
 
     incarnation: bytes
@@ -79,29 +78,29 @@ class Invitation:
 
 @dataclass(frozen=True, slots=True)
 class Bootstrap:
-    """A node's identity, its cluster's genesis, and its invitation where it has one."""
+    """A node's identity, its cluster's genesis, and its `join.json` if there is one."""
 
     identity: Identity
     genesis: Genesis
     invitation: Invitation | None
     own: Member | None
-    """Itself as its folder has it; None where only the genesis names it."""
+    """The contents of `member.json`, or None if that file is missing."""
 
     def without_old_invitation(self, known: Sequence[bytes]) -> Bootstrap:
-        """The same, less an invitation to an incarnation that the node's chain has left behind.
+        """Return a copy without the invitation if it belongs to an earlier incarnation.
 
-        What the others had committed by then is no measure for a chain that went another way.
-        `known` are the chain's incarnations, the oldest first.
+        Its commit index does not apply after a recovery. `known` lists the chain's incarnations,
+        oldest first.
         """
         if self.invitation is None or self.invitation.incarnation not in known[:-1]:
             return self
         return replace(self, invitation=None)
 
     def incarnation(self, known: Sequence[bytes]) -> bytes:
-        """The incarnation of the cluster that this node belongs to.
+        """Return the cluster incarnation that this node belongs to.
 
-        Its chain knows some of them, the oldest first. One that has not come as far as the
-        invitation does not know that one's yet.
+        `known` lists the chain's incarnations, oldest first. A chain that is still catching up may
+        not contain the invitation's incarnation yet.
         """
         invitation = self.invitation
         if invitation is not None and invitation.incarnation not in known:
@@ -110,20 +109,19 @@ class Bootstrap:
 
     @property
     def seeds(self) -> dict[bytes, Member]:
-        """The members that the invitation names, by key."""
+        """The members in the invitation, by public key."""
         members = self.invitation.members if self.invitation else ()
         return {member.public_key: member for member in members}
 
     @property
     def seeds_index(self) -> int:
-        """How far the cluster had committed when the invitation was made."""
+        """The cluster's commit index when the invitation was created."""
         return self.invitation.index if self.invitation else 0
 
     def member(self, known: MembershipView) -> Member:
-        """This node as the chain has it, or as its own folder has it before it is a member.
+        """Return this node's member entry from the chain, or from its files if it has none.
 
-        Raises:
-            ConfigError: neither knows it.
+        Raises ConfigError if neither has an entry.
         """
         key, roster = self.identity.public_key, known.roster
         if known.commit_index < self.seeds_index and key in self.seeds:
@@ -134,18 +132,13 @@ class Bootstrap:
         former = roster.former(roster.latest_index).get(key)
         own = former[0] if former else self.own
         if own is None or own.public_key != key:
-            detail = "this identity is not a member, and no member.json says where it would listen"
+            detail = "this key is not a member's, and there is no member.json with its addresses"
             raise ConfigError(file=None, key="identity_file", detail=detail)
         return own
 
 
 def load_bootstrap(config: NodeConfig) -> Bootstrap:
-    """Read all of it from the data folder.
-
-    Raises:
-        ConfigError: a file is missing or wrong.
-        GenesisError, IdentityError: that file is wrong.
-    """
+    """Load a node's bootstrap files. Raises ConfigError, GenesisError or IdentityError."""
     identity = load_identity(config.identity_file)
     genesis = load_genesis(_read(config.genesis_file, "genesis_file"))
     join, own = config.data_dir / JOIN_FILE, config.data_dir / MEMBER_FILE
@@ -158,15 +151,15 @@ def load_bootstrap(config: NodeConfig) -> Bootstrap:
 
 
 def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
-    """Open the node's chain, or begin one under a key that no node has run under.
+    """Open the node's chain, or create one if the node's key is unused.
 
-    A restored chain is taken up under such a key alone, too, for it remembers nobody's votes, and
-    so is another member's.
+    A restored chain or another member's chain also requires an unused key, because it does not
+    contain this node's votes.
 
     Raises:
-        LostChainError: the node has no chain of its own, and there has been one.
+        LostChainError: the key has been used, but its chain is missing.
         StorageError: the chain cannot be opened.
-        IdentityError: that the key is in use cannot be written down.
+        IdentityError: the key cannot be marked as used.
         OSError: the disk ID of a new chain cannot be saved.
     """
     key = config.identity_file
@@ -182,9 +175,9 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
             may_create=is_unused(key),
         )
     except StoreMissingError as error:
-        raise lost_chain(config, "the chain is gone") from error
+        raise lost_chain(config, "the chain is missing") from error
     if chain.migrated_from is not None:
-        import structlog  # noqa: PLC0415 - a third of the time until `verify` begins
+        import structlog  # noqa: PLC0415 - a third of the startup time of `verify`
 
         log = structlog.get_logger("node")
         log.info("chain_migrated", path=str(chain.path), from_version=chain.migrated_from)
@@ -205,28 +198,27 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
 
 
 def remembers(chain: ChainStore, member: MemberId) -> bool:
-    """Whether a chain's store holds this member's durable state.
+    """Return whether the store contains this member's durable Raft state.
 
-    One that no node has opened since an earlier version wrote it does not say whose it is, and is
-    taken for the member's own.
+    A store from an older version has no recorded owner and is assumed to be the member's.
     """
     return not chain.is_restored and chain.owner in {None, member}
 
 
 def lost_chain(config: NodeConfig, what: str) -> LostChainError:
-    """The error of a node that must not run again under its key, and what to do instead."""
+    """Return the error for a node whose key must not run again, with the remedy."""
     name, unused = config.name, unused_file(config.identity_file)
     before = f"{name} has run under this identity before"
     if unused.exists() and not is_unused(config.identity_file):
         before = (
-            f"{unused.name} does not name this key (an earlier version named none), so {name} may "
-            "have run under it before"
+            f"{unused.name} does not contain this key (older versions did not record it), so "
+            f"{name} may have run with it before"
         )
     return LostChainError(
-        f"{config.chain_dir}: {what}, and {before}: it would have forgotten its votes. Make a new "
-        "data folder (`bitnexus node init --join`) with another name and other addresses, and run "
-        f"`bitnexus member replace {name} --file`; or, to keep both, first `bitnexus member remove "
-        f"{name}`, then make the folder and add that node"
+        f"{config.chain_dir}: {what}, and {before}. It cannot start, because it has lost its "
+        "votes. Create a node with a new name and addresses (`bitnexus node init --join`) "
+        f"and run `bitnexus member replace {name} --file`. To reuse the name and addresses, "
+        f"first run `bitnexus member remove {name}`, then create and add the new node"
     )
 
 
@@ -245,7 +237,7 @@ def load_invitation(file: Path) -> Invitation:
 
 
 def dump_invitation(invitation: Invitation) -> str:
-    """Write `join.json`; `load_invitation` reads the same back."""
+    """Return the text of `join.json`."""
     document = {
         "incarnation": invitation.incarnation.hex(),
         "index": invitation.index,
@@ -255,7 +247,7 @@ def dump_invitation(invitation: Invitation) -> str:
 
 
 def dump_member(member: Member) -> str:
-    """Write `member.json`: what the others must know of a node."""
+    """Return the text of `member.json`: a node's name, public key and addresses."""
     document = {
         "name": member.name,
         "public_key": member.public_key.hex(),
@@ -284,7 +276,7 @@ def _read(file: Path, key: str) -> str:
 
 
 def check_name(config: NodeConfig, own: Member) -> None:
-    """Check that a node is called in its configuration as in the cluster; raises ConfigError."""
+    """Raise ConfigError if the configured name differs from the node's name in the cluster."""
     if own.name != config.name:
-        detail = f"{config.name} is called {own.name} in the cluster"
+        detail = f"is {config.name}, but this node's name in the cluster is {own.name}"
         raise ConfigError(file=None, key="name", detail=detail)

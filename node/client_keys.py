@@ -1,7 +1,6 @@
-"""The keys by which clients of the client port are known: Curve25519, in Z85 or in hex.
+"""Parses and formats the Curve25519 keys of client-port clients, in Z85 (ZeroMQ RFC 32) or hex.
 
-Z85 (RFC 32) is what ZeroMQ's own tools print, 40 characters; hex are 64 digits. Relies on the
-standard library alone: who reads a configuration need not load ZeroMQ.
+It uses only the standard library, so that loading a configuration does not import ZeroMQ.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ _Z85_CHARACTERS: Final = 40
 
 
 def parse_key(text: str) -> bytes:
-    """The 32 bytes of a key; raises ValueError where the text is no key."""
+    """Decode a 32-byte key from Z85 or hex. Raises ValueError."""
     if _HEX.fullmatch(text):
         return bytes.fromhex(text)
     if len(text) == _Z85_CHARACTERS and set(text) <= set(_Z85):
-        # Base 85 of another alphabet; beyond 2^32 a group of five is a ValueError.
+        # Z85 is Base85 with another alphabet. A group above 2^32 raises ValueError.
         return base64.b85decode(text.translate(_TO_B85))
-    raise ValueError("is no key: 40 characters of Z85 or 64 hex digits")
+    raise ValueError("is not a key: expected 40 Z85 characters or 64 hex digits")
 
 
 def key_text(key: bytes) -> str:
-    """A key in Z85."""
+    """Encode a key in Z85."""
     assert len(key) == KEY_BYTES
     return base64.b85encode(key).decode("ascii").translate(_TO_Z85)

@@ -1,12 +1,6 @@
-"""The configuration of one node: `node.toml` in its data folder, read strictly.
+"""Loads and validates `node.toml`, the configuration of one node.
 
-A key that is unknown, missing, of another type or at odds with another key is refused with an error
-that names the file and the key; nothing is guessed. Relies on tomllib and msgspec, and on the
-core's limits; opens no socket and makes no folder.
-
-    name = "node1"
-    http_port = 8001
-    postgres_dsn = "host=/run/postgresql dbname=ledger"
+An unknown, missing, mistyped or conflicting key raises an error that names the file and the key.
 """
 
 from __future__ import annotations
@@ -36,7 +30,7 @@ CHAIN_FOLDER: Final = "chain"
 INDEX_FOLDER: Final = "index"
 
 HEARTBEATS_PER_ELECTION: Final = 3
-"""A follower must miss at least this many heartbeats before it doubts its leader."""
+"""The minimum election timeout, in heartbeat intervals."""
 
 _MIB: Final = 1 << 20
 _MAX_PORT: Final = 65_535
@@ -52,10 +46,10 @@ _WRONG_FIELD: Final = re.compile(r"^Object (contains unknown|missing required) f
 
 
 class ConfigError(PicklableError, ValueError):
-    """A configuration that cannot be used. `file` is None where it did not come from a file."""
+    """An invalid configuration. `file` is None if it was not loaded from a file."""
 
     def __init__(self, *, file: Path | None, key: str, detail: str) -> None:
-        """Word the error as `file: key: detail`, without the parts that are not known."""
+        """Format the message as `file: key: detail`, omitting empty parts."""
         super().__init__(": ".join(part for part in (str(file or ""), key, detail) if part))
         self.file = file
         self.key = key
@@ -63,72 +57,70 @@ class ConfigError(PicklableError, ValueError):
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Everything one node must be told. Checked when made: raises ConfigError.
+    """The configuration of one node. The constructor validates it and raises ConfigError.
 
-    `data_dir` is the folder that holds `node.toml`, never a key in it: the folder can be moved.
+    `data_dir` is the directory of `node.toml`. It is not stored in the file, so it can be moved.
     """
 
     data_dir: Path
     name: str
     """This node's name in the genesis file."""
     genesis_file: Path = Path(GENESIS_FILE)
-    """The cluster's genesis; a relative path starts at the data folder."""
+    """The cluster's genesis file. A relative path is resolved against the data directory."""
     identity_file: Path = Path(IDENTITY_FILE)
-    """This node's secret key; a relative path starts at the data folder."""
+    """This node's secret key. A relative path is resolved against the data directory."""
     http_host: str = "127.0.0.1"
-    """The address HTTP listens on; another than loopback needs an access file and a certificate."""
+    """The HTTP bind address. A non-loopback address requires an access file and a certificate."""
     http_port: int
-    """The port HTTP listens on; 0 lets the system choose."""
+    """The HTTP port. 0 picks a free port."""
     access_file: Path | None = None
-    """The clients that HTTP lets in, see `node.access`; None: everybody."""
+    """The access file with the API tokens. None disables authentication."""
     tls_certificate: Path | None = None
-    """The certificate chain by which HTTP is HTTPS, in PEM; None: it is plain."""
+    """The PEM certificate chain for HTTPS. None serves plain HTTP."""
     tls_key: Path | None = None
-    """Its secret key, in PEM; None: it stands in the file of the certificate."""
+    """The certificate's PEM private key. None if it is in the certificate file."""
     insecure_http: bool = False
-    """Allows HTTP that is plain, or lets everybody in, on an address that others can reach."""
+    """Allows unencrypted or unauthenticated HTTP on a non-loopback address."""
     trusted_proxies: tuple[str, ...] = ()
     """Addresses and networks of the reverse proxies whose `X-Forwarded-For` names the client."""
     allowed_hosts: tuple[str, ...] = ()
-    """Public names that a reverse proxy passes on; none is needed where tokens guard the node."""
+    """Additional `Host` names to accept from a reverse proxy. Not needed with an access file."""
     cors_origins: tuple[str, ...] = ()
     """Origins, such as `https://app.example`, whose web pages may call the HTTP API."""
     peer_bind: str | None = None
-    """`host:port` where peers are received; None is the node's own peer address in the genesis."""
+    """The `host:port` to bind for peers. Defaults to the node's own peer address."""
     client_bind: str | None = None
-    """`host:port` where clients are received over ZeroMQ; None opens no such port."""
+    """The `host:port` of the ZeroMQ client port. None disables it."""
     client_keys: tuple[str, ...] = ()
-    """The CURVE public keys of the clients that are let in there, in Z85 or hex; none: everybody,
-    which on another address than loopback needs `insecure_clients`."""
+    """The CURVE public keys allowed on the client port, in Z85 or hex. Empty allows any client."""
     insecure_clients: bool = False
-    """Lets every client in on an address that others can reach."""
+    """Allows an empty `client_keys` on a non-loopback address."""
     heartbeat_ms: int = 50
     election_timeout_min_ms: int = 300
     election_timeout_max_ms: int = 600
     postgres_dsn: str | None = None
-    """Where checkpoints go, as libpq connection string; None keeps none."""
+    """The libpq connection string for checkpoints. None disables them."""
     queue_transactions: int = 100_000
-    """Transactions that may wait to be sealed, before new ones are refused."""
+    """The maximum number of transactions waiting to be sealed. Further ones are rejected."""
     queue_bytes: int = 64 * _MIB
-    """Their bytes."""
+    """The maximum total size of the transactions waiting to be sealed."""
     queue_wait_ms: int = 500
-    """How long a transaction may have to wait for its commit; beyond that new ones are refused."""
+    """New transactions are rejected while the expected wait for a commit exceeds this time."""
     event_streams: int = 1_000
-    """Clients that may follow the chain by server-sent events at a time."""
+    """The maximum number of concurrent server-sent event streams."""
     map_bytes: int = 64 * _MIB
-    """The chain's first LMDB map; it grows by itself."""
+    """The initial size of the chain's LMDB map, which grows automatically."""
     scrub_mb_per_s: int = 2
-    """How fast the chain is read in search of damage, at most; 0 does not search."""
+    """The maximum read rate of the background corruption scan. 0 disables the scan."""
     scrub_pause_s: int = 3_600
-    """How long to rest after the whole chain has been read."""
+    """The pause between two complete corruption scans."""
     max_map_bytes: int = 0
-    """The size at which the chain's file counts as full, as on a disk of that size; 0 for none.
-    A node that is full takes it from `node.toml` anew, where there is one, whatever it was here."""
+    """The size limit of the chain's file, or 0 for none. A full node reloads it from the file."""
     reserve_bytes: int = 128 * _MIB
-    """What blocks leave free on the disk, for votes; the index leaves a quarter of it."""
+    """The disk space that blocks leave free for votes. The index leaves a quarter of this."""
 
     def __repr__(self) -> str:
-        """Return the settings but for the connection string, which may hold a password."""
+        """Return the settings, hiding the connection string because it may have a password."""
         fields = {name: getattr(self, name) for name in self.__struct_fields__}
         if self.postgres_dsn is not None:
             fields["postgres_dsn"] = "..."
@@ -137,7 +129,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def index_reserve_bytes(self) -> int:
-        """What the index leaves free: less than the chain, so that what is committed is indexed."""
+        """The free-space reserve of the index. It is smaller, so committed blocks get indexed."""
         return self.reserve_bytes // 4
 
     def __post_init__(self) -> None:
@@ -153,26 +145,24 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def chain_dir(self) -> Path:
-        """Where the chain is."""
+        """The directory of the chain store."""
         return self.data_dir / CHAIN_FOLDER
 
     @property
     def index_dir(self) -> Path:
-        """Where the look-ups derived from the chain are."""
+        """The directory of the index, which is derived from the chain."""
         return self.data_dir / INDEX_FOLDER
 
 
 def load_config(path: Path) -> NodeConfig:
-    """The configuration in `path`: a `.toml` file, or the data folder that holds `node.toml`.
-
-    Raises:
-        ConfigError: the file is absent or unreadable, or a key is not what it must be.
-    """
+    """Load the configuration from a `.toml` file or a data directory. Raises ConfigError."""
     file = path if path.suffix == ".toml" else path / NODE_FILE
     document = read_toml(file)
     if "data_dir" in document:
         raise ConfigError(
-            file=file, key="data_dir", detail="is no key: it is the folder that holds this file"
+            file=file,
+            key="data_dir",
+            detail="cannot be set: it is always the directory of this file",
         )
     document["data_dir"] = str(file.absolute().parent)
     try:
@@ -182,41 +172,40 @@ def load_config(path: Path) -> NodeConfig:
 
 
 def dump_toml(document: Mapping[str, object]) -> str:
-    """A flat TOML document of text, lists of it, whole numbers and booleans: all as in JSON."""
+    """Format a flat TOML document of strings, string lists, integers and booleans."""
     text = "".join(
         f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in document.items()
     )
-    # JSON lets this one control character stand unescaped, TOML does not.
+    # TOML requires escaping DEL, but JSON does not.
     return text.replace("\x7f", "\\u007f")
 
 
 def split_address(address: str, *, least_port: int = 1) -> tuple[str, int]:
-    """The host and port of `host:port`; an IPv6 host stands in brackets.
+    """Split `host:port` into its host and port. An IPv6 host must be in brackets.
 
-    Raises:
-        ValueError: it is not of that form, or the port is not `least_port` to 65535.
+    Raises ValueError if the format is wrong or the port is not between `least_port` and 65535.
     """
     host, colon, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        raise ValueError(f"{address!r} is not host:port: an IPv6 host stands in brackets")
+        raise ValueError(f"{address!r} is not host:port: put an IPv6 host in brackets")
     if not colon or not host or not port.isascii() or not port.isdigit():
         raise ValueError(f"{address!r} is not host:port")
     if not least_port <= int(port) <= _MAX_PORT:
-        raise ValueError(f"{address!r}: the port is not {least_port} to {_MAX_PORT}")
+        raise ValueError(f"{address!r}: the port must be {least_port} to {_MAX_PORT}")
     return host, int(port)
 
 
 def join_address(host: str, port: int) -> str:
-    """`host:port`, the inverse of `split_address`."""
+    """Format a host and port as `host:port`, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def url_of(address: str, *, beside: str = "http://") -> str:
-    """`host:port` as a URL that works from this machine: a wildcard is every address.
+    """Convert `host:port` to a URL, replacing a wildcard host with loopback.
 
-    `beside` is the URL of another node: those of one cluster are all served by TLS, or none.
+    The scheme comes from `beside`, another node's URL, because all nodes use the same scheme.
     """
     scheme = beside.partition("://")[0]
     host, port = split_address(address)
@@ -230,7 +219,7 @@ def url_of(address: str, *, beside: str = "http://") -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach `host`, judged without asking a name server."""
+    """Return whether `host` is a loopback address or `localhost`, without a DNS lookup."""
     if host == "localhost":
         return True
     try:
@@ -240,17 +229,17 @@ def is_loopback(host: str) -> bool:
 
 
 def read_toml(file: Path) -> dict[str, object]:
-    """The document in a file; raises ConfigError."""
+    """Parse a TOML file. Raises ConfigError."""
     try:
         return tomllib.loads(read_text(file))
     except FileNotFoundError as error:
-        raise ConfigError(file=file, key="", detail="there is no such file") from error
+        raise ConfigError(file=file, key="", detail="no such file") from error
     except OSError as error:
         raise ConfigError(file=file, key="", detail=f"{error.strerror}") from error
     except TextFileError as error:
         raise ConfigError(file=file, key="", detail=str(error)) from error
-    except (ValueError, RecursionError) as error:  # also of numbers too long, and lists too deep
-        raise ConfigError(file=file, key="", detail=f"is not TOML: {error}") from error
+    except (ValueError, RecursionError) as error:  # also for huge numbers and deep nesting
+        raise ConfigError(file=file, key="", detail=f"is not valid TOML: {error}") from error
 
 
 def _decode_path(kind: type, value: object) -> Path:
@@ -261,9 +250,9 @@ def _decode_path(kind: type, value: object) -> Path:
 
 
 def error_in(error: msgspec.ValidationError, file: Path, *, table: str = "") -> ConfigError:
-    """The error of msgspec or of `_check`, with the file's name and the key in front.
+    """Convert a validation error to a ConfigError that names the file and the key.
 
-    `table` is the one of the document that was converted, if not all of it was.
+    `table` names the TOML table that was validated, if it was not the whole document.
     """
     prefix = f"{table}." if table else ""
     if isinstance(error.__cause__, ConfigError):
@@ -277,11 +266,11 @@ def error_in(error: msgspec.ValidationError, file: Path, *, table: str = "") -> 
             detail=detail[:1].lower() + detail[1:].replace("`", ""),
         )
     field = _WRONG_FIELD.match(text)
-    if field is None:  # it is about the whole of it
+    if field is None:  # the error concerns the whole table
         return ConfigError(
             file=file, key=table, detail=text[:1].lower() + text[1:].replace("`", "")
         )
-    unknown = f"is no key of a {'client' if table else 'node'}"
+    unknown = f"is not a known {'client' if table else 'node'} setting"
     detail = unknown if field[1] == "contains unknown" else "is missing"
     return ConfigError(file=file, key=prefix + field[2], detail=detail)
 
@@ -289,13 +278,13 @@ def error_in(error: msgspec.ValidationError, file: Path, *, table: str = "") -> 
 def _check(config: NodeConfig) -> None:
     """Check each value's range, then the keys against each other. Raises ConfigError."""
     if not _NAME.fullmatch(config.name):
-        raise _refusal("name", "must be 1 to 63 of a-z, 0-9 and -")
+        raise _refusal("name", "must be 1 to 63 characters from a-z, 0-9 and -")
     if not 0 <= config.http_port <= _MAX_PORT:
         raise _refusal("http_port", f"must be 0 to {_MAX_PORT}")
     _check_addresses(config)
     _check_timing(config)
     if config.postgres_dsn is not None and not config.postgres_dsn.strip():
-        raise _refusal("postgres_dsn", "is empty: leave the key out to keep no checkpoints")
+        raise _refusal("postgres_dsn", "is empty: omit the key to disable checkpoints")
     _check_limits(config)
     if config.map_bytes < _MIB:
         raise _refusal("map_bytes", f"must be at least {_MIB}")
@@ -305,7 +294,7 @@ def _check(config: NodeConfig) -> None:
         detail = "must be 0, or at least twice reserve_bytes"
         raise _refusal("max_map_bytes", detail)
     if config.scrub_mb_per_s < 0:
-        raise _refusal("scrub_mb_per_s", "must not be negative: 0 does not search for damage")
+        raise _refusal("scrub_mb_per_s", "must not be negative (0 disables the scan)")
     if config.scrub_pause_s < 0:
         raise _refusal("scrub_pause_s", "must not be negative")
 
@@ -314,26 +303,31 @@ def _check_limits(config: NodeConfig) -> None:
     if config.queue_transactions < 1:
         raise _refusal("queue_transactions", "must be at least 1")
     if config.queue_bytes < MAX_TRANSACTION_BYTES:
-        raise _refusal("queue_bytes", f"must hold one transaction: {MAX_TRANSACTION_BYTES}")
+        raise _refusal(
+            "queue_bytes",
+            f"must be at least {MAX_TRANSACTION_BYTES}, the maximum size of a transaction",
+        )
     if config.queue_wait_ms < 1:
         raise _refusal("queue_wait_ms", "must be at least 1")
     if config.event_streams < 0:
-        raise _refusal("event_streams", "must not be negative: 0 allows none")
+        raise _refusal("event_streams", "must not be negative (0 disables event streams)")
 
 
 def _check_addresses(config: NodeConfig) -> None:
     if not config.http_host:
         raise _refusal("http_host", "is empty")
     if config.tls_key is not None and config.tls_certificate is None:
-        raise _refusal("tls_key", "is of no use without tls_certificate")
+        raise _refusal("tls_key", "requires tls_certificate")
     is_secure = config.access_file is not None and config.tls_certificate is not None
     if not (is_secure or config.insecure_http or is_loopback(config.http_host)):
         needs = "access_file and tls_certificate, or insecure_http = true"
-        detail = f"{config.http_host} is not loopback: HTTP there needs {needs}"
+        detail = f"{config.http_host} is not loopback, so it requires {needs}"
         raise _refusal("http_host", detail)
     for name in config.allowed_hosts:
         if not _HOST_NAME.fullmatch(name):
-            raise _refusal("allowed_hosts", f"{name!r} is no name of a host, which has no port")
+            raise _refusal(
+                "allowed_hosts", f"{name!r} is not a host name (omit the scheme and port)"
+            )
     for origin in config.cors_origins:
         if not _ORIGIN.fullmatch(origin):
             detail = (
@@ -367,7 +361,7 @@ def _check_clients(config: NodeConfig) -> None:
     except ValueError as error:
         raise _refusal("client_bind", str(error)) from error
     if not (config.client_keys or config.insecure_clients or is_loopback(host)):
-        detail = f"{host} is not loopback: there it needs client_keys, or insecure_clients = true"
+        detail = f"{host} is not loopback, so it requires client_keys, or insecure_clients = true"
         raise _refusal("client_bind", detail)
 
 

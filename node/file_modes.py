@@ -1,16 +1,12 @@
-"""Files that others on this machine can read or write, and should not.
+"""Checks the permissions of a node's sensitive files.
 
-What is done about each file fits what it opens:
+A world-writable access file is refused, because any local user could grant themselves access. The
+node does not start, and a running node keeps its previous clients. The file contains only digests,
+so it may be world-readable.
 
-- The access file says who is let in, so whoever can write it is in. It is not used while everybody
-  can: at the start the node refuses it, later the list before stays in force. That may keep a node
-  from starting after an upgrade, and is still better than a ledger that anybody can administer.
-  What it holds are digests, which anybody may read.
-- The key of the certificate, `node.toml` with a password in it, and the file of a connection string
-  are told, in the log and as an alarm. Container platforms mount such files readable by all, and
-  earlier versions made them so: to refuse them would stop clusters that run.
-
-Our own key is refused (`node.identity`).
+An exposed TLS key, database password or connection string only causes a log message and an alarm.
+Container platforms and earlier versions create such files world-readable, so refusing them would
+stop working clusters. `node.identity` refuses an exposed identity key.
 """
 
 from __future__ import annotations
@@ -32,27 +28,32 @@ _WRITE: Final = stat.S_IWGRP | stat.S_IWOTH
 _ROOT: Final = 0
 _PASSWORD: Final = re.compile(r"password\s*=|://[^@]*:[^@]*@")
 _FILE_PREFIX: Final = "file:"
-"""As `storage.postgres.connection` has it, which brings psycopg."""
+"""Duplicated from `storage.postgres.connection` to avoid importing psycopg."""
 
 
 def refuse_written_by_all(file: Path) -> None:
-    """Raise ConfigError where everybody on this machine can write the access file."""
+    """Raise ConfigError if the access file is world-writable."""
     mode = _mode_for_others(file)
     if mode & stat.S_IWOTH:
-        detail = "everybody on this machine can write it, and so let themselves in: chmod o-w it"
+        detail = (
+            "is world-writable, so any local user can grant themselves access: run chmod o-w on it"
+        )
         raise ConfigError(file=file, key="", detail=detail)
 
 
 def open_files(config: NodeConfig) -> tuple[str, ...]:
-    """Name the files of a node that others can read or write and should not, with the remedy."""
+    """Return a warning, with the remedy, for each file whose permissions are too open."""
     return tuple(_open_files(config))
 
 
 def _open_files(config: NodeConfig) -> Iterator[str]:
     access = config.access_file
-    # One that everybody can write is refused, which is told already.
+    # A world-writable access file is reported by `refuse_world_writable`.
     if access is not None and _mode_for_others(access) & _WRITE == stat.S_IWGRP:
-        yield f"{access}: its group can write it, and so let itself in: chmod g-w it"
+        yield (
+            f"{access}: is group-writable, so its group can grant itself access: run chmod "
+            "g-w on it"
+        )
     secrets = {config.tls_key or config.tls_certificate: "the key in it"}
     dsn = config.postgres_dsn or ""
     if dsn.startswith(_FILE_PREFIX):
@@ -61,21 +62,23 @@ def _open_files(config: NodeConfig) -> Iterator[str]:
     if _PASSWORD.search(dsn):
         secrets[node_file] = "the password in it"
     elif _mode_for_others(node_file) & _WRITE:
-        yield f"{node_file}: others can write it, and so change what this node does: chmod go-w it"
+        yield f"{node_file}: other users can change this configuration: run chmod go-w on it"
     for file, what in secrets.items():
         mode = 0 if file is None else _mode_for_others(file)
         if mode & (_READ | _WRITE):
             can = "read" if mode & _READ else "write"
-            yield f"{file}: others can {can} {what}: chmod 600 it, as a file of the node's own user"
+            yield (
+                f"{file}: other users can {can} {what}: run chmod 600 on it, and make the "
+                "node's user its owner"
+            )
 
 
 def _mode_for_others(file: Path) -> int:
-    """What others may do with a file; nothing where it is absent, which is told elsewhere.
+    """Return the permission bits that a file grants to other users, or 0 if it is missing.
 
-    A group counts as others unless it was chosen for the file: root's files have the group that
-    root gave them (as Debian's keys have `ssl-cert`, and mounted secrets the pod's), a user's own
-    group has the user's number, and a folder with the setgid bit gives its files a group on
-    purpose: Kubernetes sets that, and lets the group at all files, at each mount (`fsGroup`).
+    Group bits are ignored if the group was assigned deliberately: the file belongs to root (as with
+    Debian's `ssl-cert` and mounted secrets), the group is the user's private group, or the
+    directory is setgid (as with Kubernetes `fsGroup`).
     """
     try:
         found, folder = file.stat(), file.parent.stat()

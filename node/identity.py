@@ -1,8 +1,8 @@
-"""Who a node is: one Ed25519 key, which signs its blocks and opens its connections to peers.
+"""A node's identity: one Ed25519 key that signs blocks and authenticates peer connections.
 
-The key lives in one file, `identity.key`: the 32-byte seed in lower-case hex and a newline, for its
-owner alone to read. The CURVE keys of the peer connections are the same key on Curve25519
-(libsodium's birational map), so the genesis file carries one key for each member. Relies on PyNaCl.
+`identity.key` contains the 32-byte seed in lower-case hex and a newline, readable only by its
+owner. The CURVE keys are derived from it with libsodium's birational map, so the genesis file needs
+only one key per member.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ _INDEX_PURPOSE: Final = b"bitnexus index"
 
 
 class IdentityError(Exception):
-    """An identity file or a member's key cannot be used; the message says which and why."""
+    """An identity file or a member's key is unusable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A node's keys. The secret ones never show in its `repr`."""
+    """A node's keys. `repr` omits the secret keys."""
 
     signing_key: SigningKey = field(repr=False)
     public_key: bytes
@@ -44,7 +44,7 @@ class Identity:
 
     @classmethod
     def of(cls, signing_key: SigningKey) -> Identity:
-        """The identity of a signing key."""
+        """Derive the identity from a signing key."""
         public_key = bytes(signing_key.verify_key)
         return cls(
             signing_key=signing_key,
@@ -55,23 +55,21 @@ class Identity:
 
     @property
     def index_secret(self) -> bytes:
-        """What guards this node's index: derived from the signing key, which it does not tell."""
+        """The secret that authenticates this node's index, derived one-way from the signing key."""
         return blake2b(key=bytes(self.signing_key), digest_size=32, person=_INDEX_PURPOSE).digest()
 
 
 def create_identity(path: Path) -> Identity:
-    """Make a new key and save it durably at `path`, readable by its owner alone.
+    """Generate a key and save it durably at `path`, with the marker file for `is_unused`.
 
-    Beside it goes a file that says that the key is unused: see `is_unused`.
-
-    Raises `IdentityError` where the file is there already, or cannot be written: a key that is
-    overwritten is a member that is lost.
+    Raises IdentityError if the file cannot be written or exists. Overwriting it would lose a
+    member.
     """
     signing_key = SigningKey.generate()
     try:
         _save_new(path, bytes(signing_key).hex().encode() + b"\n")
     except FileExistsError as error:
-        raise IdentityError(f"{path}: there is an identity already") from error
+        raise IdentityError(f"{path}: an identity already exists") from error
     except OSError as error:
         raise IdentityError(f"{path}: cannot write the identity: {error.strerror}") from error
     identity = Identity.of(signing_key)
@@ -80,14 +78,10 @@ def create_identity(path: Path) -> Identity:
 
 
 def is_unused(path: Path) -> bool:
-    """Whether no node has run yet under the key at `path`.
+    """Return whether no node has run with the key at `path`. Raises IdentityError.
 
-    A member votes and acknowledges under its key. One whose disk was lost has forgotten that, and
-    must never come back under the same key, or it might vote twice. So a node without a chain may
-    begin one only under a key that is unused. The file beside it that says so names the key: else
-    an old one that is put over a fresh one would pass.
-
-    Raises `IdentityError` where either file cannot be read.
+    A member that lost its disk could vote twice in one term, so only an unused key may start a new
+    chain. The marker file contains the public key, which detects an old key copied over a new one.
     """
     file = unused_file(path)
     try:
@@ -100,10 +94,7 @@ def is_unused(path: Path) -> bool:
 
 
 def mark_used(path: Path) -> None:
-    """Say for good that a node has run under the key at `path`.
-
-    Raises `IdentityError` where that cannot be made durable.
-    """
+    """Durably mark the key at `path` as used. Raises IdentityError."""
     try:
         unused_file(path).unlink(missing_ok=True)
         _sync_folder(path.parent)
@@ -112,18 +103,17 @@ def mark_used(path: Path) -> None:
 
 
 def load_identity(path: Path) -> Identity:
-    """Read the key at `path`.
+    """Load the key at `path`.
 
-    Raises `IdentityError` where the file is missing, is open to anyone but its owner, or is not
-    exactly what `create_identity` writes. The group of a folder that gives it to its files (setgid)
-    was chosen for them, and may read the key: Kubernetes sets both at each mount (`fsGroup`).
+    Raises IdentityError if the file is missing, malformed or accessible to other users. Group
+    access is allowed in a setgid directory, because Kubernetes sets both for `fsGroup`.
     """
     try:
         content = _load_private(path)
     except FileNotFoundError as error:
         raise IdentityError(
-            f"{path}: cannot read the identity: {error.strerror}; where the key is lost, so is the "
-            "node: replace it by a new one (docs/operating.md, Members)"
+            f"{path}: cannot read the identity: {error.strerror}. If the key is lost, replace "
+            "the node with a new member (see docs/operating.md)"
         ) from error
     except OSError as error:
         raise IdentityError(f"{path}: cannot read the identity: {error.strerror}") from error
@@ -136,9 +126,9 @@ def load_identity(path: Path) -> Identity:
 
 
 def curve_public_z85(public_key: bytes) -> bytes:
-    """Return the Curve25519 form of a member's Ed25519 public key, in Z85 (40 bytes).
+    """Return the Curve25519 form of an Ed25519 public key, in Z85 (40 bytes).
 
-    Raises `IdentityError` where the bytes are no point that a key pair can have.
+    Raises IdentityError if the bytes are not a valid public key.
     """
     try:
         point = VerifyKey(public_key).to_curve25519_public_key()
@@ -148,7 +138,7 @@ def curve_public_z85(public_key: bytes) -> bytes:
 
 
 def _mark_unused(path: Path, public_key: bytes) -> None:
-    """Only ever beside a key that has just been made; without it, that key is of no use."""
+    """Write the marker file of a new key. On failure, delete the key, which would be unusable."""
     unused_file(path).unlink(missing_ok=True)
     try:
         _save_new(unused_file(path), unused_text(public_key))
@@ -158,12 +148,12 @@ def _mark_unused(path: Path, public_key: bytes) -> None:
 
 
 def unused_file(path: Path) -> Path:
-    """The file beside the key at `path` that says that the key is unused."""
+    """Return the path of the marker file that indicates an unused key."""
     return path.with_name(f"{path.name}.unused")
 
 
 def unused_text(public_key: bytes) -> bytes:
-    """What that file says of a key."""
+    """Return the contents of the marker file for a key."""
     return (
         f"No node has run under the key {public_key.hex()} yet. "
         "The first one to run removes this file.\n"
@@ -171,11 +161,11 @@ def unused_text(public_key: bytes) -> bytes:
 
 
 def _save_new(path: Path, content: bytes) -> None:
-    """Create, write and sync the file, then its folder; a file half written is taken away again."""
+    """Create and fsync a file and its directory. Remove the file if that fails."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _OWNER_ONLY)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            os.fchmod(file.fileno(), _OWNER_ONLY)  # an odd umask may have taken the owner's bits
+            os.fchmod(file.fileno(), _OWNER_ONLY)  # the umask may have cleared the owner's bits
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
@@ -187,7 +177,7 @@ def _save_new(path: Path, content: bytes) -> None:
 
 
 def _sync_folder(folder: Path) -> None:
-    """Make a new name in a folder durable: a file's own fsync does not."""
+    """Fsync a directory, which makes its new entries durable."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -196,8 +186,8 @@ def _sync_folder(folder: Path) -> None:
 
 
 def _load_private(path: Path) -> bytes:
-    """Read a file that its owner alone may read."""
-    # Without O_NONBLOCK a named pipe in the file's place would hold the node for ever.
+    """Read a regular file. Raises IdentityError if other users can access it."""
+    # Without O_NONBLOCK, opening a named pipe would block forever.
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     try:
         mode = os.fstat(descriptor).st_mode
@@ -206,7 +196,8 @@ def _load_private(path: Path) -> bytes:
         is_group_chosen = path.parent.stat().st_mode & stat.S_ISGID
         if mode & (stat.S_IRWXO if is_group_chosen else stat.S_IRWXO | stat.S_IRWXG):
             raise IdentityError(
-                f"{path}: mode {stat.S_IMODE(mode):04o} lets others at the key; chmod 600 it"
+                f"{path}: mode {stat.S_IMODE(mode):04o} exposes the key to other users; "
+                "run chmod 600 on it"
             )
         return os.read(descriptor, _CONTENT_BYTES + 1)
     finally:

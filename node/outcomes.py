@@ -1,8 +1,4 @@
-"""What a node answers: receipts, refusals, statuses, and the errors of its Python interface.
-
-Relies on the storage layer for places and for where a transaction names its user. The HTTP API,
-the client and the command line translate these types and add none of their own.
-"""
+"""The result types and errors of a node's Python interface."""
 
 from __future__ import annotations
 
@@ -32,21 +28,21 @@ class RefusalReason(StrEnum):
     """Why a transaction has no receipt."""
 
     CONFLICT = "conflict"
-    """The id is in the chain with other content. Final."""
+    """The id is in the chain with different content. Do not retry."""
     QUEUE_FULL = "queue-full"
-    """The leader's queue, or what this member may hold, is full: not taken. Retry later."""
+    """The leader's queue or this node's forwarding queue is full. Not recorded. Retry later."""
     NO_SPACE = "no-space"
-    """Disks are full: not taken. Retry later, or elsewhere."""
+    """The disks are full. Not recorded. Retry later or on another node."""
     UNKNOWN = "unknown"
-    """No answer within the time allowed: it may be recorded. Retry with the same id."""
+    """The request timed out and may have been recorded. Retry with the same id."""
     UNAVAILABLE = "unavailable"
-    """This node cannot answer: its chain is damaged."""
+    """This node cannot serve the request, because its chain is corrupt."""
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):
-    """Proof of commit: where a transaction stands in the chain.
+    """The position of a committed transaction in the chain.
 
-    A msgspec struct, since one is made for each transaction: a quarter of a dataclass's time.
+    One is created per transaction, and a msgspec struct is four times faster than a dataclass.
     """
 
     id: bytes
@@ -58,14 +54,14 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """A transaction that is queued and was not waited for."""
+    """A transaction that was queued without waiting for its commit."""
 
     id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A transaction without a receipt, and why. `retry_after_s` is set where waiting helps."""
+    """The reason why a transaction has no receipt. `retry_after_s` is set if waiting helps."""
 
     id: bytes
     reason: RefusalReason
@@ -78,7 +74,7 @@ Outcome = Receipt | Accepted | Refusal
 
 @unique
 class TransactionState(StrEnum):
-    """What this node knows of an id. `UNKNOWN` is no promise that it will never commit."""
+    """The state of a transaction id on this node. An `UNKNOWN` transaction may still commit."""
 
     COMMITTED = "committed"
     PENDING = "pending"
@@ -87,14 +83,14 @@ class TransactionState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReceiptStatus:
-    """The answer to a receipt look-up; `receipt` is set exactly when committed."""
+    """The result of a receipt lookup. `receipt` is set only if the transaction is committed."""
 
     state: TransactionState
     receipt: Receipt | None = None
 
 
 class HistoryRow(msgspec.Struct, frozen=True):
-    """One committed transaction of a user: its canonical bytes, its place and its block's time."""
+    """A user's committed transaction, with its position and its block's timestamp."""
 
     place: Place
     transaction: bytes
@@ -102,40 +98,40 @@ class HistoryRow(msgspec.Struct, frozen=True):
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """Which of a user's transactions are asked for, and in which order."""
+    """The filter and sort order of a query for a user's transactions."""
 
     user_id: str
     newest_first: bool
     after: Place | None = None
-    """Only those strictly beyond this place, in their order."""
+    """The exclusive start position, in the query's order."""
     until: Place | None = None
-    """Only those strictly before this one."""
+    """The exclusive end position."""
     kind: str | None = None
 
 
 class HistoryPart(NamedTuple):
-    """Some of the rows that were asked for, and where the rest begins."""
+    """One page of a history query, and the cursor for the next page."""
 
     rows: list[HistoryRow]
     after: Place | None
-    """The place to go on after, though there may be no rows yet; None at the end."""
+    """The position to continue after, or None at the end. It may be set even without rows."""
 
 
 @unique
 class MemberState(StrEnum):
-    """How a member is, as far as this node has heard of it."""
+    """A member's health, based on the reports that this node has received."""
 
     IN_STEP = "in step"
     BEHIND = "behind"
-    """It has yet to apply what was committed more than a second ago."""
+    """The member has not applied a block that was committed more than a second ago."""
     SILENT = "silent"
     UNKNOWN = "unknown"
-    """It has told nothing: it starts, or runs a version that does not tell."""
+    """The member has sent no report. It is starting, or runs an older version."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberHealth:
-    """How a member is, and what it last told of itself; None where it has told nothing."""
+    """A member's health and the values of its last report, which are None without a report."""
 
     state: MemberState
     silent_s: int | None = None
@@ -149,9 +145,9 @@ class MemberHealth:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member as this node sees it; `match_index` is known to the leader only.
+    """A member's status on this node. Only the leader has `match_index`.
 
-    `role` is `leader`, `follower`, or `learner` for one that does not vote.
+    `role` is `leader`, `follower`, or `learner` for a non-voting member.
     """
 
     member: Member
@@ -162,18 +158,18 @@ class MemberStatus:
 
 @unique
 class VerdictState(StrEnum):
-    """Whether the cluster does its work."""
+    """The overall health of the cluster."""
 
     HEALTHY = "healthy"
     DEGRADED = "degraded"
-    """It records, and a person should look at it."""
+    """The cluster accepts writes, but needs an operator's attention."""
     DOWN = "down"
-    """Nothing can be recorded now, as far as this node can tell."""
+    """The cluster cannot accept writes, according to this node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The cluster in a few words, such as "All 3 nodes in sync"."""
+    """The cluster's health state and a short summary, such as "All 3 nodes in sync"."""
 
     state: VerdictState
     text: str
@@ -181,26 +177,26 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointStatus:
-    """How far PostgreSQL has come, as the checkpointer of this node knows."""
+    """The progress of the PostgreSQL copy, according to this node's checkpointer."""
 
     index: int
-    """The last block there, whoever copied it; -1 for none."""
+    """The index of the last block in PostgreSQL, or -1 if there is none."""
     lag_blocks: int
     rows_per_second: int
-    """What this node copies; 0 where another does."""
+    """This node's copy rate. 0 if another node is copying."""
     last_error: str | None
-    """What went wrong last, until something goes well again."""
+    """The latest error. It is cleared by the next success."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """The cluster as this node sees it. `leader` is a member's name, or None."""
+    """The cluster status on this node. `leader` is a member's name, or None."""
 
     cluster_id: bytes
     incarnation: bytes
-    """The last block that gave up a lost quorum, by its hash; the cluster id where there is none.
+    """The hash of the latest forced-recovery block, or the cluster id if there is none.
 
-    Nodes of different incarnations never talk.
+    Nodes of different incarnations never communicate.
     """
     name: str
     node: str
@@ -211,47 +207,46 @@ class ClusterStatus:
     commit_index: int
     applied_index: int
     catching_up_to: int | None
-    """How far others have committed, where this node fetches what it lacks."""
+    """The cluster's commit index while this node is catching up, and otherwise None."""
     members: tuple[MemberStatus, ...]
     alarms: tuple[str, ...]
     checkpoint: CheckpointStatus | None = None
-    """None where this node keeps no checkpoints."""
+    """None if this node has no PostgreSQL configured."""
     verdict: Verdict | None = None
     transactions_per_second: tuple[float, ...] = ()
-    """What this node applied: a mean for each ten seconds of the last ten minutes."""
+    """The rate of applied transactions, as 10-second averages over the last ten minutes."""
 
 
 class LedgerError(PicklableError):
-    """Base of the errors of a node's Python interface."""
+    """The base class of the errors of a node's Python interface."""
 
 
 class NoLeaderError(LedgerError):
-    """No leader confirmed within the time allowed: a read cannot be linearizable now."""
+    """A linearizable read timed out, because no leader confirmed it."""
 
 
 class UsersNotReadyError(LedgerError):
-    """The list of users is not whole yet: the node is making it, beside its other work."""
+    """The node is still building its list of users in the background."""
 
 
 class BehindError(LedgerError):
-    """A block was not applied here within the time allowed: the node is behind, or all are."""
+    """The node did not apply the required block before the timeout."""
 
 
 class UnknownChangeError(LedgerError):
-    """A change of the membership of which this node cannot say that it holds.
+    """A membership change was not confirmed.
 
-    Either its fate is not known yet, and it may be made still; or another leader's blocks took its
-    place in the chain, and it will not be. The message says which; the list of members is the
-    truth.
+    Either it may still commit, or a new leader overwrote it. The message specifies which. Check the
+    member list for the result.
     """
 
 
 class LostChainError(LedgerError):
-    """The chain of a node that has run before is gone, and with it its durable state."""
+    """A node that has run before has lost its chain, and with it its durable Raft state."""
 
 
 class RefusedError(LedgerError):
-    """A transaction has no receipt; `refusal` says why and whether to retry with the same id."""
+    """A transaction has no receipt. `refusal` gives the reason and whether to retry."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(f"{refusal.reason}: {refusal.detail}")
@@ -259,4 +254,4 @@ class RefusedError(LedgerError):
 
 
 class NodeFailedError(LedgerError):
-    """The node has stopped itself: a failed disk or a broken invariant."""
+    """The node stopped after a fatal error, such as a disk failure or a violated invariant."""

@@ -1,4 +1,4 @@
-"""What clients may do over HTTP. Relies on nothing, so that the command line starts quickly."""
+"""The rights of HTTP clients, in a separate module so that the command line starts quickly."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import Final
 
 @unique
 class Right(StrEnum):
-    """What a client may do."""
+    """A permission that an API token can grant."""
 
     RECORD = "record"
-    """Record transactions, and look up what became of them."""
+    """Record transactions and look up their receipts."""
     READ = "read"
-    """Read all that the ledger holds."""
+    """Read all data in the ledger."""
     ADMINISTER = "administer"
-    """Change the members, and who leads."""
+    """Change the membership and transfer leadership."""
 
 
 ALL_RIGHTS: Final = frozenset(Right)

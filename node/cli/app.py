@@ -1,8 +1,6 @@
-"""The command line of a node and its clients: every command, its options and their help.
+"""Defines the commands of `bitnexus`, except for the local-cluster ones in `cluster.cli.app`.
 
-The work is in `node.cli_*`, imported only by the command that needs it, so that a command starts
-quickly. `bitnexus` is this and `up` (`cluster.cli.app`); `python -m bitnexus.node.cli.app` is this
-alone.
+Each command imports its implementation lazily, to keep startup fast.
 """
 
 from __future__ import annotations
@@ -42,20 +40,18 @@ app = typer.Typer(
 node_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="Set up and run one node of a cluster."
 )
-app.add_typer(node_app, name="node", rich_help_panel="A node of your own")
+app.add_typer(node_app, name="node", rich_help_panel="Node setup")
 
 
 FromBackupOption = Annotated[
     Path | None,
-    typer.Option(
-        metavar="FOLDER", help="Begin with the blocks of this backup, once all are verified."
-    ),
+    typer.Option(metavar="DIR", help="Verify this backup and start from its blocks."),
 ]
-_LEDGER = "The ledger"
-_OPERATION = "Operation"
+_LEDGER = "Ledger"
+_OPERATION = "Operations"
 
 
-def _show_version(asked: bool) -> None:  # noqa: FBT001 - typer's way to call it
+def _show_version(asked: bool) -> None:  # noqa: FBT001 - typer's callback signature
     if asked:
         typer.echo(f"bitnexus {VERSION}")
         raise typer.Exit
@@ -69,7 +65,7 @@ def bitnexus(
         typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
-    """BitNexus Ledger: a small replicated ledger. Every command takes --json for machines."""
+    """BitNexus Ledger: a small replicated ledger. Every command accepts --json."""
     assert not version, "the version is shown before anything else"
 
 
@@ -83,11 +79,11 @@ app.command(rich_help_panel=_LEDGER, cls=IndexCommand)(block)
 def status(
     *,
     watch: Annotated[
-        bool, typer.Option("--watch", help="Show it anew every second until Ctrl-C.")
+        bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")
     ] = False,
     nodes: Nodes,
 ) -> None:
-    """Show every node: its role, how far it is, and what it raises alarm about."""
+    """Show the role, replication progress and alarms of every node."""
     from bitnexus.node.cli.status import show_status
 
     raise typer.Exit(show_status(nodes, watch=watch))
@@ -95,15 +91,15 @@ def status(
 
 @app.command(rich_help_panel=_OPERATION)
 def doctor(
-    data_dir: Annotated[Path, typer.Argument(help="The node's folder.")] = Path(),
+    data_dir: Annotated[Path, typer.Argument(help="The node's data directory.")] = Path(),
     *,
     timeout: TimeoutOption = 5.0,
     as_json: JsonOption = False,
 ) -> None:
-    """Look at a node, its machine and its cluster, and say what to do; exits with 0 if all is well.
+    """Diagnose a node, its host and its cluster. Exits with 0 if it finds no problem.
 
-    Looks at configuration, file modes, certificate, disk, ports, limits and versions, and at what
-    the node says of itself and of the others. Changes nothing.
+    Checks the configuration, file permissions, certificate, disk, ports, limits, versions and the
+    cluster health that the node reports. Changes nothing.
     """
     from bitnexus.node.cli.doctor import examine, show_findings
 
@@ -115,7 +111,7 @@ def verify(
     *,
     data_dir: Annotated[
         Path | None,
-        typer.Option(help="Walk the chain on disk in a node's folder; the node may run."),
+        typer.Option(help="Verify the chain in this data directory. The node may be running."),
     ] = None,
     node: NodeOption = None,
     postgres: Annotated[
@@ -125,7 +121,8 @@ def verify(
     genesis: Annotated[
         Path | None,
         typer.Option(
-            help="Trust this genesis file. (default: the folder's, or what the node tells)"
+            help="The genesis file to trust. (default: the one in the data directory, or the "
+            "node's)"
         ),
     ] = None,
     export_file: Annotated[
@@ -133,36 +130,40 @@ def verify(
         typer.Option(
             "--export",
             metavar="FILE",
-            help="Check an export by FILE.proof beside it, without asking any node.",
+            help="Verify an export offline against FILE.proof.",
         ),
     ] = None,
     cluster_id: Annotated[
         str | None,
-        typer.Option(metavar="HEX", help="With --export: the ledger's id, instead of --genesis."),
+        typer.Option(
+            metavar="HEX", help="With --export: the expected cluster id, instead of --genesis."
+        ),
     ] = None,
     timeout: TimeoutOption = 10.0,
     as_json: JsonOption = False,
 ) -> None:
-    """Walk chains block by block, computing every hash, root and signature anew.
+    """Verify a chain block by block: every hash, Merkle root and signature.
 
-    With --data-dir a chain on disk and its index, with --export a file that `bitnexus export` made,
-    with --node or without any of them the chains that nodes tell. Ends at the first block that does
-    not hold, names it, and exits with code 19.
+    --data-dir checks a chain on disk and its index. --export checks a file from `bitnexus export`.
+    Otherwise the chains that the nodes serve over HTTP are checked. Stops at the first invalid
+    block and exits with code 19.
     """
     from bitnexus.node.cli.verify import show_verdicts, verify_all
 
     if export_file is not None:
         if data_dir is not None or node or postgres is not None:
-            raise CommandError("--export stands alone: it asks no node or folder", ExitCode.USAGE)
+            raise CommandError(
+                "--export cannot be combined with --data-dir, --node or --postgres", ExitCode.USAGE
+            )
         from bitnexus.node.cli.verify import verify_export
 
         verdict = verify_export(export_file, cluster_id=known_cluster(genesis, cluster_id))
         show_verdicts([verdict], as_json=as_json)
         return
     if cluster_id is not None:
-        raise CommandError("--cluster-id is for --export", ExitCode.USAGE)
+        raise CommandError("--cluster-id requires --export", ExitCode.USAGE)
     if data_dir is None and postgres is not None:
-        raise CommandError("--postgres needs --data-dir to compare with", ExitCode.USAGE)
+        raise CommandError("--postgres requires --data-dir", ExitCode.USAGE)
     verdicts = verify_all(
         data_dir=data_dir,
         urls=node_urls(node) if node or data_dir is None else [],
@@ -186,18 +187,18 @@ app.command("transfer-leadership", rich_help_panel=_OPERATION)(transfer_leadersh
 def backup(
     *,
     data_dir: Annotated[
-        Path, typer.Option("--data-dir", help="The folder of a node, running or not, or a backup.")
+        Path, typer.Option("--data-dir", help="A node's data directory, or a backup.")
     ],
     output: Annotated[
-        Path, typer.Option("--output", "-o", help="The folder to make; never overwritten.")
+        Path, typer.Option("--output", "-o", help="The directory to create. Never overwritten.")
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Copy the committed blocks of a node, verifying each, while it runs or when it is stopped.
+    """Back up and verify the committed blocks of a running or stopped node.
 
-    The backup holds no key and no votes: it makes new nodes (`bitnexus node init --from-backup`),
-    and can be verified and exported like a data folder. Warns if the node is stopped or not ready,
-    because the backup may then lack the newest transactions.
+    The backup contains no key and no votes. Restore it with `bitnexus node init --from-backup`, or
+    verify and export it like a data directory. Warns if the node is stopped or not ready, because
+    the backup may then lack the newest transactions.
     """
     from bitnexus.node.cli.export import back_up
 
@@ -209,29 +210,31 @@ def export(
     *,
     data_dir: Annotated[
         Path | None,
-        typer.Option(help="The folder of a node, running or not, or a backup."),
+        typer.Option(help="A node's data directory, or a backup. The node may be running."),
     ] = None,
     node: Annotated[
         str | None,
         typer.Option(
-            "--node", metavar="URL", help="A running node instead; its leader must confirm it."
+            "--node",
+            metavar="URL",
+            help="Export from a running node instead. The cluster must have a leader.",
         ),
     ] = None,
     timeout: TimeoutOption = 10.0,
     what: Annotated[
-        Literal["blocks", "transactions"], typer.Option(help="What each line is.")
+        Literal["blocks", "transactions"], typer.Option(help="The record type to export.")
     ] = "transactions",
     output: Annotated[
-        Path, typer.Option("--output", "-o", help="The file to write; never overwritten.")
+        Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
     ],
     resume: Annotated[
-        bool, typer.Option("--resume", help="Go on where an earlier run of the same ended.")
+        bool, typer.Option("--resume", help="Continue an earlier export to the same file.")
     ] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Write the committed chain as JSON lines, one for each block or each transaction, in order.
+    """Export the committed chain as JSON Lines, one line per block or transaction.
 
-    Interrupted and resumed, or run again later, it comes to the same bytes as in one run.
+    A resumed export produces the same bytes as an uninterrupted one.
     """
     from bitnexus.node.cli.export import export_chain
 
@@ -240,7 +243,7 @@ def export(
     elif node is not None and data_dir is None:
         (where,) = node_urls([node])
     else:
-        raise CommandError("give either --data-dir or --node", ExitCode.USAGE)
+        raise CommandError("specify exactly one of --data-dir and --node", ExitCode.USAGE)
     export_chain(where, output, what=what, may_resume=resume, timeout_s=timeout, as_json=as_json)
 
 
@@ -252,22 +255,22 @@ def node_init(
     join: JoinOption = None,
     cluster_id: Annotated[
         str | None,
-        typer.Option(metavar="HEX", help="With --join or --from-backup: refuse another cluster."),
+        typer.Option(metavar="HEX", help="With --join or --from-backup: the expected cluster id."),
     ] = None,
     from_backup: FromBackupOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a node's folder: its secret key, its node.toml, and member.json to hand to the others.
+    """Create a node's data directory, with a secret key, node.toml and member.json.
 
-    Refuses to overwrite anything. Next: `bitnexus node genesis` with every node's member.json, or
-    with --join, where the cluster runs already, `bitnexus member add` with this one's.
+    Never overwrites files. For a new cluster, next run `bitnexus node genesis` with the member.json
+    of every node. With --join, next run `bitnexus member add` with this node's member.json.
     """
     from bitnexus.node.cli.init import NewNode, make_node
 
     if cluster_id is not None and join is None and from_backup is None:
-        raise CommandError("--cluster-id is for --join and --from-backup", ExitCode.USAGE)
+        raise CommandError("--cluster-id requires --join or --from-backup", ExitCode.USAGE)
     if options.client_bind is None and (options.client_keys or options.insecure_clients):
-        detail = "--client-key and --insecure-clients are for --clients"
+        detail = "--client-key and --insecure-clients require --clients"
         raise CommandError(detail, ExitCode.USAGE)
     new = NewNode(**asdict(options))
     url = None if join is None else node_urls([join])[0]
@@ -283,14 +286,16 @@ def node_init(
 @node_app.command("rejoin")
 def node_rejoin(
     *,
-    data_dir: Annotated[Path, typer.Option(help="The folder of a node that was away.")],
+    data_dir: Annotated[
+        Path, typer.Option(help="The data directory of the node that was offline.")
+    ],
     node: Annotated[
         str,
         typer.Option("--node", metavar="URL", help="The HTTP address of a node of the cluster."),
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Tell a node who the members are now, where so many moved meanwhile that it finds none."""
+    """Refresh a node's member list, if the members changed address while it was offline."""
     from bitnexus.node.cli.init import rejoin
 
     rejoin(data_dir, node_urls([node])[0], as_json=as_json)
@@ -300,13 +305,15 @@ def node_rejoin(
 def node_genesis(
     *,
     members: Annotated[list[Path], typer.Argument(help="The member.json of each node.")],
-    cluster: Annotated[str, typer.Option(help="The cluster's name: 1 to 63 of a-z, 0-9 and -.")],
+    cluster: Annotated[
+        str, typer.Option(help="The cluster's name: 1 to 63 characters from a-z, 0-9 and -.")
+    ],
     output: Annotated[
-        Path, typer.Option("--output", "-o", help="The file to write; never overwritten.")
+        Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
     ] = Path("genesis.json"),
     as_json: JsonOption = False,
 ) -> None:
-    """Make the genesis file of a new cluster; a copy of it goes into each node's folder."""
+    """Create the genesis file of a new cluster. Copy it into each node's data directory."""
     from bitnexus.node.cli.init import cluster_id, make_genesis
     from bitnexus.node.cli.output import tell
 
@@ -315,8 +322,8 @@ def node_genesis(
     identifier = cluster_id(genesis)
     tell(
         {"cluster_id": identifier, "file": str(output.absolute()), "members": names},
-        f"{output} begins the cluster {identifier} of {', '.join(names)}",
-        "next: put a copy into the data folder of each node, then `bitnexus node run` there",
+        f"created {output} for cluster {identifier} with members {', '.join(names)}",
+        "next: copy it into the data directory of each node, then run `bitnexus node run` there",
         as_json=as_json,
     )
 
@@ -324,12 +331,14 @@ def node_genesis(
 @node_app.command("run")
 def node_run(
     *,
-    data_dir: Annotated[Path, typer.Option(help="The node's folder, with node.toml in it.")],
+    data_dir: Annotated[
+        Path, typer.Option(help="The node's data directory, which contains node.toml.")
+    ],
     as_json: JsonOption = False,
 ) -> None:
-    """Run a node until SIGTERM or Ctrl-C. It says what happens as key=value lines on stderr.
+    """Run a node until SIGTERM or Ctrl-C. Logs key=value lines to stderr.
 
-    The exit code says why it ended; --json says it as one line of JSON on stdout, too.
+    The exit code indicates why the node stopped. --json also prints the reason on stdout.
     """
     from bitnexus.node.cli.output import write_json
     from bitnexus.node.cli.run import run_node
@@ -347,24 +356,29 @@ def node_run(
 @node_app.command("recover")
 def node_recover(
     *,
-    data_dir: Annotated[Path, typer.Option(help="The folder of the node that goes on alone.")],
+    data_dir: Annotated[Path, typer.Option(help="The data directory of the surviving node.")],
     unsafe: Annotated[
-        bool, typer.Option("--unsafe", help="Needed: what only the others had recorded is lost.")
+        bool,
+        typer.Option(
+            "--unsafe",
+            help="Required. Accept that transactions stored only on other nodes are lost.",
+        ),
     ] = False,
     yes: Annotated[
-        bool, typer.Option("--yes", help="Do it. Without, only what it would do is shown.")
+        bool, typer.Option("--yes", help="Perform the recovery. Without it, only show the plan.")
     ] = False,
     from_backup: Annotated[
         Path | None,
         typer.Option(
-            metavar="FOLDER",
-            help="The chain is gone, the key is not: go on with the blocks of this backup.",
+            metavar="DIR",
+            help="Recover from this backup, if the node lost its chain but still has its key.",
         ),
     ] = None,
     insist: Annotated[
         bool,
         typer.Option(
-            "--although-they-answer", help="Do it while others still answer: two ledgers may be."
+            "--although-they-answer",
+            help="Recover even if other members respond. This can cause split brain.",
         ),
     ] = False,
     ignore_postgres: Annotated[
@@ -376,17 +390,16 @@ def node_recover(
     ] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Go on with one stopped node of a cluster that has lost its majority for good.
+    """Force a single-node cluster from a stopped node after permanent quorum loss.
 
-    Recorded transactions may be lost, so only when the other nodes will never run again. Of the
-    nodes that are left, and of the newest incarnation, take the one whose last block has the
-    highest term, and only among equals the one with the longest chain. Newer blocks in the node's
-    PostgreSQL are verified and appended first. Without --yes nothing is changed.
+    Committed transactions may be lost, so use this only if the other nodes will never run again.
+    Among the surviving nodes of the newest incarnation, choose the node whose last block has the
+    highest term. Break a tie by the longest chain. Newer blocks in the node's PostgreSQL are
+    verified and appended first. Without --yes, nothing is changed.
     """
     if not unsafe:
         raise CommandError(
-            "this may lose recorded transactions: say --unsafe, and see docs/operating.md, "
-            '"When a majority is gone for good"',
+            "recovery may lose committed transactions. Read docs/operating.md, then pass --unsafe",
             ExitCode.USAGE,
         )
     from bitnexus.node.cli.recover import recover_node

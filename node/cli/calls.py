@@ -1,8 +1,4 @@
-"""Runs a command's call of the ledger.
-
-Relies on `node.client.ledger`, which takes a moment to import: only commands that speak to nodes do
-so.
-"""
+"""Runs client calls for commands. Import it lazily, because the client is slow to import."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ Value = TypeVar("Value")
 
 
 def open_client(urls: Sequence[str], *, timeout_s: float) -> LedgerClient:
-    """A client of these nodes, with the key and the token that the environment names."""
+    """Create a client for these nodes, with the key and token from the environment."""
     has_ports = any(url.startswith(PORT_SCHEME) for url in urls)
     key = client_key() if has_ports else None
     try:
@@ -34,7 +30,7 @@ def open_client(urls: Sequence[str], *, timeout_s: float) -> LedgerClient:
 def call(
     urls: Sequence[str], work: Callable[[LedgerClient], Awaitable[Value]], *, timeout_s: float
 ) -> Value:
-    """What `work` returns, given a client of these nodes."""
+    """Run `work` with a client for these nodes, and convert client errors to CommandError."""
 
     async def run() -> Value:
         async with open_client(urls, timeout_s=timeout_s) as ledger:

@@ -1,7 +1,4 @@
-"""`bitnexus checkpoint`: prepares the tables in PostgreSQL, and makes a new node from them.
-
-Options and help; the work is in modules imported only by the command that needs them.
-"""
+"""`bitnexus checkpoint`: prepares the PostgreSQL tables, and restores a node from them."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ from bitnexus.node.cli.node_options import (
 from bitnexus.node.cli.output import tell
 
 checkpoint_app = typer.Typer(
-    cls=OneLineGroup, no_args_is_help=True, help="Look after the copy of the chain in PostgreSQL."
+    cls=OneLineGroup, no_args_is_help=True, help="Manage the copy of the chain in PostgreSQL."
 )
 
 
@@ -34,27 +31,28 @@ def prepare(
         str,
         typer.Option(
             metavar="DSN",
-            help="The database, as the owner of its tables; or env:NAME or file:/PATH that has it.",
+            help="A libpq connection string for the owner of the tables, or env:NAME or "
+            "file:/PATH to read it from.",
         ),
     ],
     role: Annotated[
         str | None,
-        typer.Option(help="The nodes' role: it gets the right to add rows, and no other."),
+        typer.Option(help="Grant this database role the append-only access that nodes need."),
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make the tables of the checkpoints, or bring them up to date, and grant what nodes need.
+    """Create or migrate the checkpoint tables, and grant privileges to the nodes.
 
-    A node does the first by itself where its role may. This is for nodes whose role may only add
-    rows. It may be run again at any time.
+    Needed only if the nodes' role is append-only. Otherwise a node creates and migrates the tables
+    automatically. Safe to run repeatedly.
     """
     from bitnexus.storage.postgres.checkpoint import prepare as prepare_tables
     from bitnexus.storage.postgres.schema import SCHEMA_VERSION
 
     with postgres_errors():
         asyncio.run(prepare_tables(postgres, role=role))
-    granted = f"; {role} may add rows, and nothing else" if role else ""
-    text = f"the tables are of version {SCHEMA_VERSION}{granted}"
+    granted = f"; granted append-only access to {role}" if role else ""
+    text = f"the tables are at schema version {SCHEMA_VERSION}{granted}"
     tell({"version": SCHEMA_VERSION, "role": role}, text, as_json=as_json)
 
 
@@ -66,20 +64,20 @@ def checkpoint_restore(
         str,
         typer.Option(
             metavar="DSN",
-            help="The database, as libpq connection string; or env:NAME or file:/PATH that has it.",
+            help="A libpq connection string, or env:NAME or file:/PATH to read it from.",
         ),
     ],
     options: FolderOptions,
     join: JoinOption = None,
     cluster_id: Annotated[
-        str | None, typer.Option(metavar="HEX", help="Refuse another cluster.")
+        str | None, typer.Option(metavar="HEX", help="The expected cluster id.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a new node's folder with the whole chain, from PostgreSQL alone, verifying every block.
+    """Create a new node's data directory from PostgreSQL, verifying every block.
 
-    It has a key of its own. Ends at the first row that does not hold, names its block, exits with
-    code 19, and leaves nothing.
+    The node gets a new key. At the first invalid row, the command reports the block, removes its
+    partial output and exits with code 19.
     """
     from bitnexus.node.cli.init import NewNode
     from bitnexus.node.cli.restore import make_restored_node, open_postgres

@@ -1,7 +1,7 @@
-"""`bitnexus doctor`: looks at a node's folder, its machine and the cluster, and says what to do.
+"""`bitnexus doctor`: diagnoses a node's data directory, its host and its cluster.
 
-It changes nothing and asks nobody but the node itself, which knows of the others. Relies on the
-checks that the node makes of itself, so that both say the same.
+It changes nothing and contacts only the node itself. It reuses the node's own checks, so that both
+report the same problems.
 """
 
 from __future__ import annotations
@@ -68,17 +68,17 @@ _MICROS_PER_MILLI: Final = 1_000
 
 @unique
 class State(StrEnum):
-    """How a thing is."""
+    """The severity of a finding."""
 
     WELL = "well"
     ADVICE = "advice"
-    """It works, and could be better."""
+    """The node works, but an improvement is recommended."""
     TROUBLE = "trouble"
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What was found of one thing, with what to do about it where it is not well."""
+    """The result of one check. `text` includes the remedy for a problem."""
 
     check: str
     state: State
@@ -86,7 +86,7 @@ class Finding:
 
 
 def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
-    """Everything that can be found of the node in that folder."""
+    """Run all checks on the node in a data directory."""
     try:
         config = load_config(data_dir)
         bootstrap = load_bootstrap(config)
@@ -111,15 +111,16 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
 
 
 def _other_folder(data_dir: Path) -> str:
-    """Return what to do where the folder is no node's, such as that of a whole local cluster."""
+    """Return a hint if the directory is not a node's, such as the root of a local cluster."""
     if (data_dir / NODE_FILE).exists():
         return ""
     below = sorted(data_dir.glob(f"*/{NODE_FILE}"))
-    return "; name the folder of a node" + (f", such as {below[0].parent}" if below else "")
+    example = f", such as {below[0].parent}" if below else ""
+    return f"; specify a node's data directory{example}"
 
 
 def show_findings(findings: list[Finding], *, as_json: bool) -> ExitCode:
-    """Show them, and whether all is well."""
+    """Print the findings and return the exit code."""
     is_well = all(one.state is not State.TROUBLE for one in findings)
     document = {"well": is_well, "findings": [asdict(one) for one in findings]}
     lines = [f"{one.state:7}  {one.check}: {one.text}" for one in findings]
@@ -132,7 +133,7 @@ def _modes(config: NodeConfig) -> Iterator[Finding]:
     for one in found:
         yield Finding("files", State.TROUBLE, one)
     if not found:
-        yield Finding("files", State.WELL, "nobody else can read or write what is secret")
+        yield Finding("files", State.WELL, "secret files are accessible only to their owner")
 
 
 def _certificate(config: NodeConfig) -> Iterator[Finding]:
@@ -153,27 +154,27 @@ def _disk(config: NodeConfig) -> Iterator[Finding]:
         free_bytes = free_bytes_at(config.data_dir)
         sync_us = statistics.median(sync_time_us(config.data_dir) for _ in range(PROBES))
     except (OSError, StorageFailedError) as error:
-        yield Finding("disk", State.TROUBLE, f"it does not write: {error}")
+        yield Finding("disk", State.TROUBLE, f"cannot write to the data directory: {error}")
         return
     needed_bytes = config.reserve_bytes + AHEAD_BYTES
-    free = f"{free_bytes / _GIB:.1f} GiB are free"
+    free = f"{free_bytes / _GIB:.1f} GiB free"
     if free_bytes < needed_bytes:
-        text = f"{free}, and a node records only with {needed_bytes / _GIB:.2f}: free or add space"
+        text = f"{free}, but writes need {needed_bytes / _GIB:.2f} GiB: free or add disk space"
         yield Finding("disk", State.TROUBLE, text)
     else:
         yield Finding("disk", State.WELL, free)
-    took = f"it makes a page durable in {sync_us / _MICROS_PER_MILLI:.1f} ms"
+    took = f"median latency is {sync_us / _MICROS_PER_MILLI:.1f} ms"
     if sync_us > SLOW_SYNC_US:
-        took += ", for which each block waits: use a faster disk, or one that nothing else uses"
+        took += ", which delays every commit: use a faster or dedicated disk"
     yield Finding("fsync", State.ADVICE if sync_us > SLOW_SYNC_US else State.WELL, took)
 
 
 def _open_files() -> Finding:
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    text = f"{files} may be open in what is started from here"
+    text = f"the open-file limit of this shell is {files}"
     if files >= ENOUGH_FILES:
         return Finding("open files", State.WELL, text)
-    text += f": for many clients `ulimit -n {ENOUGH_FILES}`, or LimitNOFILE= in a service"
+    text += f". For many clients, set `ulimit -n {ENOUGH_FILES}` or systemd's LimitNOFILE="
     return Finding("open files", State.ADVICE, text)
 
 
@@ -223,7 +224,7 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
             return [Finding("node", State.TROUBLE, f"it responds with status {status}: {detail}")]
         cluster = msgspec.json.decode(body, type=Cluster)
     except NoResponseError as error:
-        text = f"it does not answer: start it, or read the end of its log ({error})"
+        text = f"it does not respond: start it, or check the end of its log ({error})"
         return [Finding("node", State.TROUBLE, text), *_ports(config, bootstrap)]
     except DECODE_ERRORS:
         other = "a program that is not a ledger node"
@@ -248,7 +249,7 @@ def _readiness(config: NodeConfig, *, has_token: bool, timeout_s: float) -> list
 
 
 def _answer(cluster: Cluster) -> Iterator[Finding]:
-    """What a node that runs says of itself and the others."""
+    """Convert the cluster health that a running node reports to findings."""
     verdict = cluster.verdict
     if verdict is not None:
         state = State.WELL if verdict.state == "healthy" else State.TROUBLE
@@ -260,7 +261,7 @@ def _answer(cluster: Cluster) -> Iterator[Finding]:
         yield Finding("PostgreSQL", State.TROUBLE, checkpoint.last_error)
     elif checkpoint is not None:
         lag = checkpoint.lag_blocks
-        text = f"the copy is {counted(lag, 'block')} behind" if lag else "the copy is in step"
+        text = f"the copy is {counted(lag, 'block')} behind" if lag else "the copy is in sync"
         yield Finding("PostgreSQL", State.WELL, text)
 
 
@@ -269,12 +270,12 @@ def _versions(cluster: Cluster) -> Finding:
     versions = {member.name: member.version for member in cluster.members}
     versions[cluster.node] = versions.get(cluster.node) or cluster.version
     if set(versions.values()) == {VERSION}:
-        return Finding("versions", State.WELL, f"all run {VERSION}")
+        return Finding("versions", State.WELL, f"all nodes run {VERSION}")
     listed = ", ".join(
         f"{name} runs {version}" if version else f"{name} reports no version (0.1, or not running)"
         for name, version in sorted(versions.items())
     )
-    text = f"installed here is {VERSION}; {listed}: restart or update those that are behind"
+    text = f"{VERSION} is installed here, but {listed}: restart or upgrade the outdated nodes"
     return Finding("versions", State.ADVICE, text)
 
 
@@ -308,7 +309,7 @@ def _peer_address(config: NodeConfig, bootstrap: Bootstrap) -> str | None:
 
 
 def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[Finding]:
-    """Whether a node that does not run could listen."""
+    """Check that a stopped node could bind its ports."""
     peer = config.peer_bind or _peer_address(config, bootstrap)
     places = {"HTTP": (config.http_host, config.http_port)}
     if peer is not None:
@@ -317,7 +318,10 @@ def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[Finding]:
         try:
             listen(what, host, port).close()
         except ListenError as error:
-            text = f"{error}: end that (this node itself, if it hangs), or choose another port"
+            text = (
+                f"{error}: stop the process that uses the port (it may be this node, hung), "
+                "or choose another port"
+            )
             yield Finding("ports", State.TROUBLE, text)
         else:
             yield Finding("ports", State.WELL, f"{what} port {port} is free")

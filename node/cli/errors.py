@@ -1,4 +1,4 @@
-"""How every command ends: exit code, one line of error on stderr, signals. Relies on nothing."""
+"""Exit codes, one-line error messages and signal handling for commands."""
 
 from __future__ import annotations
 
@@ -18,77 +18,74 @@ if TYPE_CHECKING:
 
 @unique
 class ExitCode(IntEnum):
-    """What a script can tell from the exit code of `bitnexus`. The numbers never change meaning."""
+    """The exit codes of `bitnexus`. A number never changes its meaning."""
 
     OK = 0
     FAILED = 1
-    """Anything without a code of its own."""
+    """An error without a more specific code."""
     USAGE = 2
-    """An unknown command or option, or a value that is none."""
+    """An unknown command or option, or an invalid value."""
     CONFIG = 3
-    """node.toml, genesis.json or identity.key is absent or wrong, or they do not fit together."""
+    """node.toml, genesis.json or identity.key is missing, invalid or inconsistent."""
     PORT_IN_USE = 4
-    """An HTTP or peer port is taken, or the address is not this machine's."""
+    """An HTTP or peer port is in use, or the address is not local."""
     FOLDER_IN_USE = 5
-    """Another process runs on this data folder."""
+    """Another process has locked the data directory."""
     FOLDER_UNWRITABLE = 6
-    """The data folder cannot be made or written."""
+    """The data directory cannot be created or written."""
     FOLDER_FOREIGN = 7
-    """The folder has content, and it is not what this command makes."""
+    """The directory is not empty and has unexpected contents."""
     OTHER_SHAPE = 8
-    """The folder holds a cluster of another size or of other addresses."""
+    """The directory contains a cluster with a different size or different addresses."""
     OTHER_CLUSTER = 9
-    """Files of different clusters are in one folder, or a database holds another cluster."""
+    """A directory, database or node belongs to a different cluster."""
     INSECURE_HTTP = 10
-    """HTTP on an address that others reach, without `--insecure-http`."""
+    """Unsecured HTTP on a non-loopback address, without `--insecure-http`."""
     CORRUPT = 11
-    """The chain is damaged, or a rule of the protocol was broken."""
+    """The chain is corrupt, or a protocol invariant was violated."""
     DISK_FAILED = 12
-    """The disk refused a write or a read."""
+    """A disk read or write failed."""
     NO_LEADER = 13
-    """No leader within the time allowed."""
+    """No leader was elected before the timeout."""
     POSTGRES = 14
     """PostgreSQL cannot be started or reached."""
     UNREACHABLE = 15
-    """No node answers at any address given, or none of them can do it now."""
+    """No node is reachable, or no node can serve the request now."""
     REFUSED = 16
-    """The ledger refused: bad input, or the id is taken by other content."""
+    """The request was rejected: invalid input, or the id is in use with different content."""
     NOT_FOUND = 17
     """There is no such block, member or client, or the transaction is not committed."""
     UNKNOWN_FATE = 18
-    """No answer in time: it may be recorded, or the cluster changed. Ask again with the same id, or
-    look at the members."""
+    """The outcome is unknown after a timeout. Retry with the same id, or list the members."""
     VERIFY_FAILED = 19
-    """`verify`, `proof` or `head` found something wrong, or what a chain should be restored from
-    does not hold."""
+    """A chain, proof, signed head or restore source failed verification."""
     OPTIMISED = 20
     """Started under `python -O`, which removes the assertions that guard the ledger."""
     ALREADY_THERE = 21
-    """A file that must not be overwritten is there, or what a file holds is recorded already."""
+    """The output file already exists, or the input file was already imported."""
     INPUT = 22
-    """An input file is absent or a line of it is no transaction."""
+    """An input file is missing or contains an invalid line."""
     LOST_CHAIN = 23
-    """The chain of a node that has run before is gone: its identity must not run again."""
+    """A node that has run before has lost its chain. Its key must not be used again."""
     CHANGE_REFUSED = 24
-    """The cluster does not make this change of its members, now or ever; the message says why."""
+    """The cluster rejected the membership change."""
     NOT_PROMOTED = 25
-    """`--wait-timeout` is over: the new member was added and does not vote yet."""
+    """`--wait-timeout` expired. The new member was added but is still a learner."""
     INSECURE_CLIENTS = 26
-    """A client port for everybody on an address that others reach, without `--insecure-clients`."""
+    """An unauthenticated client port on a non-loopback address, without `--insecure-clients`."""
     LEDGER_FULL = 27
-    """The disks of the cluster are full: nothing was recorded. Make room; no restart is needed."""
+    """Nothing was recorded because the cluster's disks are full. Free some space and retry."""
     NOT_ALLOWED = 28
-    """The nodes do not know the client's token, or it may not do that."""
+    """The token is invalid or lacks the required right."""
     HUNG_UP = 129
-    """Stopped by SIGHUP, as when its terminal was closed, and cleaned up."""
+    """Stopped cleanly by SIGHUP, for example because the terminal was closed."""
     INTERRUPTED = 130
     """Stopped by Ctrl-C."""
     TERMINATED = 143
-    """Stopped by SIGTERM, and cleaned up."""
+    """Stopped cleanly by SIGTERM."""
 
 
-NO_INDEX: Final = "is neither a block's index, counted from 0, nor its hash in hex, nor latest"
-"""What is said of what should name a block and does not."""
+NO_INDEX: Final = "is not a block index (0 or more), a block hash in hex, or latest"
 
 
 _KINDS: Final = {
@@ -116,24 +113,22 @@ _KINDS: Final = {
     ExitCode.LEDGER_FULL: "LedgerFullError",
     ExitCode.NOT_ALLOWED: "AccessError",
 }
-"""What ends a command with one line, by the names of the classes: no command imports what it does
-not use to say what went wrong. What is not here is a fault of the program's own."""
+"""Expected errors by class name, which avoids importing them. Any other exception is a bug."""
 _OURS: Final = ("bitnexus.", "builtins")
-"""Where they are from: typer, too, has a UsageError."""
+"""The module prefixes of those classes. typer also has a UsageError."""
 _CODES: Final = {name: code for code, names in _KINDS.items() for name in names.split()}
 _WORDS: Final = {
-    "AccessError": "{0}; BITNEXUS_TOKEN names the token to show",
+    "AccessError": "{0}; set BITNEXUS_TOKEN to a token with the required right",
     "ChangeRefusedError": "{0.reason}: {0}",
-    "LedgerFullError": "{0}; make room on the disks, the nodes go on by themselves",
-    "UnknownChangeFateError": "{0}; to find out: `bitnexus member list`",
-    "UnknownOutcomeError": "{0}; to find out, and to record it, run again with --id "
-    "{0.transaction_id}",
+    "LedgerFullError": "{0}; free disk space, and the nodes resume automatically",
+    "UnknownChangeFateError": "{0}; check with `bitnexus member list`",
+    "UnknownOutcomeError": "{0}; to retry safely, run again with --id {0.transaction_id}",
 }
 _NOT_TRUSTED: Final = "CERTIFICATE_VERIFY_FAILED"
-"""OpenSSL's word for it."""
+"""OpenSSL's error code for an untrusted certificate."""
 
 _TWICE_S: Final = 1.0
-"""A closed terminal may say so twice, and must not interrupt the cleaning up."""
+"""Repeated signals within this time are ignored. A closed terminal may send SIGHUP twice."""
 ENDING: Final = {signal.SIGHUP: ExitCode.HUNG_UP, signal.SIGTERM: ExitCode.TERMINATED}
 
 
@@ -149,34 +144,34 @@ class CommandError(Exception):
 
 
 def exit_code_of(error: BaseException) -> ExitCode:
-    """What a process ends with for this reason."""
+    """Return the exit code for an exception."""
     return _known_code(error) or ExitCode.FAILED
 
 
 def _known_code(error: BaseException) -> ExitCode | None:
-    """The code of the class that is nearest to the error's own."""
+    """Return the exit code of the exception's closest known class, or None."""
     ours = (kind for kind in type(error).__mro__ if kind.__module__.startswith(_OURS))
     return next((_CODES[kind.__name__] for kind in ours if kind.__name__ in _CODES), None)
 
 
 def error_text(error: BaseException) -> str:
-    """The error in words, with what to do about it where that is known."""
+    """Return the error message, with a hint for errors that have a known remedy."""
     text = _WORDS.get(type(error).__name__, "{0}").format(error)
     if _NOT_TRUSTED in text:
-        text += "; SSL_CERT_FILE names the certificates to trust"
+        text += "; set SSL_CERT_FILE to the CA certificate to trust"
     return text
 
 
 def command_error(error: BaseException) -> CommandError:
-    """The error as a command ends with it."""
+    """Convert an exception to a CommandError."""
     return CommandError(error_text(error), exit_code_of(error))
 
 
 @contextmanager
 def known_errors(*, is_of_folder: bool = False) -> Iterator[None]:
-    """Turn every error that is known into a CommandError.
+    """Convert expected errors to CommandError.
 
-    An OSError is known where it `is_of_folder`: elsewhere it may be a fault of the program's own.
+    OSError is converted only if `is_of_folder` is set, because elsewhere it may indicate a bug.
     """
     try:
         yield
@@ -189,7 +184,7 @@ def known_errors(*, is_of_folder: bool = False) -> Iterator[None]:
 
 @contextmanager
 def postgres_errors() -> Iterator[None]:
-    """End the command where PostgreSQL, or what is in it, is at fault."""
+    """Convert PostgreSQL and checkpoint errors to CommandError."""
     import psycopg
 
     from bitnexus.storage.postgres.schema import CheckpointError
@@ -203,9 +198,9 @@ def postgres_errors() -> Iterator[None]:
 
 @contextmanager
 def ended_by(end: Callable[[int, FrameType | None], None]) -> Iterator[None]:
-    """Have SIGTERM and SIGHUP call `end`. For the main thread.
+    """Install `end` as the handler of SIGTERM and SIGHUP. Call it on the main thread.
 
-    What is ignored stays so: `nohup` asks for that.
+    An ignored signal stays ignored, as `nohup` requires.
     """
     taken = [one for one in ENDING if signal.getsignal(one) is signal.SIG_DFL]
     for one in taken:
@@ -220,7 +215,7 @@ def ended_by(end: Callable[[int, FrameType | None], None]) -> Iterator[None]:
 
 @contextmanager
 def cleaning_up() -> Iterator[None]:
-    """Let SIGTERM and SIGHUP end a long command as Ctrl-C does, so that nothing is left behind."""
+    """Turn SIGTERM and SIGHUP into SystemExit, so that a command's cleanup code runs."""
     heard_at = -_TWICE_S
 
     def end(number: int, _frame: FrameType | None) -> None:

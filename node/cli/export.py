@@ -1,8 +1,4 @@
-"""`bitnexus export` and `backup`: the committed chain as JSON lines, or as a folder to restore.
-
-Relies on `node.offline.export`; what a node tells is encoded anew and must have the hash that it
-tells.
-"""
+"""`bitnexus export` and `bitnexus backup`: copy the committed chain to a file or directory."""
 
 from __future__ import annotations
 
@@ -47,14 +43,14 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
 
 _AHEAD: Final = 16
-"""How many blocks are asked for at a time."""
+"""The number of blocks that are requested concurrently."""
 
 
 class ToldSource:
-    """The blocks that a running node tells. Close it."""
+    """An export source that reads blocks from a running node over HTTP. Close it after use."""
 
     def __init__(self, url: str, *, timeout_s: float) -> None:
-        """Get the last block from the leader, through the node; raises LedgerClientError."""
+        """Find the last committed block with a linearizable read. Raises LedgerClientError."""
         self._ledger = open_client([url], timeout_s=timeout_s)
         self._runner = asyncio.Runner()
         try:
@@ -64,24 +60,24 @@ class ToldSource:
             raise
 
     def block(self, index: int) -> Block:
-        """See `Source`; raises LedgerClientError and ExportError."""
+        """Fetch and verify one block. Raises LedgerClientError or ExportError."""
         return _encoded(self._runner.run(self._ledger.block(index)))
 
     def blocks_from(self, first: int) -> Iterator[Block]:
-        """See `Source`; raises LedgerClientError and ExportError."""
+        """Yield verified blocks from index `first`. Raises LedgerClientError or ExportError."""
         for start in range(first, self.through + 1, _AHEAD):
             indexes = range(start, min(start + _AHEAD, self.through + 1))
             yield from map(_encoded, self._runner.run(_blocks(self._ledger, indexes)))
 
     def signed_head(self, size: int) -> str | None:
-        """The node's signed head of so many blocks, if it gives one."""
+        """Return the node's signed head for the first `size` blocks, or None if unavailable."""
         try:
             return self._runner.run(self._ledger.head(size)).note
         except LedgerClientError:
-            return None  # the last block's own signature has to do, as of a folder
+            return None  # the proof then uses the last block's signature
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Close the connections."""
         self._runner.run(self._ledger.aclose())
         self._runner.close()
 
@@ -91,7 +87,7 @@ def _chain_in(data_dir: Path) -> Iterator[ChainStore]:
     try:
         chain = open_to_read(data_dir)
     except StoreMissingError as error:
-        raise CommandError(f"{data_dir} holds no chain", ExitCode.CONFIG) from error
+        raise CommandError(f"{data_dir} contains no chain", ExitCode.CONFIG) from error
     with closing(chain):
         yield chain
 
@@ -110,7 +106,7 @@ def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | T
 def export_chain(
     where: Path | str, output: Path, *, what: str, may_resume: bool, timeout_s: float, as_json: bool
 ) -> None:
-    """Write what a data folder holds, or the node at a URL tells; after an error it can go on."""
+    """Export the chain from a data directory or a node URL. A failed export can be resumed."""
     secret = _secret_of(where) if isinstance(where, Path) else None
     try:
         with (
@@ -129,25 +125,25 @@ def export_chain(
             )
     except FileExistsError as error:
         there = error.filename or output
-        detail = f"{there} is there already: nothing was changed; --resume goes on with it"
+        detail = f"{there} already exists and was not changed. Use --resume to continue it"
         raise CommandError(detail, ExitCode.ALREADY_THERE) from error
-    except OSError as error:  # the system names no file when a write fails
-        advice = "; --resume goes on" if error.filename is None else ""
+    except OSError as error:  # a failed write has no file name
+        advice = "; use --resume to continue" if error.filename is None else ""
         detail = f"{error.filename or output}: {error.strerror or error}{advice}"
         raise CommandError(detail, ExitCode.FOLDER_UNWRITABLE) from error
     file, proof = str(output.absolute()), str(proof_path(output.absolute()))
-    written = f"{counted(lines, 'line')} written now"
+    written = f"{counted(lines, 'line')} written in this run"
     tell(
         {"file": file, "through": through, "lines": lines, "proof": proof, "cluster_records": own},
-        f"{output} holds all {what} through block {through}; {written}",
-        f"with {counted(own, 'transaction')} of the cluster's own, under the user cluster",
-        f"{proof_path(output)} proves it: `bitnexus verify --export {output}`",
+        f"{output} contains all {what} through block {through}; {written}",
+        f"including {counted(own, 'internal transaction')} of the user cluster",
+        f"the proof is in {proof_path(output)}; check it with `bitnexus verify --export {output}`",
         as_json=as_json,
     )
 
 
 def _secret_of(data_dir: Path) -> bytes | None:
-    """What a node authenticates its marks with; None of a backup, or where the key is not ours."""
+    """Return the node's key for authenticating resume marks, or None if there is no usable key."""
     try:
         config = load_config(data_dir)
         return bytes(load_identity(config.identity_file).signing_key)
@@ -172,20 +168,20 @@ async def _blocks(ledger: LedgerClient, indexes: range) -> list[BlockDetail]:
 
 
 def _encoded(detail: BlockDetail) -> Block:
-    """Encode what was told anew; raises ExportError where that is not the block it claims to be."""
+    """Rebuild a block from its JSON form. Raises ExportError if it fails verification."""
     try:
         block = rebuild_block(detail)
         check_content(block)
     except InvalidBlockError as error:
-        raise ExportError(f"block {detail.index} as the node tells it: {error}") from error
+        raise ExportError(f"block {detail.index} from the node is invalid: {error}") from error
     if block.hash.hex() != detail.hash:
-        raise ExportError(f"block {detail.index} as the node tells it has not the hash it tells")
+        raise ExportError(f"block {detail.index} from the node does not match its hash")
     return block
 
 
 @cleaning_up()
 def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
-    """Make the backup and say what is in it; an error leaves nothing that passes for one."""
+    """Create a backup and print a summary. A failure never leaves a valid-looking backup."""
     require_empty_directory(output, last=LAST_PART)
     created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     try:
@@ -198,7 +194,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
                     chain, head, output, created=created, on_block=lambda index: move(index + 1)
                 )
     except ChainRefusedError as error:
-        raise CommandError(f"the chain does not hold: {error}", ExitCode.CORRUPT) from error
+        raise CommandError(f"the chain failed verification: {error}", ExitCode.CORRUPT) from error
     size_bytes = sum(file.bytes for file in manifest.files)
     held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
     warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
@@ -207,7 +203,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     document = {"folder": str(output.absolute()), "manifest": manifest}
     tell(
         document | {"last_block_time": sealed, "warning": warning},
-        f"{output} holds {manifest.cluster} through block {manifest.through}, {manifest.hash}",
+        f"{output} contains {manifest.cluster} through block {manifest.through}, {manifest.hash}",
         f"      {held}, every block verified",
         f"      its last block was sealed at {sealed}",
         as_json=as_json,

@@ -1,4 +1,4 @@
-"""Reads what people name on the command line, and writes files that must not be there yet."""
+"""File helpers for commands, with errors that name the file."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @contextmanager
 def naming(file: Path, *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
-    """Name the file that the system refuses."""
+    """Convert an OSError to a CommandError that names the file."""
     try:
         yield
     except OSError as error:
@@ -29,7 +29,7 @@ def naming(file: Path, *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
 
 @contextmanager
 def reading(file: Path, what: str = "", *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
-    """As `naming`, also where the file holds something else; `what` begins the reason then."""
+    """Convert I/O and parse errors to CommandError. `what` prefixes a parse error's message."""
     try:
         with naming(file, code=code):
             yield
@@ -46,11 +46,11 @@ def read_genesis(file: Path) -> Genesis:
 
 
 def write_new(file: Path, content: str | bytes, *, mode: int = 0o666) -> None:
-    """Write a file that must not be there yet, durably. Raises OSError, CommandError."""
+    """Create and fsync a new file. Raises CommandError if it exists, or OSError."""
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except FileExistsError as error:
-        detail = f"{file} is there already: nothing was changed"
+        detail = f"{file} already exists and was not changed"
         raise CommandError(detail, ExitCode.ALREADY_THERE) from error
     with os.fdopen(descriptor, "wb") as stream:
         stream.write(content.encode() if isinstance(content, str) else content)
@@ -59,11 +59,11 @@ def write_new(file: Path, content: str | bytes, *, mode: int = 0o666) -> None:
 
 
 def open_scratch_file() -> BinaryIO:
-    """Return a new file that is gone once it is closed; in memory where no folder takes one.
+    """Return a temporary file, or a memory buffer if no temporary directory is writable.
 
-    Containers with a read-only root may have no /tmp, and others a full one.
+    A container with a read-only root may have no /tmp, and /tmp may be full.
     """
     try:
         return cast("BinaryIO", tempfile.TemporaryFile())
-    except FileNotFoundError:  # as tempfile says that no folder can be written
+    except FileNotFoundError:  # tempfile found no writable directory
         return io.BytesIO()

@@ -1,7 +1,4 @@
-"""The class of all command groups: every error becomes one line on stderr and an exit code.
-
-Relies on typer.
-"""
+"""The typer command group that turns every error into one line on stderr and an exit code."""
 
 from __future__ import annotations
 
@@ -33,10 +30,9 @@ _DASH_MEANS: Final = {("submit", "file"): Path("-"), ("statement", "output"): No
 
 
 def called_alone(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
-    """Return the command line with the one command that these words call; None if they call none.
+    """Return a copy of `app` with only the command that `words` selects, or None if unknown.
 
-    typer builds every command that is registered, with all its options: that takes longer than most
-    commands do.
+    typer builds every registered command, which takes longer than most commands run.
     """
     if not words:
         return None
@@ -57,11 +53,11 @@ def _name_of(command: CommandInfo) -> str:
 
 
 class IndexCommand(TyperCommand):
-    """A command whose argument is a block's index: a negative one is no option that is unknown."""
+    """A command that reports a negative block index as invalid, not as an unknown option."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - the base's signature
         """Read the arguments; raises CommandError for a negative index."""
-        given = list(args)  # the base takes out what it has read
+        given = list(args)  # the base class consumes `args`
         try:
             return super().parse_args(ctx, args)
         except typer.TyperException as error:
@@ -73,16 +69,16 @@ class IndexCommand(TyperCommand):
 
 
 class _AsGiven:
-    """Takes a value as it is where it needs no conversion, for one parameter of a command.
+    """A parameter converter that bypasses typer's own if the value needs no conversion.
 
-    typer converts by pydantic, which takes longer to import than most commands run.
+    typer converts with pydantic, which takes longer to import than most commands run.
     """
 
     def __init__(self, converter: Callable[[], Any]) -> None:
         self._converter = converter
 
     def coerce(self, value: Any, param: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's signature
-        """Return the value as the command takes it; raises what typer raises."""
+        """Return the converted value, or raise typer's usage error."""
         wanted = param.type_descriptor.annotation
         if value is None:
             return () if param.multiple or param.nargs == -1 else None
@@ -97,7 +93,7 @@ class _AsGiven:
             return value
         if wanted == list[str] and isinstance(value, list | tuple):
             return list(value)
-        if not isinstance(value, str | list | tuple):  # nobody typed it: it is the default
+        if not isinstance(value, str | list | tuple):  # a default value, not user input
             return value
         return self._converter().coerce(value, param=param, ctx=ctx)
 
@@ -114,8 +110,8 @@ def _check_local_path(text: str, parameter: str) -> None:
     raise CommandError(f"{name}: {detail}", ExitCode.USAGE)
 
 
-def _sparing(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - as typer's own methods have it
-    """Let a command's parameters be converted only where they must be."""
+def _sparing(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's signature
+    """Install `_LazyConverter` on the parameters of a command."""
     for param in () if command is None else command.get_params(ctx):
         converter = getattr(param, "get_runtime_param", None)
         if converter is not None and not isinstance(converter, partial):
@@ -130,18 +126,18 @@ class OneLineGroup(TyperGroup):
     """A group of commands whose errors are one line on stderr."""
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ANN401 - the base's signature
-        """Return a command whose parameters are converted only where they must be."""
+        """Return a subcommand, with lazy parameter conversion."""
         return _sparing(super().get_command(ctx, cmd_name), ctx)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - the base's signature
-        """Read the arguments that stand before the command."""
+        """Parse the arguments that precede the subcommand."""
         _sparing(self, ctx)
         return super().parse_args(ctx, args)
 
     def main(self, *args: Any, **extra: Any) -> NoReturn:  # noqa: ANN401 - the base's signature
-        """Run the command and leave the process with its exit code; Ctrl-C says nothing, as 130."""
+        """Run the command and exit with its code. Ctrl-C exits silently with 130."""
         extra["standalone_mode"] = False
-        if isinstance(sys.stdout, io.TextIOWrapper):  # what its encoding lacks is shown as escapes
+        if isinstance(sys.stdout, io.TextIOWrapper):  # escape unencodable characters
             sys.stdout.reconfigure(errors="backslashreplace")
         try:
             with known_errors():
@@ -155,18 +151,20 @@ class OneLineGroup(TyperGroup):
             print_error(str(error))
             sys.exit(error.exit_code)
         except typer.TyperException as error:
-            if message := error.format_message():  # none where the help was shown instead
-                print_error(message.replace(": Value error, ", ": ", 1))  # pydantic's own words
+            if message := error.format_message():  # empty if help was shown instead
+                print_error(message.replace(": Value error, ", ": ", 1))  # pydantic's prefix
             sys.exit(error.exit_code)
         except UnicodeEncodeError as error:
-            # Only an argument can hold it: bytes that are no text in the terminal's encoding.
-            print_error(f"{error.object!r} is no text in {sys.getfilesystemencoding()}")
+            # Only a command-line argument can contain undecodable bytes.
+            print_error(f"{error.object!r} is not valid {sys.getfilesystemencoding()}")
             sys.exit(ExitCode.USAGE)
         except OSError as error:
             if error.errno != errno.ENOSPC or error.filename is not None:
                 raise
-            print_error("the output cannot be written: its disk is full")
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # what is left of it
+            print_error("cannot write the output: the disk is full")
+            os.dup2(
+                os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
+            )  # discard buffered output
             sys.exit(ExitCode.FAILED)
         except typer.Abort:
             print_error("aborted")

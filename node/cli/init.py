@@ -1,17 +1,11 @@
-"""How a cluster of several machines begins: `node init` on each, then `node genesis` once.
+"""`bitnexus node init`, `node genesis` and `node rejoin`: set up nodes on separate machines.
 
-    node init         makes a data folder: identity.key (secret), member.json, node.toml
-    node genesis      makes genesis.json out of all the member.json; a copy goes into each folder
-    node init --join  makes the folder of a node that joins a running cluster: genesis.json and
-                      join.json, which says whom to ask for blocks, are in it from the start
+An access file, certificate or TLS key with a relative path is copied into the data directory, so
+that the directory can be moved. An absolute path is stored unchanged, for files that a tool such as
+certbot renews in place.
 
-The access file, the certificate and its key are copied into the folder where a relative path names
-them, so that the folder can move to another path, user or machine. An absolute path is for a file
-that somebody else keeps up to date in its place, as certbot does: it is written down as it is.
-
-Nothing is ever overwritten. A running cluster is asked over HTTP and without trust: the genesis is
-rebuilt from block 0 and must make the very cluster id that the node tells. Whether that is the
-cluster which was meant is for a person, or for `--cluster-id`, to say.
+A running cluster's responses are not trusted: the genesis is rebuilt from block 0 and must hash to
+the reported cluster id. The operator, or `--cluster-id`, confirms that it is the intended cluster.
 """
 
 from __future__ import annotations
@@ -72,7 +66,7 @@ if TYPE_CHECKING:
 
 _OWNER_ONLY: Final = 0o700
 COPIES: Final = {"access_file": "access.toml", "tls_certificate": "tls.pem", "tls_key": "tls.key"}
-"""What a file is called in the folder that it is copied into, by the option that names it."""
+"""The name of each copied file in the data directory, by configuration key."""
 _CONTENTS: Final = frozenset(
     {
         *COPIES.values(),
@@ -86,36 +80,36 @@ _CONTENTS: Final = frozenset(
         NODE_FILE,
     }
 )
-"""All that a data folder holds which is only being made."""
+"""The entries that a partly created data directory may contain."""
 _OPTIONAL: Final = (
     *("access_file", "tls_certificate", "tls_key", "insecure_http", "postgres_dsn"),
     *("client_bind", "client_keys", "insecure_clients"),
 )
-"""What `node.toml` has where it was given."""
+"""The keys that are written to `node.toml` only if they were specified."""
 ASK_S: Final = 10.0
-"""How long the node of a running cluster may take to answer."""
+"""The timeout for requests to the running cluster."""
 
 
 class NewNode(NodeOptions):
-    """What a new node is told."""
+    """The settings of a node to create."""
 
     @property
     def copied(self) -> dict[str, Path]:
-        """The files that the folder gets copies of, by their keys in `node.toml`."""
+        """The files to copy into the data directory, by their keys in `node.toml`."""
         files = {key: getattr(self, key) for key in COPIES}
         return {key: file for key, file in files.items() if file and not file.is_absolute()}
 
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """What a node that joins a running cluster was told of it."""
+    """The genesis and current members of the cluster that a new node joins."""
 
     genesis: Genesis
     invitation: Invitation
 
 
 def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
-    """Make a new node's data folder, for a running `cluster` or one to be; return its member."""
+    """Create a node's data directory and return its member. `cluster` is a cluster to join."""
     settings, copies = _checked_settings(new), _read_copies(new)
     _refuse_content(new.data_dir, may_have_genesis=cluster is None)
     if cluster is not None:
@@ -126,15 +120,12 @@ def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
 def init_restored(
     new: NewNode, fill: Callable[[Path], Introduction]
 ) -> tuple[Member, Introduction]:
-    """As `init_node`, with a chain from the start, which `fill` makes in the folder it is told.
-
-    The data folder is there with all of it or not at all, wherever this is interrupted.
-    """
+    """Atomically create a node's data directory, with a chain that `fill` writes into it."""
     settings, copies = _checked_settings(new), _read_copies(new)
     try:
         if not is_unfinished(new.data_dir, last=NODE_FILE):
             _refuse_content(new.data_dir, may_have_genesis=False)
-        # No node runs without its settings.
+        # node.toml is written last, because no node can start without it.
         with staged_directory(new.data_dir, contents=_CONTENTS, last=NODE_FILE) as building:
             cluster = fill(building / CHAIN_FOLDER)
             refuse_taken(new, cluster.invitation)
@@ -166,7 +157,7 @@ def _make_files(
 
 
 def make_genesis(cluster: str, members: Sequence[Path], output: Path) -> Genesis:
-    """Make the genesis file of a new cluster from the member files of all its nodes."""
+    """Write the genesis file of a new cluster from the member files of all its nodes."""
     created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     documents = [_load_json(file) for file in members]
     document = {"name": cluster, "created": created, "members": documents}
@@ -183,12 +174,12 @@ def make_genesis(cluster: str, members: Sequence[Path], output: Path) -> Genesis
 
 
 def cluster_id(genesis: Genesis) -> str:
-    """The id of the cluster that begins so, in hex."""
+    """Return the cluster id of a genesis, in hex."""
     return genesis_block(genesis).hash.hex()
 
 
 def _checked_settings(new: NewNode) -> str:
-    """The text of `node.toml`, after every value has been checked."""
+    """Validate the settings and return the text of `node.toml`."""
     try:
         split_address(new.peer)
         http_host, http_port = split_address(new.http)
@@ -207,7 +198,7 @@ def _checked_settings(new: NewNode) -> str:
         code, detail = ExitCode.USAGE, error.detail
         if error.key == "http_host" and "insecure_http" in error.detail:
             code = ExitCode.INSECURE_HTTP
-            detail += " (here: --access and --tls-certificate, or --insecure-http)"
+            detail += " (use --access and --tls-certificate, or --insecure-http)"
         elif error.key == "client_bind" and "insecure_clients" in error.detail:
             code = ExitCode.INSECURE_CLIENTS
         raise CommandError(f"{error.key}: {detail}", code) from error
@@ -217,7 +208,7 @@ def _checked_settings(new: NewNode) -> str:
 
 
 def _read_copies(new: NewNode) -> dict[str, bytes]:
-    """What the files of the folder will hold that are copies, by their names there."""
+    """Read the files to copy, and return their contents by target name."""
     copies = {}
     for key, file in new.copied.items():
         with reading(file):
@@ -226,12 +217,12 @@ def _read_copies(new: NewNode) -> dict[str, bytes]:
 
 
 def refuse_taken(new: NewNode, invitation: Invitation) -> None:
-    """Refuse what shares its name or an address with a member: the cluster would as well."""
+    """Raise CommandError if an existing member has the new node's name or an address of it."""
     for member in invitation.members:
         if member.name == new.name:
             raise CommandError(
-                f"--name: {new.name} is a member already: choose another name, or remove that "
-                f"member first (`bitnexus member remove {new.name}`)",
+                f"--name: {new.name} is already a member. Choose another name, or first run "
+                f"`bitnexus member remove {new.name}`",
                 ExitCode.ALREADY_THERE,
             )
     probe = Member(name=new.name, public_key=bytes(32), peer=new.peer, http=new.http)
@@ -239,22 +230,22 @@ def refuse_taken(new: NewNode, invitation: Invitation) -> None:
         check_members((*invitation.members, probe))
     except GenesisError as error:
         field = error.path.rpartition(".")[2]
-        what = f"--peer: {new.peer} is that of a member" if field == "peer" else error.detail
+        what = f"--peer: a member already uses {new.peer}" if field == "peer" else error.detail
         raise CommandError(what, ExitCode.ALREADY_THERE) from error
     if any(share_http(member, probe) for member in invitation.members):
-        raise CommandError(f"--http: {new.http} is that of a member", ExitCode.ALREADY_THERE)
+        raise CommandError(f"--http: a member already uses {new.http}", ExitCode.ALREADY_THERE)
 
 
 def _refuse_shared_http(genesis: Genesis, files: Sequence[Path], names: Sequence[str]) -> None:
-    """The chain has no rule for it, but the nodes would send clients to the wrong one."""
+    """Reject duplicate HTTP addresses, which would redirect clients to the wrong node."""
     for one, other in combinations(genesis.members, 2):
         if share_http(one, other):
             file, first = (files[names.index(member.name)] for member in (other, one))
-            raise CommandError(f"{file}: http: is also that of {first}", ExitCode.INPUT)
+            raise CommandError(f"{file}: http: the same address is used in {first}", ExitCode.INPUT)
 
 
 def _refuse_content(folder: Path, *, may_have_genesis: bool) -> None:
-    """Only an absent or empty folder, or one with the genesis alone, becomes a node's."""
+    """Raise CommandError unless the directory is missing, empty or contains only the genesis."""
     try:
         names = names_in(folder)
     except FileNotFoundError:
@@ -263,18 +254,18 @@ def _refuse_content(folder: Path, *, may_have_genesis: bool) -> None:
         raise _unwritable(folder, error) from error
     if names & {IDENTITY_FILE, NODE_FILE, MEMBER_FILE}:
         raise CommandError(
-            f"{folder} is a node's data folder already: nothing was changed",
+            f"{folder} is already a node's data directory and was not changed",
             ExitCode.ALREADY_THERE,
         )
     if GENESIS_FILE in names and not may_have_genesis:
         raise CommandError(
-            f"{folder / GENESIS_FILE} is there already: a node that joins is told its genesis by "
-            "the cluster",
+            f"{folder / GENESIS_FILE} already exists. Remove it: a joining node gets the "
+            "genesis from the cluster",
             ExitCode.ALREADY_THERE,
         )
     if names - {GENESIS_FILE}:
         raise CommandError(
-            f"{folder} is not empty and is no node's data folder: choose another --data-dir",
+            f"{folder} is not empty and is not a data directory: choose another --data-dir",
             ExitCode.FOLDER_FOREIGN,
         )
 
@@ -285,12 +276,12 @@ def _load_json(file: Path) -> dict[str, object]:
     with reading(file, "is not JSON: "):
         document = json.loads(text)
     if not isinstance(document, dict):
-        raise CommandError(f"{file}: is no member file", ExitCode.INPUT)
+        raise CommandError(f"{file}: is not a member file", ExitCode.INPUT)
     return document
 
 
 def _name_file(error: GenesisError, files: Sequence[Path]) -> CommandError:
-    """The error in the words of whoever gave the files: `$.members[1]` is one of them."""
+    """Convert a genesis error to a CommandError that names the member file or the option."""
     prefix, _, rest = error.path.partition("]")
     if not prefix.startswith("$.members["):
         option = "--cluster: " if error.path == "$.name" else ""
@@ -307,7 +298,7 @@ def _unwritable(path: Path, error: OSError) -> CommandError:
 
 
 def make_node(new: NewNode, *, join_url: str | None, cluster_id: str | None, as_json: bool) -> None:
-    """Make the folder of `new` and say what comes next; `cluster_id` refuses another cluster."""
+    """Create the node's data directory and print the next steps."""
     cluster = None
     if join_url is not None:
         cluster = introduce(join_url, cluster_id=cluster_id)
@@ -324,7 +315,7 @@ def tell_made(
     head: ChainEnd | None,
     as_json: bool,
 ) -> None:
-    """Say what was made, and which commands come next."""
+    """Print what was created and the next steps."""
     file = new.data_dir / MEMBER_FILE
     if as_json:
         made: dict[str, object] = {
@@ -340,21 +331,21 @@ def tell_made(
             made if head is None else made | {"through": head.index, "hash": head.hash.hex()}
         )
         return
-    say(f"{new.data_dir} is made for {member.name}, public key {member.public_key.hex()}")
+    say(f"created {new.data_dir} for {member.name}, public key {member.public_key.hex()}")
     for key, source in new.copied.items():
         say(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
     if head is not None:
-        say(f"its chain holds through block {head.index}, {head.hash.hex()}")
+        say(f"restored the chain through block {head.index}, {head.hash.hex()}")
     if cluster is None:
-        say(f"next: hand {file} to whoever runs `bitnexus node genesis`,")
-        say(f"      put the genesis.json you get into {new.data_dir},")
-        say(f"      then `bitnexus node run --data-dir {new.data_dir}`")
+        say(f"next: run `bitnexus node genesis` with {file} and those of the other nodes,")
+        say(f"      copy the resulting genesis.json into {new.data_dir},")
+        say(f"      then run `bitnexus node run --data-dir {new.data_dir}`")
         return
     _say_joining(new.data_dir, file, join_url, cluster)
 
 
 def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
-    """Tell the node of a folder anew who the members are and where, as the node at `url` knows."""
+    """Rewrite a node's `join.json` with the members that the node at `url` reports."""
     config = load_config(data_dir)
     try:
         bootstrap = load_bootstrap(config)
@@ -364,8 +355,8 @@ def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
     members = cluster.invitation.members
     if bootstrap.identity.public_key not in {member.public_key for member in members}:
         detail = (
-            f"{data_dir} is of no member of this cluster: to come back, make a new folder "
-            f"(`bitnexus node init --join {url}`) and add that one"
+            f"the node in {data_dir} is not a member of this cluster. Create a new node with "
+            f"`bitnexus node init --join {url}` and add it"
         )
         raise CommandError(detail, ExitCode.REFUSED)
     file = data_dir / JOIN_FILE
@@ -376,8 +367,8 @@ def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
     if as_json:
         write_json(_cluster_document(cluster))
         return
-    say(f"{file} names {', '.join(member.name for member in members)}")
-    say("it holds from the next start of the node until its chain has come that far")
+    say(f"{file} now lists {', '.join(member.name for member in members)}")
+    say("restart the node: it uses this list until its chain has caught up")
 
 
 def _cluster_document(cluster: Introduction) -> dict[str, object]:
@@ -392,21 +383,21 @@ def _cluster_document(cluster: Introduction) -> dict[str, object]:
 def _say_joining(data_dir: Path, file: Path, join_url: str | None, cluster: Introduction) -> None:
     names = ", ".join(member.name for member in cluster.invitation.members)
     if join_url is None:
-        say(f"it is of the cluster {cluster.genesis.name} of {names}, whose id is")
+        say(f"it belongs to cluster {cluster.genesis.name} (members {names}), with cluster id")
         say(f"      {cluster_id(cluster.genesis)}")
-        say("      compare that with what you know it should be; it is no member, and reads alone")
-        say(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export, or see")
-        say("      docs/operating.md, Backups, for how to go on")
+        say("      check that this is the expected id. The node is not a member of the cluster")
+        say(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
+        say("      to restore the cluster, see docs/operating.md")
         return
-    say(f"it joins the cluster {cluster.genesis.name} of {names}, whose id is")
+    say(f"it joins cluster {cluster.genesis.name} (members {names}), with cluster id")
     say(f"      {cluster_id(cluster.genesis)}")
-    say("      compare that with what another node's `bitnexus status --json` shows")
+    say("      compare this id with `bitnexus status --json` on another node")
     say(f"next: bitnexus node run --data-dir {data_dir}")
     say(f"      bitnexus member add --file {file} --node {hide_passwords(join_url)}")
 
 
 def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> Introduction:
-    """Ask the node at `url` for its cluster; `cluster_id`, in hex, refuses every other one."""
+    """Fetch and verify the genesis and members from `url`. `cluster_id` is the expected id."""
 
     async def ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail]:
         return await ledger.cluster(), await ledger.block(0)
@@ -425,21 +416,26 @@ def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> 
         check_members(members)
         invitation = Invitation(bytes.fromhex(cluster.incarnation), cluster.commit_index, members)
     except (InvalidBlockError, GenesisError, ValueError) as error:
-        raise CommandError(f"{url} tells no genesis: {error}", ExitCode.VERIFY_FAILED) from error
+        raise CommandError(
+            f"{url} returned an invalid genesis or member list: {error}", ExitCode.VERIFY_FAILED
+        ) from error
     found = first.hash.hex()
     if found != cluster.cluster_id:
-        detail_text = f"{url} says it is of cluster {cluster.cluster_id}, its block 0 makes {found}"
+        detail_text = (
+            f"{url} reports cluster id {cluster.cluster_id}, but its block 0 hashes to {found}"
+        )
         raise CommandError(detail_text, ExitCode.VERIFY_FAILED)
     if cluster_id is not None and found != cluster_id.lower():
-        raise CommandError(f"{url} is of cluster {found}, not {cluster_id}", ExitCode.OTHER_CLUSTER)
+        raise CommandError(
+            f"{url} belongs to cluster {found}, not {cluster_id}", ExitCode.OTHER_CLUSTER
+        )
     return Introduction(genesis, invitation)
 
 
 def refuse_other_chain(url: str, head: ChainEnd) -> None:
-    """Ask the node at `url` whether the cluster's chain is the one that `head` ends.
+    """Raise CommandError unless the chain of the node at `url` contains the block `head`.
 
-    It is not where the cluster has gone on without some of those blocks: a node that holds them
-    would take it for an attacker.
+    A recovery may have discarded that block. A node that has it would treat the cluster as hostile.
     """
 
     async def ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail | None]:
@@ -452,9 +448,11 @@ def refuse_other_chain(url: str, head: ChainEnd) -> None:
 
     cluster, found = call([url], ask, timeout_s=ASK_S)
     if found is None:
-        detail = f"{url} has come to block {cluster.applied_index}, and what is restored to"
-        what = f"{detail} {head.index}: ask a node that has all of it"
-        raise CommandError(what, ExitCode.REFUSED)
+        detail = (
+            f"{url} is at block {cluster.applied_index}, but the restored chain ends at block "
+            f"{head.index}. Join through a node that has caught up"
+        )
+        raise CommandError(detail, ExitCode.REFUSED)
     if found.hash != head.hash.hex():
-        detail = f"block {head.index} of {url} is {found.hash}, not {head.hash.hex()}: the cluster"
-        raise CommandError(f"{detail} has gone on without it", ExitCode.OTHER_CLUSTER)
+        detail = f"block {head.index} of {url} is {found.hash}, not {head.hash.hex()}"
+        raise CommandError(f"{detail}: the chains have diverged", ExitCode.OTHER_CLUSTER)

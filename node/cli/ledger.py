@@ -1,7 +1,4 @@
-"""`bitnexus submit`, `transactions`, `receipt` and `block`.
-
-Options, help, and what people see; the client is imported only when a command runs.
-"""
+"""`bitnexus submit`, `transactions`, `transaction`, `receipt` and `block`."""
 
 from __future__ import annotations
 
@@ -64,21 +61,21 @@ def submit(
     *,
     user: Annotated[
         str | None,
-        typer.Option(
-            help="Whose transaction it is; of a table: the column, or =TEXT for all rows."
-        ),
+        typer.Option(help="The user id. For a table: a column name, or =TEXT for all rows."),
     ] = None,
     kind: Annotated[
         str | None,
-        typer.Option(help="What it is, such as deposit; of a table: the column, or =TEXT."),
+        typer.Option(help="The kind, such as deposit. For a table: a column name, or =TEXT."),
     ] = None,
     payload: Annotated[
-        str | None, typer.Option(metavar="JSON", help="Its content: any JSON value.")
+        str | None, typer.Option(metavar="JSON", help="The payload: any JSON value.")
     ] = None,
     transaction_id: Annotated[
         str | None,
         typer.Option(
-            "--id", metavar="UUID", help="Its id, which makes a retry safe. (default: a new one)"
+            "--id",
+            metavar="UUID",
+            help="The transaction id. Reuse it to retry safely. (default: a new id)",
         ),
     ] = None,
     key: KeyOption = None,
@@ -86,30 +83,32 @@ def submit(
         Path | None,
         file_option(
             metavar="FILE",
-            help="Record every transaction of a file, or of standard input if it is -: JSON with "
-            "user_id, kind, payload and maybe id; CSV, TSV or a workbook.",
+            help="Import a file, or standard input if FILE is -. Accepts CSV, TSV, a workbook, or "
+            "JSON with user_id, kind, payload and an optional id.",
         ),
     ] = None,
     request: ImportRequest,
     nodes: Nodes,
 ) -> None:
-    """Record one transaction, or all of a file, and show where they stand in the chain.
+    """Record one transaction or import a file, and show the result.
 
-    Nothing of a file is recorded where a line is at fault, and the same command goes on after an
-    interrupt. With --json the receipt, or one object for each transaction in the file's order.
+    If a file has an invalid line, nothing is recorded. Run the same command again to resume an
+    interrupted import. --json prints the receipt, or one object per transaction in file order.
     """
-    node_urls(nodes.node, may_be_ports=True)  # a wrong address is told before all else
+    node_urls(nodes.node, may_be_ports=True)  # report an invalid URL first
     if file is not None:
         if (payload, transaction_id, key) != (None, None, None):
-            raise CommandError("--key, --payload and --id are not for --file", ExitCode.USAGE)
+            raise CommandError(
+                "--file cannot be combined with --key, --payload or --id", ExitCode.USAGE
+            )
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)
         return
     if user is None or kind is None or payload is None:
-        raise CommandError("needs --user, --kind and --payload, or --file", ExitCode.USAGE)
+        raise CommandError("specify --user, --kind and --payload, or --file", ExitCode.USAGE)
     if any(value for name, value in asdict(request).items() if name != "in_flight"):
-        raise CommandError("only --user and --kind go without --file", ExitCode.USAGE)
+        raise CommandError("import options require --file", ExitCode.USAGE)
     identifier = None if transaction_id is None else parse_id(transaction_id, "--id")
     value = _read_payload(payload)
     receipt = nodes.call(
@@ -124,27 +123,32 @@ def submit(
 
 @with_options()
 def transactions(
-    user: Annotated[str, typer.Argument(help="Whose transactions.")],
+    user: Annotated[str, typer.Argument(help="The user id.")],
     *,
-    limit: Annotated[int, typer.Option(metavar="N", min=1, help="How many at most.")] = 20,
-    show_all: Annotated[bool, typer.Option("--all", help="All of them, however many.")] = False,
+    limit: Annotated[
+        int, typer.Option(metavar="N", min=1, help="The maximum number to show.")
+    ] = 20,
+    show_all: Annotated[bool, typer.Option("--all", help="Show all transactions.")] = False,
     after: Annotated[
-        str | None, typer.Option(metavar="CURSOR", help="Go on where an earlier page ended.")
+        str | None,
+        typer.Option(metavar="CURSOR", help="Continue from the cursor of an earlier page."),
     ] = None,
     oldest_first: Annotated[
-        bool, typer.Option("--oldest-first", help="From the oldest on, not the newest.")
+        bool, typer.Option("--oldest-first", help="Show the oldest transactions first.")
     ] = False,
     selected: Selection,
     local: Annotated[
         bool,
-        typer.Option("--local", help="What the node asked knows, which may lag, without a leader."),
+        typer.Option(
+            "--local", help="Read the node's local state. Needs no leader, but may be stale."
+        ),
     ] = False,
     nodes: Nodes,
 ) -> None:
     """Show the transactions of a user, newest first."""
     wanted = None if show_all else limit
     table = Table(("time", "block", "kind", "id", "payload"), right="block")
-    items: list[HistoryItem] = []  # all of them for machines, which read one document
+    items: list[HistoryItem] = []  # --json prints a single document
 
     async def work(ledger: LedgerClient) -> tuple[int, str | None, int]:
         shown, following = 0, after
@@ -172,7 +176,7 @@ def transactions(
     if nodes.as_json:
         write_json({"transactions": items, "next": following, "read_index": read_index})
     elif not shown:
-        such = "such " if after else selected.such
+        such = "matching " if after else selected.such
         say(f"{user} has no {such}transactions")
     elif following is not None:
         say(f"more: --limit, --all or --after {following}")
@@ -195,7 +199,7 @@ def transaction(
 ) -> None:
     """Show one committed transaction, by its id or by --user and --key."""
     if (user, key).count(None) != (0 if transaction_id is None else 2):
-        raise CommandError("give either an ID, or --user and --key", ExitCode.USAGE)
+        raise CommandError("specify either an ID, or --user and --key", ExitCode.USAGE)
     identifier = None if transaction_id is None else parse_id(transaction_id, "ID")
     item = nodes.call(lambda ledger: ledger.transaction(identifier, user_id=user, key=key))
     if nodes.as_json:
@@ -219,7 +223,7 @@ def receipt(
     *,
     nodes: Nodes,
 ) -> None:
-    """Show whether a transaction is committed, and where it stands in the chain."""
+    """Show whether a transaction is committed, and its position in the chain."""
     node_urls(nodes.node, may_be_ports=True)
     identifier = parse_id(transaction_id, "ID")
     lookup = nodes.call(lambda ledger: ledger.receipt(identifier), may_be_ports=True)
@@ -247,7 +251,7 @@ def block(
     index: Annotated[
         str,
         typer.Argument(
-            metavar="N|HASH|latest", help="Which block: genesis is 0; a hash is in hex."
+            metavar="N|HASH|latest", help="A block index (genesis is 0), a hash in hex, or latest."
         ),
     ],
     *,
@@ -277,11 +281,11 @@ def block(
 
 
 def parse_id(text: str, what: str) -> UUID:
-    """A transaction id. Raises CommandError."""
+    """Parse a transaction id. Raises CommandError."""
     try:
         return UUID(text)
     except ValueError as error:
-        raise CommandError(f"{what}: {text!r} is no UUID", ExitCode.USAGE) from error
+        raise CommandError(f"{what}: {text!r} is not a UUID", ExitCode.USAGE) from error
 
 
 def _parse_index(text: str) -> int | str:
@@ -293,19 +297,19 @@ def _parse_index(text: str) -> int | str:
 
 
 def _read_payload(text: str) -> object:
-    """The value of `--payload`, refused where the ledger's own rules for JSON refuse it."""
+    """Parse `--payload` with the ledger's JSON rules. Raises CommandError."""
     raw = text.encode("utf-8", "surrogateescape")
     with suppress(InvalidTransactionError, OverflowError, *DECODE_ERRORS):
         value: object = msgspec.json.decode(raw)
         if msgspec.json.encode(value) == msgspec.json.format(raw, indent=-1):
-            # The value says all that was typed: no key was there twice, and no digit is lost.
+            # The round trip is exact, so there are no duplicate keys and no lost digits.
             encode_payload(value)
             return value
     return _read_closely(raw)
 
 
 def _read_closely(raw: bytes) -> object:
-    """Read a payload as a node does, which names any fault and takes a while to import."""
+    """Parse a payload with the node's decoder, which has precise errors but imports slowly."""
     import asyncio
 
     from bitnexus.node.api.problem_kinds import ProblemError

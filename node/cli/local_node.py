@@ -6,12 +6,10 @@ name, so it also works with a private authority, an expired certificate or a nod
 
 from __future__ import annotations
 
-import ssl
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING
 
 from bitnexus.node.config import join_address, url_of
+from bitnexus.node.offline.probe import probe
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,25 +29,14 @@ def get(
     """Return the status and the body of a GET request. Raises NoResponseError."""
     address = url_of(join_address(config.http_host, config.http_port)).removeprefix("http://")
     file = config.tls_certificate
-    connection = HTTPConnection(address, timeout=timeout_s)
-    if file is not None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE  # The certificate is compared below.
-        connection = HTTPSConnection(address, timeout=timeout_s, context=context)
+    scheme, certificate = ("http", None) if file is None else ("https", _der(file))
     try:
-        with closing(connection):
-            connection.connect()
-            if file is not None:
-                assert isinstance(connection.sock, ssl.SSLSocket)
-                if connection.sock.getpeercert(binary_form=True) != _der(file):
-                    raise NoResponseError(f"{address} presents a certificate other than {file}")
-            headers = {} if token is None else {"authorization": f"Bearer {token}"}
-            connection.request("GET", path, headers=headers)
-            response = connection.getresponse()
-            return response.status, response.read()
-    except (OSError, HTTPException) as error:
+        response = probe(
+            scheme, address, path, timeout_s=timeout_s, certificate=certificate, token=token
+        )
+    except OSError as error:
         raise NoResponseError(f"{address}: {error}") from error
+    return response.status, response.body
 
 
 def certifies(file: Path, host: str) -> bool:

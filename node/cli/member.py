@@ -1,8 +1,4 @@
-"""The commands `bitnexus member …` and `bitnexus transfer-leadership`: options and help.
-
-The work is in `node.cli.member_changes`, imported only by the command that needs it. Relies on
-typer.
-"""
+"""Options and help of `bitnexus member` and `bitnexus transfer-leadership`."""
 
 from __future__ import annotations
 
@@ -20,28 +16,28 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import NewMember
 
 member_app = typer.Typer(
-    cls=OneLineGroup, no_args_is_help=True, help="See and change the members of a cluster."
+    cls=OneLineGroup, no_args_is_help=True, help="List and change the members of a cluster."
 )
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The member's name.")]
 PeerOption = Annotated[
-    str | None, typer.Option(metavar="HOST:PORT", help="Where the other nodes reach it.")
+    str | None, typer.Option(metavar="HOST:PORT", help="The member's address for other nodes.")
 ]
 HttpOption = Annotated[
-    str | None, typer.Option(metavar="HOST:PORT", help="Where clients reach it.")
+    str | None, typer.Option(metavar="HOST:PORT", help="The member's address for HTTP clients.")
 ]
 MemberFileOption = Annotated[
     Path, typer.Option("--file", metavar="FILE", help="The member.json that `node init` wrote.")
 ]
 WaitOption = Annotated[
-    bool, typer.Option("--wait", help="Wait until it has caught up and votes, showing how far.")
+    bool, typer.Option("--wait", help="Show progress until the new member is promoted to voter.")
 ]
 WaitTimeoutOption = Annotated[
     float | None,
     typer.Option(
         metavar="SECONDS",
         min=0.001,
-        help="With --wait: how long at most, then exit code 25. (default: until it votes)",
+        help="With --wait: exit with code 25 after this time. (default: no limit)",
         show_default=False,
     ),
 ]
@@ -50,9 +46,10 @@ WaitTimeoutOption = Annotated[
 @member_app.command("list")
 @with_options()
 def member_list(*, nodes: Nodes) -> None:
-    """Show the members, their roles and addresses, and, asked at the leader, what each has saved.
+    """List the members with their roles and addresses.
 
-    A learner is sent all blocks and does not vote yet.
+    The leader also reports the last block that each member has saved. A learner receives blocks but
+    does not vote yet.
     """
     from bitnexus.node.cli.member_changes import show_members
 
@@ -63,32 +60,37 @@ def member_list(*, nodes: Nodes) -> None:
 @with_options(timeout=30.0)
 def member_add(
     name: Annotated[
-        str | None, typer.Argument(metavar="NAME", help="Its name; or all of it by --file.")
+        str | None,
+        typer.Argument(metavar="NAME", help="The new member's name. Omit it with --file."),
     ] = None,
     *,
     public_key: Annotated[
-        str | None, typer.Option(metavar="HEX", help="Its public key, 64 hex digits.")
+        str | None,
+        typer.Option(metavar="HEX", help="The new member's public key, as 64 hex digits."),
     ] = None,
     peer: PeerOption = None,
     http: HttpOption = None,
     file: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="The member.json that `node init` wrote, for all four."),
+        typer.Option(
+            metavar="FILE",
+            help="Read the name, key and addresses from the member.json of `node init`.",
+        ),
     ] = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = None,
     nodes: Nodes,
 ) -> None:
-    """Add a member: it is sent all blocks first, and votes by itself once it has caught up.
+    """Add a member as a learner. It is promoted to voter automatically once it has caught up.
 
-    Start its node before or after; it cannot catch up while it does not run. With --wait, --json
-    tells the change first, and the member once it votes.
+    You can start the new node before or after this command. With --wait, --json prints the change
+    first, and the member after its promotion.
     """
     from bitnexus.node.cli.member_changes import add, change
 
     _check_wait(wait=wait, wait_timeout=wait_timeout)
     new = _newcomer(name, public_key, peer, http, file)
-    change(nodes, lambda ledger: add(ledger, new), f"{new.name} is added and learns")
+    change(nodes, lambda ledger: add(ledger, new), f"added {new.name} as a learner")
     if wait:
         _wait(nodes, new, wait_timeout)
 
@@ -96,10 +98,10 @@ def member_add(
 @member_app.command("promote")
 @with_options(timeout=30.0)
 def member_promote(name: NameArgument, *, nodes: Nodes) -> None:
-    """Make a learner that has caught up a voter now; it becomes one by itself as well."""
+    """Promote a caught-up learner to voter, without waiting for the automatic promotion."""
     from bitnexus.node.cli.member_changes import change
 
-    change(nodes, lambda ledger: ledger.promote_member(name), f"{name} votes")
+    change(nodes, lambda ledger: ledger.promote_member(name), f"promoted {name} to voter")
 
 
 @member_app.command("move")
@@ -107,43 +109,45 @@ def member_promote(name: NameArgument, *, nodes: Nodes) -> None:
 def member_move(
     name: NameArgument, *, peer: PeerOption = None, http: HttpOption = None, nodes: Nodes
 ) -> None:
-    """Tell the cluster other addresses of a member; what is not given stays as it is.
+    """Change a member's addresses. An omitted address is left unchanged.
 
-    Then change node.toml on its machine, where it says them too, and start it there.
+    Afterwards, update any addresses in the member's node.toml and restart it.
     """
     from bitnexus.node.cli.member_changes import change
 
     if peer is None and http is None:
-        raise CommandError("needs --peer, --http, or both", ExitCode.USAGE)
+        raise CommandError("specify --peer, --http or both", ExitCode.USAGE)
     change(
-        nodes, lambda ledger: ledger.move_member(name, peer=peer, http=http), f"{name} has moved"
+        nodes,
+        lambda ledger: ledger.move_member(name, peer=peer, http=http),
+        f"changed the address of {name}",
     )
 
 
 @member_app.command("remove")
 @with_options(timeout=30.0)
 def member_remove(name: NameArgument, *, nodes: Nodes) -> None:
-    """Remove a member for good, running or dead. Its key never comes back; stop its node then."""
+    """Remove a member permanently. Its key can never rejoin. Stop its node afterwards."""
     from bitnexus.node.cli.member_changes import change
 
-    change(nodes, lambda ledger: ledger.remove_member(name), f"{name} is removed")
+    change(nodes, lambda ledger: ledger.remove_member(name), f"removed {name}")
 
 
 @member_app.command("replace")
 @with_options(timeout=30.0)
 def member_replace(
-    old: Annotated[str, typer.Argument(metavar="OLD", help="The member that goes.")],
+    old: Annotated[str, typer.Argument(metavar="OLD", help="The member to remove.")],
     *,
     file: MemberFileOption,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = None,
     nodes: Nodes,
 ) -> None:
-    """Remove the member OLD, then add the new one of FILE, which learns and then votes.
+    """Remove the member OLD, then add the member in FILE as a learner.
 
-    For a node that is dead for good or has lost its disk: so the majority never grows by one that
-    cannot vote. A node that still runs is better replaced the other way round, `member add --wait`
-    first and `member remove` then, so that the cluster is never smaller in between.
+    Use this for a node that has failed permanently or lost its disk: removing it first keeps the
+    quorum from growing. To replace a running node, use `member add --wait` and then `member
+    remove`, so that the cluster never shrinks.
     """
     from bitnexus.node.cli.member_changes import read_member, replace
 
@@ -159,18 +163,18 @@ def transfer_leadership(
     *,
     to: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Which voter. (default: whoever is closest)"),
+        typer.Option(metavar="NAME", help="The new leader. (default: the most up-to-date voter)"),
     ] = None,
     nodes: Nodes,
 ) -> None:
-    """Let another member lead, before the leader's machine is stopped or serviced."""
+    """Transfer leadership to another voter, for example before maintenance."""
     leader = nodes.call(lambda ledger: ledger.transfer_leadership(to))
-    tell({"leader": leader}, f"{leader} leads", as_json=nodes.as_json)
+    tell({"leader": leader}, f"{leader} is the leader", as_json=nodes.as_json)
 
 
 def _check_wait(*, wait: bool, wait_timeout: float | None) -> None:
     if wait_timeout is not None and not wait:
-        raise CommandError("--wait-timeout needs --wait", ExitCode.USAGE)
+        raise CommandError("--wait-timeout requires --wait", ExitCode.USAGE)
 
 
 def _wait(nodes: Nodes, new: NewMember, wait_timeout_s: float | None) -> None:
@@ -194,9 +198,12 @@ def _newcomer(
 
     if file is not None:
         if (name, public_key, peer, http) != (None, None, None, None):
-            raise CommandError("--file stands alone: it says it all", ExitCode.USAGE)
+            raise CommandError(
+                "--file cannot be combined with NAME, --public-key, --peer or --http",
+                ExitCode.USAGE,
+            )
         return read_member(file)
     if name is None or public_key is None or peer is None or http is None:
-        detail = "needs NAME, --public-key, --peer and --http, or --file"
+        detail = "specify NAME, --public-key, --peer and --http, or --file"
         raise CommandError(detail, ExitCode.USAGE)
     return NewMember(name=name, public_key=public_key, peer=peer, http=http)

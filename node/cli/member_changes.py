@@ -1,7 +1,4 @@
-"""`bitnexus member …` and `bitnexus transfer-leadership`: the members of a cluster, and who leads.
-
-Relies on `node.cli.calls` for the calls.
-"""
+"""The implementation of the `bitnexus member` commands."""
 
 from __future__ import annotations
 
@@ -37,9 +34,8 @@ if TYPE_CHECKING:
     from bitnexus.node.cli.node_options import Nodes
 
 POLL_S: Final = 0.2
-"""How long a wait does not look at the cluster."""
 LOOK_TIMEOUT_S: Final = 1.0
-"""What a leader is given to tell how far a learner has come."""
+"""The timeout for requesting a learner's progress from the leader."""
 
 _HEADERS: Final = ("name", "role", "peer", "http", "saved", "public key")
 _LEARNER: Final = "learner"
@@ -47,12 +43,12 @@ _LEARNER: Final = "learner"
 
 def read_member(file: Path) -> NewMember:
     """Read the file that `node init` writes; raises CommandError."""
-    with reading(file, "is no member file: "):
+    with reading(file, "is not a member file: "):
         return msgspec.json.decode(read_text(file), type=NewMember)
 
 
 def show_members(nodes: Nodes) -> None:
-    """Show the members as the node that answers sees them."""
+    """Print the members as the responding node reports them."""
     listed = nodes.call(lambda ledger: ledger.members())
     if nodes.as_json:
         write_json(listed)
@@ -63,20 +59,17 @@ def show_members(nodes: Nodes) -> None:
 def change(
     nodes: Nodes, make: Callable[[LedgerClient], Awaitable[MembersChanged]], what: str
 ) -> None:
-    """Have the cluster changed by `make`, say `what` has become, and show the members."""
+    """Run the membership change `make`, then print the message `what` and the members."""
     made = nodes.call(make)
     if nodes.as_json:
         write_json(made)
         return
-    say(f"{what}, by block {made.index}")
+    say(f"{what} in block {made.index}")
     _print_members(made.members)
 
 
 def replace(nodes: Nodes, old: str, new: NewMember) -> None:
-    """Remove one member and add another, and show the members.
-
-    The new one is checked against those that stay before anything is removed.
-    """
+    """Replace a member. The new member is validated before the old member is removed."""
 
     async def work(ledger: LedgerClient) -> MembersChanged:
         _check_newcomer(new, await ledger.members(), old)
@@ -86,13 +79,13 @@ def replace(nodes: Nodes, old: str, new: NewMember) -> None:
         except LedgerClientError as error:
             raise CommandError(_half_done(old, new.name, error), exit_code_of(error)) from error
 
-    change(nodes, work, f"{old} is removed; {new.name} is added and learns")
+    change(nodes, work, f"removed {old} and added {new.name} as a learner")
 
 
 def wait_promoted(
     urls: Sequence[str], name: str, *, timeout_s: float, wait_timeout_s: float | None, as_json: bool
 ) -> None:
-    """Wait until a learner votes, at most for `wait_timeout_s`, with its progress on stderr."""
+    """Wait up to `wait_timeout_s` for a learner's promotion, showing progress on stderr."""
 
     async def work(ledger: LedgerClient) -> MemberState:
         async with asyncio.timeout(wait_timeout_s):
@@ -101,31 +94,31 @@ def wait_promoted(
     try:
         member = call(urls, work, timeout_s=timeout_s)
     except TimeoutError as error:
-        message = f"{name} does not vote after {wait_timeout_s:g} s; it goes on learning"
+        message = f"{name} is still a learner after {wait_timeout_s:g} s and continues to catch up"
         raise CommandError(message, ExitCode.NOT_PROMOTED) from error
-    tell(member, f"{name} has caught up and votes", as_json=as_json)
+    tell(member, f"{name} has caught up and is now a voter", as_json=as_json)
 
 
 async def _until_promoted(ledger: LedgerClient, name: str, *, url: str) -> MemberState:
     total = (await _leaders_view(ledger, url)).commit_index
-    with progress_bar(f"{name} catches up", total=total) as move_on:
+    with progress_bar(f"{name} is catching up", total=total) as move_on:
         while True:
             view = await _leaders_view(ledger, url)
             member = next((one for one in view.members if one.name == name), None)
             if member is not None and member.role != _LEARNER:
                 return member
-            # Who lags may not know of it yet.
+            # A lagging follower may not have the new member yet.
             if member is None and view.leader == view.node:
-                raise CommandError(f"{name} is no member any more", ExitCode.NOT_FOUND)
+                raise CommandError(f"{name} is no longer a member", ExitCode.NOT_FOUND)
             if member is not None and member.match_index is not UNSET:
                 move_on(min(member.match_index, total))
             await asyncio.sleep(POLL_S)
 
 
 async def _leaders_view(ledger: LedgerClient, url: str) -> Cluster:
-    """Return the cluster as its leader sees it, who alone knows how far a learner has come.
+    """Return the leader's cluster status, which includes the progress of learners.
 
-    `url` is of any node. Where the leader does not answer that of another node has to do.
+    Falls back to another node's status if the leader does not respond.
     """
     seen = await ledger.cluster()
     leader = next((one for one in seen.members if one.name == seen.leader), None)
@@ -146,37 +139,39 @@ async def add(ledger: LedgerClient, new: NewMember) -> MembersChanged:
 
 
 def _half_done(old: str, new: str, error: LedgerClientError) -> str:
-    """What was done of a replacement, and how to do the rest."""
+    """Describe a replacement that failed after the removal, and how to complete it."""
     if isinstance(error, UnknownChangeFateError):
-        what, then = "is not known to be added", "if it is not, `bitnexus member add --file`"
+        what, then = "may not have been added", "if it is missing, run `bitnexus member add --file`"
     elif isinstance(error, ChangeRefusedError) and error.reason == ChangeRefusal.FORMER_MEMBER:
         what = "was not added"
-        then = "make a new folder (`bitnexus node init --join`) and `bitnexus member add --file`"
+        then = (
+            "create a new node (`bitnexus node init --join`) and run `bitnexus member add --file`"
+        )
     else:
-        what, then = "was not added", "once that is mended, `bitnexus member add --file`"
-    return f"{old} is removed, and {new} {what} ({error_text(error)}); {then}"
+        what, then = "was not added", "fix the cause and run `bitnexus member add --file`"
+    return f"{old} was removed, but {new} {what} ({error_text(error)}); {then}"
 
 
 def _check_newcomer(new: NewMember, listed: MemberList, old: str) -> None:
-    """Refuse a new member that could not be added once the old one is removed.
+    """Raise CommandError if the new member could not be added after the old one is removed.
 
-    Whether its key was a member's before the chain alone knows.
+    The key of a former member is not detected here, because only the chain records it.
     """
     if all(one.name != old for one in listed.members):
-        message = f"{old} is not a member; to add one alone: `bitnexus member add --file`"
+        message = f"{old} is not a member. To add a member, run `bitnexus member add --file`"
         raise CommandError(message, ExitCode.NOT_FOUND)
     for one in listed.members:
         if one.public_key == new.public_key:
-            what = f"the key of {new.name} is that of {one.name}; a new node has a new key"
+            what = f"{new.name} has the same key as {one.name}; a new node needs a new key"
             raise CommandError(f"{what} (`bitnexus node init`)", ExitCode.CHANGE_REFUSED)
         if one.name != old and (one.name == new.name or one.peer == new.peer):
-            what = f"{one.name} has the name or the peer address of the new one already"
+            what = f"{one.name} already uses the new member's name or peer address"
             raise CommandError(what, ExitCode.CHANGE_REFUSED)
     _check_valid(new, [one for one in listed.members if one.name != old])
 
 
 def _check_valid(new: NewMember, staying: Sequence[MemberState]) -> None:
-    """Refuse what the chain would, for its own sake or beside those that stay."""
+    """Raise CommandError if the new member is invalid or conflicts with a remaining member."""
     key = bytes.fromhex(new.public_key)
     others = [
         Member(one.name, bytes.fromhex(one.public_key), one.peer, one.http) for one in staying
@@ -192,7 +187,7 @@ def _check_valid(new: NewMember, staying: Sequence[MemberState]) -> None:
         raise CommandError(what, ExitCode.INPUT)
     for one in others:
         if share_http(one, member):
-            what = f"{one.name} has the HTTP address of the new one already"
+            what = f"{one.name} already uses the new member's HTTP address"
             raise CommandError(what, ExitCode.CHANGE_REFUSED)
 
 

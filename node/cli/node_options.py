@@ -1,8 +1,4 @@
-"""The options that commands share, and how a command takes several of them as one value.
-
-A dataclass whose fields are options is a parameter like any other (`with_options`): so each option
-is written down once, and whoever does the work is handed all that was said. Relies on typer alone.
-"""
+"""Options that several commands share, and `with_options`, which groups them in dataclasses."""
 
 from __future__ import annotations
 
@@ -34,9 +30,9 @@ DEFAULT_NODES: Final = (
     "http://127.0.0.1:8002",
     "http://127.0.0.1:8003",
 )
-"""Where `bitnexus up` puts its nodes by default."""
+"""The default node URLs of `bitnexus up`."""
 CLIENT_KEY_VARIABLE: Final = "BITNEXUS_CLIENT_KEY"
-"""A file with the client's secret CURVE key, for its owner alone to read."""
+"""The path of a file with the client's secret CURVE key, readable only by its owner."""
 _PORT_SCHEME: Final = "tcp://"
 _OTHERS: Final = 0o077
 _LONGEST_KEY_TEXT: Final = 256
@@ -47,20 +43,20 @@ NodeOption = Annotated[
         "--node",
         metavar="URL",
         help=(
-            "A node's HTTP address; may be repeated, any node will do. To submit, or to look a "
-            "receipt up, also its client port: tcp://HOST:PORT?key=<its public key>. "
-            f"(default: {NODES_VARIABLE}, separated by commas, "
-            f"or {DEFAULT_NODES[0]} to {DEFAULT_NODES[-1].rpartition(':')[2]})"
+            "The HTTP URL of any node. May be repeated. `submit` and `receipt` also accept a "
+            "client port: tcp://HOST:PORT?key=<its public key>. (default: the "
+            f"comma-separated {NODES_VARIABLE}, or {DEFAULT_NODES[0]} to "
+            f"{DEFAULT_NODES[-1].rpartition(':')[2]})"
         ),
         show_default=False,
     ),
 ]
-JsonOption = Annotated[
-    bool, typer.Option("--json", help="Machine output: JSON on stdout and nothing else.")
-]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print only JSON on stdout.")]
 TimeoutOption = Annotated[
     float,
-    typer.Option("--timeout", metavar="SECONDS", min=0.001, help="How long to wait for an answer."),
+    typer.Option(
+        "--timeout", metavar="SECONDS", min=0.001, help="How long to wait for a response."
+    ),
 ]
 JoinOption = Annotated[
     str | None,
@@ -71,9 +67,9 @@ JoinOption = Annotated[
 
 
 def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callable[..., Value]]:
-    """Let a command take dataclasses, whose fields are its options.
+    """Expand each dataclass parameter of a command into one option per field.
 
-    `defaults` are those of this command alone, by the names of the fields.
+    `defaults` overrides the default values for this command, by field name.
     """
 
     def decorate(command: Callable[..., Value]) -> Callable[..., Value]:
@@ -93,7 +89,7 @@ def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callabl
                 parameters.append(Parameter(field.name, kind, default=default, annotation=hint))
 
         @wraps(command)
-        def run(**given: Any) -> Value:  # noqa: ANN401 - what typer has read
+        def run(**given: Any) -> Value:  # noqa: ANN401 - typer's parsed values
             for name, group in groups.items():
                 said = {field.name: given.pop(field.name) for field in fields(group)}
                 given[name] = group(**said)
@@ -107,25 +103,31 @@ def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callabl
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FolderOptions:
-    """What every new node is told; `peer` and `http` are host:port as the others reach it."""
+    """The options of every command that creates a data directory."""
 
-    data_dir: Annotated[Path, typer.Option(help="The new node's folder; absent or empty.")]
-    name: Annotated[str, typer.Option(help="The new node's name: 1 to 63 of a-z, 0-9 and -.")]
-    peer: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="Where the other nodes reach this one.")
+    data_dir: Annotated[
+        Path, typer.Option(help="The new node's data directory. Must be empty or not exist.")
     ]
-    http: Annotated[str, typer.Option(metavar="HOST:PORT", help="Where clients reach it.")]
+    name: Annotated[
+        str, typer.Option(help="The new node's name: 1 to 63 characters from a-z, 0-9 and -.")
+    ]
+    peer: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="This node's address for other nodes.")
+    ]
+    http: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="This node's address for HTTP clients.")
+    ]
     access_file: Annotated[
         Path | None,
         typer.Option(
             "--access",
             metavar="FILE",
-            help="HTTP lets in the clients of this file alone: see `bitnexus token`.",
+            help="Require a token from this access file for HTTP. See `bitnexus token`.",
         ),
     ] = None
     tls_certificate: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="Speak HTTPS, with this certificate chain (PEM)."),
+        typer.Option(metavar="FILE", help="Serve HTTPS with this certificate chain (PEM)."),
     ] = None
     tls_key: Annotated[
         Path | None,
@@ -135,22 +137,22 @@ class FolderOptions:
         bool,
         typer.Option(
             "--insecure-http",
-            help="Allow HTTP that is plain, or lets everybody in, on an address others can reach.",
+            help="Allow unencrypted or unauthenticated HTTP on a non-loopback address.",
         ),
     ] = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions(FolderOptions):
-    """What a new node may be told besides."""
+    """The options of `bitnexus node init`."""
 
     postgres_dsn: Annotated[
         str | None,
         typer.Option(
             "--postgres",
             metavar="DSN",
-            help="Where checkpoints go, as libpq connection string; or env:NAME or file:/PATH that "
-            "has it.",
+            help="Copy the chain to this database: a libpq connection string, or env:NAME or "
+            "file:/PATH to read it from.",
         ),
     ] = None
     client_bind: Annotated[
@@ -158,7 +160,7 @@ class NodeOptions(FolderOptions):
         typer.Option(
             "--clients",
             metavar="HOST:PORT",
-            help="Open a client port (ZeroMQ under CURVE) here.",
+            help="Open a ZeroMQ client port, encrypted with CURVE, on this address.",
         ),
     ] = None
     client_keys: Annotated[
@@ -166,21 +168,21 @@ class NodeOptions(FolderOptions):
         typer.Option(
             "--client-key",
             metavar="KEY",
-            help="With --clients: let in the client with this CURVE public key; may be repeated.",
+            help="With --clients: allow the client with this CURVE public key. May be repeated.",
         ),
     ] = None
     insecure_clients: Annotated[
         bool,
         typer.Option(
             "--insecure-clients",
-            help="With --clients: let every client in on an address others can reach.",
+            help="With --clients: allow any client on a non-loopback address.",
         ),
     ] = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Nodes:
-    """The nodes that a command speaks to, and for whom it tells what they say."""
+    """The options of every command that contacts a cluster: node URLs, timeout and `--json`."""
 
     node: NodeOption = None
     timeout: TimeoutOption = 10.0
@@ -188,13 +190,13 @@ class Nodes:
 
     @property
     def urls(self) -> list[str]:
-        """Their HTTP addresses; raises CommandError."""
+        """The nodes' HTTP URLs. Raises CommandError if one is invalid."""
         return node_urls(self.node)
 
     def call(
         self, work: Callable[[LedgerClient], Awaitable[Value]], *, may_be_ports: bool = False
     ) -> Value:
-        """What `work` returns, given a client of these nodes."""
+        """Run `work` with a client for these nodes, and return its result."""
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.node.cli.calls import call
 
@@ -203,17 +205,17 @@ class Nodes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """Which of a user's transactions are meant."""
+    """The options that filter a user's transactions by time and kind."""
 
     first: Annotated[
         str | None,
         typer.Option(
-            "--from", metavar="DAY", help="From this day (2026-12-20, UTC) or RFC 3339 time on."
+            "--from", metavar="DAY", help="Start at this date (2026-12-20, UTC) or RFC 3339 time."
         ),
     ] = None
     last: Annotated[
         str | None,
-        typer.Option("--to", metavar="DAY", help="Until this day, which is included, or time."),
+        typer.Option("--to", metavar="DAY", help="End at this date or time, inclusive."),
     ] = None
     kind: Annotated[
         str | None, typer.Option("--kind", metavar="KIND", help="Only transactions of this kind.")
@@ -221,26 +223,26 @@ class Selection:
 
     @property
     def such(self) -> str:
-        """What stands before "transactions" where some are selected, and there are none."""
-        return "such " if self.first or self.last or self.kind else ""
+        """The qualifier for the message "no transactions" if a filter is set."""
+        return "matching " if self.first or self.last or self.kind else ""
 
 
 def node_urls(given: list[str] | None, *, may_be_ports: bool = False) -> list[str]:
-    """The nodes to speak to: those given, else the environment's, else a local cluster's."""
+    """Return the node URLs from `--node`, else BITNEXUS_NODES, else the local defaults."""
     urls = [url for one in given or () for url in split_urls(one) or [one]]
     urls = urls or environment_urls() or list(DEFAULT_NODES)
     return [_checked(url, may_be_ports=may_be_ports) for url in urls]
 
 
 def client_key() -> bytes | None:
-    """This client's secret key for client ports that let only some in, if it was given one."""
+    """Return the secret CURVE key in the file that BITNEXUS_CLIENT_KEY names, or None."""
     name = os.environ.get(CLIENT_KEY_VARIABLE, "")
     if not name:
         return None
     with reading(Path(name), code=ExitCode.CONFIG), Path(name).open(encoding="utf-8") as file:
-        # Of the file that is read, not of one that has had its name.
+        # Use fstat, because the path may refer to a different file by now.
         if os.fstat(file.fileno()).st_mode & _OTHERS:
-            detail = f"{name} can be read by others: chmod 600 it, and make a new key"
+            detail = f"{name} is accessible to other users: create a new key, with mode 600"
             raise CommandError(detail, ExitCode.CONFIG)
         return parse_key(file.read(_LONGEST_KEY_TEXT).strip())
 
@@ -259,8 +261,6 @@ def _checked(url: str, *, may_be_ports: bool) -> str:
         origin_of(url)
     except ValueError as error:
         shown = quote_invalid_url(url)
-        detail = (
-            str(error) if is_port else f"{shown} is no node's address, as in {DEFAULT_NODES[0]}"
-        )
+        detail = str(error) if is_port else f"{shown} is not a node URL such as {DEFAULT_NODES[0]}"
         raise CommandError(detail, ExitCode.USAGE) from error
     return url.rstrip("/")

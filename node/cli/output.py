@@ -1,7 +1,6 @@
-"""How commands speak: JSON for machines on stdout, aligned lines for people, progress on stderr.
+"""Command output: JSON, text and tables on stdout, and progress bars on stderr.
 
-On a terminal lines of tables are cut to its width; elsewhere they are plain and whole. Relies on
-rich for bars alone: to import it takes longer than most commands do.
+Table rows are truncated only on a terminal. rich is slow to import, so only progress bars use it.
 """
 
 from __future__ import annotations
@@ -22,9 +21,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
 _PROGRESS_STEPS: Final = 500
-"""How often a bar moves at most: drawing costs more than the work of one step."""
+"""The maximum number of updates of a progress bar. Drawing costs more than one step of work."""
 _UNKNOWN_STRIDE: Final = 1_000
-"""How much is done between two moves where the end is not known."""
+"""The number of steps between updates if the total is unknown."""
 _GAP: Final = "  "
 _CUT: Final = "…"
 _BOLD: Final = "\x1b[1m{}\x1b[0m"
@@ -38,13 +37,13 @@ def write_json(document: object) -> None:
 
 
 def say(line: str) -> None:
-    """Write one line for a person on stdout."""
+    """Print one line on stdout, with control characters escaped."""
     sys.stdout.write(f"{printable(line)}\n")
     sys.stdout.flush()
 
 
 def tell(document: object, *lines: str, as_json: bool) -> None:
-    """Write the document for machines, or the lines for people."""
+    """Print `document` as JSON if `as_json` is set, and otherwise `lines`."""
     if as_json:
         write_json(document)
         return
@@ -53,18 +52,18 @@ def tell(document: object, *lines: str, as_json: bool) -> None:
 
 
 def print_table(headers: Sequence[str], rows: Iterable[Sequence[str]], *, right: str = "") -> None:
-    """Print rows under their headers; the columns named in `right` are numbers."""
+    """Print a table. The columns named in `right` are right-aligned."""
     print_lines(Table(headers, right=right).lines(rows))
 
 
 def print_lines(lines: Iterable[str]) -> None:
-    """Print lines that are made for this terminal already."""
+    """Print lines that are already escaped and formatted."""
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     sys.stdout.flush()
 
 
 def print_fields(fields: Iterable[tuple[str, str]]) -> None:
-    """Print names and values below each other, the values aligned."""
+    """Print one name and value per line, with the values aligned."""
     pairs = list(fields)
     width = max(len(name) for name, _ in pairs)
     for name, value in pairs:
@@ -72,20 +71,20 @@ def print_fields(fields: Iterable[tuple[str, str]]) -> None:
 
 
 def counted(count: int, noun: str) -> str:
-    """A number with what it counts: `1 block`, `2,000 blocks`."""
+    """Format a count with its noun: `1 block`, `2,000 blocks`."""
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def one_line(value: object) -> str:
-    """A JSON value on one line, as it is recorded."""
+    """Format a value as compact JSON."""
     return msgspec.json.encode(value).decode()
 
 
 @contextmanager
 def progress_bar(what: str, *, total: int | None) -> Iterator[Callable[[int], None]]:
-    """A bar on stderr while the block runs; call what it yields with how much is done in all.
+    """Show a progress bar if stderr is a terminal. Yields a callback for the completed count.
 
-    Where stderr is no terminal nothing is drawn. `total` is None where it is not known.
+    `total` is None if it is unknown.
     """
     if not sys.stderr.isatty():
         yield lambda _: None
@@ -124,7 +123,7 @@ def progress_bar(what: str, *, total: int | None) -> Iterator[Callable[[int], No
 
 
 class Table:
-    """The columns of one table on stdout; those named in `right` are numbers."""
+    """Formats rows as aligned columns. The columns named in `right` are right-aligned."""
 
     def __init__(self, headers: Sequence[str], *, right: str = "") -> None:
         self._headers = headers
@@ -135,7 +134,7 @@ class Table:
         self._is_styled = is_terminal and os.environ.get("TERM", "dumb") != "dumb"
 
     def lines(self, rows: Iterable[Sequence[str]]) -> list[str]:
-        """Return the lines of some rows; the headers stand before the first."""
+        """Format rows as lines. The first call also returns the header line."""
         cells = [[printable(cell) for cell in row] for row in rows]
         has_begun = any(self._widths)
         columns = zip(self._headers, *cells, strict=True)
@@ -152,13 +151,13 @@ class Table:
         return cut(line.rstrip(" "), self._limit)
 
 
-def _aligned(cell: str, width: int, is_right: bool) -> str:  # noqa: FBT001 - a column of the table
+def _aligned(cell: str, width: int, is_right: bool) -> str:  # noqa: FBT001 - called by starmap
     space = " " * (width - width_of(cell))
     return space + cell if is_right else cell + space
 
 
 def cut(line: str, limit: int | None) -> str:
-    """Return a line that takes no more than `limit` columns of a terminal."""
+    """Truncate a line to `limit` terminal columns."""
     if limit is None or width_of(line) <= limit:
         return line
     line = line[:limit]
@@ -168,7 +167,7 @@ def cut(line: str, limit: int | None) -> str:
 
 
 def width_of(text: str) -> int:
-    """Return how many columns of a terminal a text takes."""
+    """Return the width of the text in terminal columns."""
     if text.isascii():
         return len(text)
     return sum(0 if combining(one) else 1 + (east_asian_width(one) in "WF") for one in text)

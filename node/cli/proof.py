@@ -1,8 +1,6 @@
-"""`bitnexus proof` and `bitnexus head`: proofs of transactions, and the signed head of the chain.
+"""`bitnexus proof` and `bitnexus head`: inclusion proofs and signed heads.
 
-Options and help, and what people see; `bitnexus proof ID` is short for `proof get ID`. The members
-are followed from the cluster id on, so that no node is believed about who they are. Relies on
-`node.proofs`, imported only by the command that needs it.
+The membership is verified starting from the cluster id, so no node has to be trusted.
 """
 
 from __future__ import annotations
@@ -26,31 +24,31 @@ if TYPE_CHECKING:
 _GET: Final = "get"
 GenesisOption = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", help="The cluster's genesis file, which the proof must lead to."),
+    typer.Option(metavar="FILE", help="The genesis file of the expected cluster."),
 ]
 ClusterIdOption = Annotated[
     str | None,
-    typer.Option(metavar="HEX", help="The cluster's id instead, by `bitnexus status --json`."),
+    typer.Option(metavar="HEX", help="The expected cluster id, from `bitnexus status --json`."),
 ]
 head_app = typer.Typer(
     cls=OneLineGroup,
     no_args_is_help=True,
-    help="Keep the signed head of the chain, and check later that the chain has only grown since.",
+    help="Save the signed head of the chain, and verify later that history was not rewritten.",
 )
 
 
 class ProofGroup(OneLineGroup):
-    """A group whose first command may be left out: a transaction's id is none of their names."""
+    """A command group in which `proof ID` is short for `proof get ID`."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - the base's signature
-        """Find the command; what is an id is for `get`."""
+        """Resolve the subcommand, using `get` if the first argument is a UUID."""
         return super().resolve_command(ctx, [_GET, *args] if _is_id(args[0]) else args)
 
 
 proof_app = typer.Typer(
     cls=ProofGroup,
     no_args_is_help=True,
-    help="Prove that a transaction is in the chain, or verify such a proof without any node.",
+    help="Get a transaction's inclusion proof, or verify a proof offline.",
 )
 
 
@@ -61,15 +59,15 @@ def get(
     *,
     out: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="Keep the proof in a new file, for `proof verify`."),
+        typer.Option(metavar="FILE", help="Save the proof to a new file, for `proof verify`."),
     ] = None,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
     nodes: Nodes,
 ) -> None:
-    """Get the proof that a transaction is in the chain, verify it, and show what it proves.
+    """Fetch and verify the proof that a transaction is in the chain.
 
-    With --json the proof itself, as the file holds it.
+    --json prints the proof itself, in the same format as --out.
     """
     from bitnexus.node.cli.ledger import parse_id
 
@@ -87,15 +85,15 @@ def get(
 
 @proof_app.command()
 def verify(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A proof, as --out keeps it.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A proof saved with --out.")],
     *,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Verify a proof without asking any node; exits with code 19 where it does not hold.
+    """Verify a proof offline. Exits with code 19 if it is invalid.
 
-    Without --genesis or --cluster-id it is whole, and its cluster id is for you to compare.
+    Without --genesis or --cluster-id, compare the printed cluster id with the expected id yourself.
     """
     from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, verify_proof
 
@@ -105,7 +103,9 @@ def verify(
     try:
         proved = verify_proof(raw, cluster_id=known)
     except ProofError as error:
-        raise CommandError(f"{file} proves nothing: {error}", ExitCode.VERIFY_FAILED) from error
+        raise CommandError(
+            f"{file} is not a valid proof: {error}", ExitCode.VERIFY_FAILED
+        ) from error
     if as_json:
         write_json(dict(_facts(proved)))
     else:
@@ -114,13 +114,13 @@ def verify(
 
 @proof_app.command()
 def checker(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file, which ends in .html.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The .html file to create.")],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Write the checker: a page that verifies proofs in a browser, opened from disk.
+    """Write a standalone HTML page that verifies proofs in a browser.
 
-    Nodes of this version serve the very same file: compare its SHA-256 where it came from one.
+    Nodes of this version serve an identical file. Compare the SHA-256 to check a downloaded copy.
     """
     from hashlib import sha256
 
@@ -144,12 +144,12 @@ def _is_id(text: str) -> bool:
 
 
 def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
-    """The cluster id to be proved against, if one was given; raises CommandError."""
+    """Return the cluster id from `--genesis` or `--cluster-id`, or None. Raises CommandError."""
     from bitnexus.consensus.block import HASH_BYTES
     from bitnexus.consensus.membership.members import genesis_block
 
     if genesis is not None and cluster_id is not None:
-        raise CommandError("--genesis and --cluster-id say the same: give one", ExitCode.USAGE)
+        raise CommandError("specify only one of --genesis and --cluster-id", ExitCode.USAGE)
     if genesis is not None:
         return genesis_block(read_genesis(genesis)).hash
     if cluster_id is None:
@@ -159,12 +159,12 @@ def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
     except ValueError:
         known = b""
     if len(known) != HASH_BYTES:
-        raise CommandError(f"--cluster-id: {cluster_id!r} is no cluster id", ExitCode.USAGE)
+        raise CommandError(f"--cluster-id: {cluster_id!r} is not 64 hex digits", ExitCode.USAGE)
     return known
 
 
 def keep_file(out: Path, document: bytes) -> None:
-    """Write a new file; raises CommandError where there is one."""
+    """Write a new file. Raises CommandError if it exists or cannot be written."""
     with naming(out, code=ExitCode.FAILED):
         write_new(out, document)
 
@@ -198,9 +198,9 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
     ]
     print_fields(rows)
     say("")
-    say("It is in the chain of this cluster, under the head that the signer vouches for.")
+    say("The proof is valid: the transaction is in this cluster's chain.")
     if not is_known:
-        say("Compare the cluster id with one you know, or give it: --cluster-id, --genesis.")
+        say("Check that the cluster id is the expected one, or pass --cluster-id or --genesis.")
 
 
 @head_app.command("get")
@@ -209,15 +209,16 @@ def head_get(
     *,
     out: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="Keep the head in a new file, for `head verify`."),
+        typer.Option(metavar="FILE", help="Save the head to a new file, for `head verify`."),
     ] = None,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
     nodes: Nodes,
 ) -> None:
-    """Show the signed head of the chain, once it is proved that a member has signed it.
+    """Fetch the signed head of the chain, and verify that a member signed it.
 
-    It is C2SP tlog-checkpoint text and commits to every block so far: keep it.
+    The head is a C2SP tlog-checkpoint that commits to every block so far. Save it for `head
+    verify`.
     """
     from bitnexus.node.client.kept_head import latest_head
 
@@ -238,21 +239,21 @@ def head_get(
 @head_app.command("verify")
 @with_options()
 def head_verify(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A head, as `head get` shows it.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A head saved by `head get`.")],
     *,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
     nodes: Nodes,
 ) -> None:
-    """Check that today's chain begins with the blocks of a kept head: it has only grown since.
+    """Verify that the current chain extends a saved head.
 
-    Exits with code 19 where it was changed or cut, or is another ledger's.
+    Exits with code 19 if the chain was rewritten or truncated, or belongs to another cluster.
     """
     from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head
     from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
 
     known = known_cluster(genesis, cluster_id)
-    with reading(file, "is no head: "), file.open("rb") as opened:
+    with reading(file, "is not a signed head: "), file.open("rb") as opened:
         note = opened.read(MAX_NOTE_BYTES + 1).decode()
     try:
         kept, latest = nodes.call(lambda ledger: check_kept_head(ledger, note, cluster_id=known))
@@ -262,5 +263,8 @@ def head_verify(
         write_json({"ok": True, "kept": kept.facts, "latest": latest.facts})
         return
     grown = counted(latest.head.size - kept.head.size, "block")
-    say(f"The chain has only grown since: {grown} after the {kept.head.size:,} of {file}.")
-    say(f"Signed by {kept.signer.name} then, and by {latest.signer.name} now.")
+    say(f"The chain has only grown: {grown} after the {kept.head.size:,} in {file}.")
+    say(
+        f"The saved head was signed by {kept.signer.name}, and the current head by "
+        f"{latest.signer.name}."
+    )

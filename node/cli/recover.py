@@ -1,7 +1,6 @@
-"""`bitnexus node recover --unsafe`: what it would do, and with `--yes` does.
+"""`bitnexus node recover --unsafe`: plans a forced recovery, and performs it with `--yes`.
 
-The node must not run: its folder is locked meanwhile. The whole chain is audited first. Relies on
-`node.offline.force_recovery` for the step itself.
+The command locks the data directory and audits the whole chain first.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What was planned and, where it was meant, done; `alive` are those that answer still."""
+    """The plan and result of a recovery. `alive` lists the members that still respond."""
 
     recovery: RecoveryPlan
     alive: tuple[Member, ...]
@@ -76,11 +75,11 @@ def recover_node(
     as_json: bool,
     ignores_postgres: bool = False,
 ) -> None:
-    """Say what going on alone means for a stopped node; where it is meant, do it.
+    """Print the recovery plan for a stopped node, and execute it if `is_meant` is set.
 
-    While one of those that would be given up answers it is not done, unless that is insisted on.
-    With a `backup` its blocks take the place of the node's own chain, which is gone. Newer blocks
-    in the configured PostgreSQL are appended first, unless `ignores_postgres` is set.
+    The recovery is refused while another member responds, unless `is_insisted` is set. A `backup`
+    replaces the node's lost chain. Newer blocks in the configured PostgreSQL are appended first,
+    unless `ignores_postgres` is set.
     """
     config = load_config(data_dir)
     with DirectoryLock(config.data_dir / LOCK_FILE):
@@ -101,7 +100,7 @@ def recover_node(
                 block = _begin_incarnation(chain, bootstrap, recovery)
         if is_meant:
             mark_used(config.identity_file)
-            # What the former members remembered of this key no longer applies.
+            # Disk ids recorded in the old incarnation no longer apply.
             (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
     result = Result(recovery, alive, block, tail)
     if as_json:
@@ -120,7 +119,7 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_meant: bool) -> Itera
             may_create=False,
         )
     except StoreMissingError as error:
-        detail = f"{config.data_dir} holds no chain: there is nothing to go on with"
+        detail = f"{config.data_dir} contains no chain to recover from"
         raise CommandError(detail, ExitCode.CONFIG) from error
     with closing(chain):
         yield chain
@@ -130,10 +129,10 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_meant: bool) -> Itera
 def _restored_chain(
     backup: Path, config: NodeConfig, genesis: Genesis, *, is_meant: bool
 ) -> Iterator[ChainStore]:
-    """Give the chain of a backup's blocks; where it is meant, it is the node's own afterwards.
+    """Yield a backup's chain. With `is_meant`, install it as the node's chain on exit.
 
-    The chain comes to be together with the block that begins the new incarnation. So there never
-    is one under this key in the incarnation that it has forgotten its votes of.
+    The chain is installed atomically with its recovery block. The key therefore never runs in the
+    old incarnation, whose votes it has lost.
     """
     source = open_backup(backup)
     refuse_other_cluster(source, genesis_block(genesis).hash.hex())
@@ -201,7 +200,7 @@ def _plan(
     for block in newer:
         roster.append(block)
     places = roster.http_places()
-    for key, seed in bootstrap.seeds.items():  # newer than this chain, maybe: who joined, who moved
+    for key, seed in bootstrap.seeds.items():  # seeds may be newer than this chain
         places.setdefault(key, []).append(seed.http)
     return responding_members(tuple(asked.values()), places, chain.cluster_id), recovery
 
@@ -209,8 +208,8 @@ def _plan(
 def _refuse_if_answering(alive: Sequence[Member]) -> None:
     if alive:
         raise RecoveryRefusedError(
-            f"{_names(alive)} still answers: stop what is left, and see whether a majority is "
-            "(--although-they-answer does it all the same)"
+            f"other members still respond: {_names(alive)}. Check whether a majority is left. "
+            "To recover, stop them or pass --although-they-answer"
         )
 
 
@@ -224,12 +223,14 @@ def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: Recove
 
 
 def _audit(chain: ChainStore, genesis: Genesis) -> ChainAuditor:
-    """Nobody else is left to repair a damaged chain from, or to say what it should be."""
+    """Verify the whole chain, because no other member is left to repair it from."""
     auditor = ChainAuditor(genesis)
     with progress_bar("verify the chain", total=chain.last_index + 1) as move:
         for step in audit_store(chain, auditor=auditor):
             if step.finding is not None:
-                raise CommandError(f"the chain does not hold: {step.finding}", ExitCode.CORRUPT)
+                raise CommandError(
+                    f"the chain failed verification: {step.finding}", ExitCode.CORRUPT
+                )
             move(step.index + 1)
     return auditor
 
@@ -277,41 +278,41 @@ def _postgres_summary(tail: PostgresTail | None, *, is_ignored: bool) -> str:
 def _say_all(
     result: Result, data_dir: Path, backup: Path | None, *, ignores_postgres: bool
 ) -> None:
-    """What is, what becomes of it, and what comes next."""
+    """Print the recovery plan, its consequences and the next step."""
     recovery, block = result.recovery, result.block
     name, last = recovery.member.name, recovery.last_index
     given_up = _names(recovery.given_up)
     tail = last - recovery.commit_index
-    say(f"{name} goes on alone, without the consent of {given_up or 'anybody'}.")
+    say(f"{name} becomes the only member, without the consent of {given_up or 'any other node'}.")
     say(f"  PostgreSQL      {_postgres_summary(result.tail, is_ignored=ignores_postgres)}")
     for number, (index, block_hash) in enumerate(recovery.incarnations):
         say(f"  {'' if number else 'incarnations':15} block {index}, {block_hash.hex()}")
     say(f"  last block      of term {recovery.last_term}, block {last}")
     say(f"                  {time_text(recovery.last_timestamp_us)}")
     say(f"                  {recovery.last_hash.hex()}")
-    say(f"  committed       through block {recovery.commit_index}, as far as {name} knows")
+    say(f"  committed       through block {recovery.commit_index}, according to {name}")
     if tail:
         blocks = f"blocks {recovery.commit_index + 1} to {last}" if tail > 1 else f"block {last}"
-        say(f"  becomes so      {blocks}, whether or not a majority ever had it")
-    losers = "anybody" if backup is not None else given_up
-    say(f"  lost            whatever {losers} recorded beyond block {last},")
-    say("                  also where a client holds a receipt for it")
+        say(f"  force-committed {blocks}, even if never replicated to a majority")
+    losers = "any node" if backup is not None else given_up
+    say(f"  lost            anything that {losers} recorded after block {last},")
+    say("                  even if a client has a receipt for it")
     if given_up:
-        say(f"  given up        {given_up}: never again members under their keys, nor with")
-        say("                  their folders. Keep those: they may hold the only copy of lost")
+        say(f"  removed         {given_up}: their keys and data directories can never rejoin.")
+        say("                  Keep the directories: they may have the only copy of lost")
         say("                  blocks. Add new nodes with `bitnexus node init --join`")
-    say(f"  new incarnation begins with block {last + 1}; others cannot talk with it.")
-    say("                  Should a majority of them run after all, there are two ledgers")
+    say(f"  new incarnation starts at block {last + 1}; the old members cannot connect to it.")
+    say("                  If a majority of them runs again, the result is split brain")
     if result.alive:
-        say(f"  STILL ANSWERING {_names(result.alive)}")
+        say(f"  RESPONDING      {_names(result.alive)}")
     if block is None:
         if backup is None:
-            say("Of all nodes that are left only those that list the newest incarnation count.")
-            say("Choose of them the one whose last block has the highest term, and only among")
-            say("equals the longest chain: others may lack what clients hold receipts for.")
+            say("Compare this plan on all surviving nodes that list the newest incarnation.")
+            say("Choose the node whose last block has the highest term, and break a tie by the")
+            say("longest chain. Any other node may lack acknowledged transactions.")
         else:
-            say("A node that still has its chain, or a later backup, has lost less than this one.")
-        say("Nothing was changed. To do it, once you know that the others are gone for good:")
+            say("If a node still has its chain, or a newer backup exists, use that to lose less.")
+        say("Nothing was changed. If the other members are permanently lost, run:")
         source = "" if backup is None else f" --from-backup {backup}"
         source += " --ignore-postgres" if ignores_postgres else ""
         say(f"  bitnexus node recover --unsafe --yes --data-dir {data_dir}{source}")

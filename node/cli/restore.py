@@ -1,8 +1,7 @@
-"""Where a restored chain comes from: a backup, or PostgreSQL alone; and the node made of it.
+"""Creates a node from a backup or from PostgreSQL.
 
-Both give committed blocks, and neither remembers a member's votes. So what is made is a new node,
-with a key and a name of its own, which has to be added as any other; it need only fetch what came
-after. Relies on `node.offline.chain_builder` for every rule.
+Both sources contain committed blocks but no votes. The result is therefore a new node with a new
+key and name. It joins like any other node, but fetches only the newer blocks.
 """
 
 from __future__ import annotations
@@ -58,24 +57,24 @@ _SHOWN_CHANGES: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class BackupSource:
-    """A backup whose files are as its manifest has them."""
+    """A backup whose files match its manifest."""
 
     folder: Path
     manifest: BackupManifest
 
     @property
     def where(self) -> str:
-        """Its folder."""
+        """The source's name in messages."""
         return str(self.folder)
 
     @property
     def head(self) -> ChainEnd:
-        """What the manifest says."""
+        """The last block, according to the manifest."""
         return self.manifest.head
 
     @contextmanager
     def open(self) -> Iterator[ChainStore]:
-        """The backup's chain; raises ChainRefusedError where its end is not the manifest's."""
+        """Open the backup's chain. Raises ChainRefusedError if it differs from the manifest."""
         with closing(open_to_read(self.folder)) as chain:
             last = chain.last_index
             if head_at(chain, last) != self.head:
@@ -83,7 +82,7 @@ class BackupSource:
             yield chain
 
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
-        """Read the backup's chain."""
+        """Add every block of the backup to `builder`."""
         with self.open() as chain:
             for block in blocks_through(chain, 0, self.head.index):
                 builder.add(block)
@@ -92,21 +91,21 @@ class BackupSource:
 
 @dataclass(frozen=True, slots=True)
 class PostgresSource:
-    """The checkpoints in a PostgreSQL, as far as they went when it was first looked at."""
+    """The checkpoints in PostgreSQL, up to the last block at the time of opening."""
 
     dsn: str = field(repr=False)
     head: ChainEnd
 
     @property
     def where(self) -> str:
-        """Never the connection string, which may hold a password."""
+        """The source's name in messages. The connection string may contain a password."""
         return "PostgreSQL"
 
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
-        """Read all rows in one snapshot.
+        """Add every block to `builder`, reading from one database snapshot.
 
-        The chain comes from the exact bytes of each transaction. Columns that say something else
-        were changed in PostgreSQL: they are named, and keep nothing from being restored.
+        Blocks are rebuilt from the raw bytes of each transaction. A column that disagrees with
+        those bytes causes a warning, not a failure.
         """
         from bitnexus.storage.postgres.read import (
             StoredBlockError,
@@ -114,7 +113,7 @@ class PostgresSource:
             stored_blocks,
         )
 
-        changes: list[Difference] = []  # the first ones, and the last
+        changes: list[Difference] = []  # the first few and the latest
         count = 0
 
         def note(change: Difference) -> None:
@@ -142,7 +141,7 @@ class PostgresSource:
                 raise
             last = changes[-1]
             row = f"transaction {last.position} (id {last.transaction_id})"
-            detail = f"{error.what}; of {row} the column {last.column} does not fit its raw bytes"
+            detail = f"{error.what}; column {last.column} of {row} does not match its raw bytes"
             raise ChainRefusedError(error.index, detail) from error
         _warn(changes, count)
 
@@ -151,8 +150,10 @@ Source: TypeAlias = BackupSource | PostgresSource
 
 
 def _warn(changes: Sequence[Difference], count: int) -> None:
-    """Name the first rows of PostgreSQL that contradict themselves, a line each."""
-    lines = [f"PostgreSQL: {one}; restored as it was recorded" for one in changes[:_SHOWN_CHANGES]]
+    """Print a warning for each of the first few inconsistent PostgreSQL rows."""
+    lines = [
+        f"PostgreSQL: {one}; restored from the original bytes" for one in changes[:_SHOWN_CHANGES]
+    ]
     if count > len(lines):
         lines.append(f"PostgreSQL: {counted(count - len(lines), 'further row')} changed")
     for line in lines:
@@ -160,13 +161,13 @@ def _warn(changes: Sequence[Difference], count: int) -> None:
 
 
 def open_backup(folder: Path) -> BackupSource:
-    """A backup, once its files have been compared with its manifest."""
+    """Check a backup's files against its manifest, and return it as a restore source."""
     with naming(folder):
         return BackupSource(folder, check_backup(folder))
 
 
 def open_postgres(dsn: str) -> PostgresSource:
-    """The checkpoints of a database, as far as they go now."""
+    """Return the current checkpoints of a database as a restore source."""
     from bitnexus.storage.postgres.read import open_checkpoints
     from bitnexus.storage.postgres.schema import CheckpointSchemaError
 
@@ -174,7 +175,7 @@ def open_postgres(dsn: str) -> PostgresSource:
         async with await open_checkpoints(dsn) as store:
             progress = await store.progress()
             if progress is None:
-                raise CheckpointSchemaError("the database holds no checkpoints yet")
+                raise CheckpointSchemaError("the database contains no checkpoints yet")
             return ChainEnd(store.cluster_id, progress.index, progress.hash)
 
     with postgres_errors():
@@ -182,10 +183,10 @@ def open_postgres(dsn: str) -> PostgresSource:
 
 
 def refuse_other_cluster(source: Source, cluster_id: str | None) -> None:
-    """Raise CommandError where the source is of another cluster than was meant, if any was."""
+    """Raise CommandError if `cluster_id` is set and the source belongs to another cluster."""
     found = source.head.cluster_id.hex()
     if cluster_id is not None and found != cluster_id.lower():
-        detail = f"{source.where} is of cluster {found}, not {cluster_id}"
+        detail = f"{source.where} belongs to cluster {found}, not {cluster_id}"
         raise CommandError(detail, ExitCode.OTHER_CLUSTER)
 
 
@@ -193,7 +194,7 @@ def refuse_other_cluster(source: Source, cluster_id: str | None) -> None:
 def make_restored_node(
     new: NewNode, source: Source, *, join_url: str | None, cluster_id: str | None, as_json: bool
 ) -> None:
-    """Make the folder of a node whose chain begins with the blocks of `source`, each verified."""
+    """Create a node's data directory from the verified blocks of `source`, and report it."""
     refuse_other_cluster(source, cluster_id)
     cluster = None
     if join_url is not None:
@@ -206,9 +207,9 @@ def make_restored_node(
 def make_restored(
     new: NewNode, source: Source, cluster: Introduction | None
 ) -> tuple[Member, Introduction]:
-    """Make it; return it, and what it is told.
+    """Create the data directory, and return the new member and its cluster.
 
-    Without a running `cluster` to join, it is told who the members were by those blocks.
+    Without a running `cluster`, the member list comes from the restored blocks.
     """
     if cluster is not None:
         refuse_taken(new, cluster.invitation)
@@ -222,10 +223,7 @@ def make_restored(
 
 
 def restore_chain(source: Source, path: Path) -> None:
-    """Make the chain at `path`, where there is none; for `restore_errors`, which says what of it.
-
-    What is left at `path` by an error is of no use.
-    """
+    """Build a chain at the new path `path`. After an error, the caller must discard it."""
     head = source.head
     with (
         progress_bar(f"restore from {source.where}", total=head.index + 1) as move,
@@ -237,15 +235,15 @@ def restore_chain(source: Source, path: Path) -> None:
 
 @contextmanager
 def restore_errors(source: Source) -> Iterator[None]:
-    """Word what may go wrong while a chain is restored; raises CommandError."""
+    """Convert verification errors during a restore to CommandError."""
     try:
         yield
     except (ChainRefusedError, DamagedBlockError, DamagedStoreError) as error:
-        detail = f"{source.where} does not hold: {error}"
+        detail = f"{source.where} failed verification: {error}"
         raise CommandError(detail, ExitCode.VERIFY_FAILED) from error
     except (InvalidBlockError, GenesisError) as error:
         raise CommandError(
-            f"{source.where} does not hold: block 0: {error}", ExitCode.VERIFY_FAILED
+            f"{source.where} failed verification: block 0: {error}", ExitCode.VERIFY_FAILED
         ) from error
 
 

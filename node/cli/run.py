@@ -1,8 +1,7 @@
-"""Runs one node as a process of its own: the node, its HTTP API, its log and its end.
+"""Runs a node and its servers as a process.
 
-A node says by its exit code why it ended, so that a supervisor knows whether another start is of
-use. Log lines go to stderr through `node.log`. This module imports no command line, so that a node
-that crashed is back quickly.
+The exit code lets a supervisor decide whether a restart can help. This module does not import
+typer, so that a crashed node restarts quickly.
 """
 
 from __future__ import annotations
@@ -47,25 +46,25 @@ if TYPE_CHECKING:
     from bitnexus.node.zmq_port.server import ClientPort
 
 SWITCH_INTERVAL_S: Final = 0.0005
-"""How soon a thread that holds the interpreter lets another have it: the loop waits no longer."""
+"""The GIL switch interval, which bounds how long another thread can delay the event loop."""
 COLLECTOR_THRESHOLDS: Final = (50_000, 50, 1_000)
-"""Almost nothing here is cyclic garbage, and a full collection walks every block in memory. With
-Python's own thresholds 64 clients had 4 to 7 % fewer answers a second, and a later 99th percentile.
+"""Thresholds that make garbage collection rare, because a full collection visits every block.
+
+With Python's defaults, 64 clients saw 4 to 7 % less throughput and a higher p99 latency.
 """
 MOST_REPAIRS: Final = 5
 REPAIRS_WITHIN_S: Final = 3600.0
-"""A process starts its node again for damage no more than so often within so long: what comes back
-at once needs a person. What is found now and then, over years, does not."""
+"""The window for `MOST_REPAIRS` automatic restarts. Recurring corruption needs an operator."""
 
 _log = structlog.get_logger("node")
 
 
 @known_errors(is_of_folder=True)
 def run_node(data_dir: Path) -> None:
-    """Run the node of a data folder until SIGTERM or SIGINT; a second signal does not wait."""
+    """Run a node until SIGTERM or SIGINT. A second signal kills the process immediately."""
     if not __debug__:
         raise CommandError(
-            "assertions guard the ledger: start it without -O and PYTHONOPTIMIZE",
+            "the node needs assertions enabled: start it without -O and PYTHONOPTIMIZE",
             ExitCode.OPTIMISED,
         )
     config = load_config(data_dir)
@@ -80,10 +79,10 @@ def run_node(data_dir: Path) -> None:
 async def _serve(
     config: NodeConfig, credentials: Credentials, *, now_s: Callable[[], float] = time.monotonic
 ) -> None:
-    """Run the node; one that ended for damage which a start repairs is started again, by itself."""
+    """Run the node, and restart it after corruption that a restart can repair."""
     asked = _stop_asked()
     if kind := network_file_system(config.data_dir):
-        advice = "it may lose or damage the chain: put data_dir on a disk of this machine"
+        advice = "a network file system may lose or corrupt the chain: put data_dir on a local disk"
         _log.warning("data_dir_on_network", file_system=kind, advice=advice)
     repairs: list[float] = []
     while True:
@@ -91,7 +90,7 @@ async def _serve(
             cause = await _serve_once(config, credentials, asked)
         except (IndexerFailedError, NodeFailedError, StorageError) as error:
             cause = error.__cause__ if isinstance(error, NodeFailedError) else error
-            # It did not even start.
+            # The node failed during startup.
             if (
                 cause is None
                 or not _may_repair(repairs, now_s())
@@ -105,12 +104,14 @@ async def _serve(
                 raise cause
             if not _may_repair(repairs, now_s()) or not prepare_restart(config, cause):
                 code = exit_code_of(cause)
-                raise CommandError(f"the node has stopped itself: {cause!r}", code) from cause
+                raise CommandError(
+                    f"the node stopped after a fatal error: {cause!r}", code
+                ) from cause
         _log.error("node_starts_again_to_heal", error=str(cause))
 
 
 def _may_repair(repairs: list[float], now_s: float) -> bool:
-    """Whether one more start may repair it, after those of late; it is one of them then."""
+    """Record a repair attempt, and return whether it is within the rate limit."""
     repairs[:] = [one for one in repairs if now_s - one < REPAIRS_WITHIN_S]
     repairs.append(now_s)
     return len(repairs) <= MOST_REPAIRS
@@ -119,7 +120,7 @@ def _may_repair(repairs: list[float], now_s: float) -> bool:
 async def _serve_once(
     config: NodeConfig, credentials: Credentials, asked: asyncio.Event
 ) -> BaseException | None:
-    """One life of the node; why it stopped itself, None where it was asked to."""
+    """Run the node once. Return the fatal error, or None after a signal."""
     node = Node(config, beside=partial(_import_rest, config))
     cause = None
     if await _start(node, asked):
@@ -129,10 +130,7 @@ async def _serve_once(
 
 
 def _import_rest(config: NodeConfig) -> None:
-    """Import what a node needs once it has started, while its index process does the same.
-
-    Together they take a third of the time until it serves.
-    """
+    """Import the server modules while the index process starts. Both take a third of startup."""
     import_module("bitnexus.node.http.server")
     if config.client_bind is not None:
         import_module("bitnexus.node.zmq_port.server")
@@ -142,9 +140,9 @@ def _import_rest(config: NodeConfig) -> None:
 
 
 async def _start(node: Node, asked: asyncio.Event) -> bool:
-    """Start the node; False where a signal came first, and it is stopped.
+    """Start the node. If a signal arrives first, stop the node and return False.
 
-    The start is not cancelled: a thread of its would go on after the folder's lock is gone.
+    Startup is not cancelled, because its threads would outlive the data directory's lock.
     """
     starting = asyncio.create_task(node.start(), name="start the node")
     await _first_of(starting, asked)
@@ -153,7 +151,7 @@ async def _start(node: Node, asked: asyncio.Event) -> bool:
         return True
     _log.info("node_stopping")
     await node.stop()
-    with suppress(NodeFailedError):  # it was stopped while it started
+    with suppress(NodeFailedError):  # stopped during startup
         await starting
     return False
 
@@ -161,7 +159,7 @@ async def _start(node: Node, asked: asyncio.Event) -> bool:
 async def _serve_started(
     node: Node, config: NodeConfig, credentials: Credentials, asked: asyncio.Event
 ) -> BaseException | None:
-    """Open the servers of a node that has started, and stop all of it in the end; returns why."""
+    """Run the servers of a started node, then stop everything. Return the fatal error, if any."""
     from bitnexus.node.api.events import LEADER_TIMEOUT_S
     from bitnexus.node.http.server import HttpServer
 
@@ -194,7 +192,7 @@ async def _serve_started(
 
 
 def _client_port(node: Node, config: NodeConfig) -> ClientPort | None:
-    """The port for clients over ZeroMQ, where there is to be one. Raises IdentityError."""
+    """Create the ZeroMQ client port if one is configured. Raises IdentityError."""
     if config.client_bind is None:
         return None
     from bitnexus.node.zmq_port.server import ClientPort
@@ -210,7 +208,7 @@ def _client_port(node: Node, config: NodeConfig) -> ClientPort | None:
 
 
 async def _until_end(node: Node, asked: asyncio.Event) -> BaseException | None:
-    """Return when a signal came, or why the node has stopped itself."""
+    """Wait for a signal or a failure of the node. Return the fatal error, if any."""
     ended = asyncio.create_task(node.wait_ended(), name="wait for the node's end")
     await _first_of(ended, asked)
     if not ended.done():
@@ -230,14 +228,14 @@ async def _until_end(node: Node, asked: asyncio.Event) -> BaseException | None:
 
 
 async def _first_of(work: asyncio.Task[None], asked: asyncio.Event) -> None:
-    """Wait until the work is done, or a signal came."""
+    """Wait until `work` is done or a signal arrives."""
     signalled = asyncio.create_task(asked.wait(), name="wait for a signal")
     await asyncio.wait({work, signalled}, return_when=asyncio.FIRST_COMPLETED)
     signalled.cancel()
 
 
 def _stop_asked() -> asyncio.Event:
-    """The event of the first SIGTERM or SIGINT; the second one ends the process at once."""
+    """Return an event that the first SIGTERM or SIGINT sets. A second signal kills the process."""
     asked = asyncio.Event()
     loop = asyncio.get_running_loop()
 

@@ -1,8 +1,7 @@
-"""`bitnexus statement`, `totals` and `users`: who has an account, and what it shows.
+"""`bitnexus statement`, `totals` and `users`.
 
-A statement is CSV as spreadsheets open it. Excel takes a file for UTF-8 only where that begins with
-a byte-order mark. Text that a spreadsheet would calculate gets an apostrophe before it; amounts are
-numbers. Relies on `node.amounts` for what an amount is.
+A statement is CSV with a byte-order mark, which Excel needs to detect UTF-8. Text that a
+spreadsheet would evaluate as a formula is prefixed with an apostrophe.
 """
 
 from __future__ import annotations
@@ -38,13 +37,12 @@ _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _SECONDS_END: Final = len("2026-12-20T14:30:00")
 COLUMNS: Final = ("time_utc", "kind", "amount", "currency", "details", "id", "block")
 _FORMULA: Final = re.compile(r"(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])")
-"""Where a cell begins with what is calculated, also in a spreadsheet that separates cells by `;`
-or by tabs. Those of East Asian languages read the wide signs as well."""
+"""Matches the start of a formula, also after `;` or a tab, and with full-width signs."""
 
 
 @with_options(timeout=30.0)
 def statement(
-    user: Annotated[str, typer.Argument(help="Whose transactions.")],
+    user: Annotated[str, typer.Argument(help="The user id.")],
     *,
     selected: Selection,
     output: Annotated[
@@ -53,9 +51,9 @@ def statement(
     ] = None,
     nodes: Nodes,
 ) -> None:
-    """Write a user's transactions as CSV for a spreadsheet, the oldest first.
+    """Write a user's transactions as CSV for a spreadsheet, oldest first.
 
-    With --json each is an object on a line of its own, which `bitnexus submit --file` reads.
+    --json writes JSON Lines instead, which `bitnexus submit --file` can import.
     """
 
     async def work(ledger: LedgerClient) -> int:
@@ -72,7 +70,7 @@ def statement(
                     until=selected.last,
                     kind=selected.kind,
                 )
-                if stream is None:  # not before a node has answered
+                if stream is None:  # create the file only after the first response
                     stream = opened.enter_context(_opened(output))
                     stream.write(b"" if nodes.as_json else _BYTE_ORDER_MARK + _csv_line(COLUMNS))
                 for item in page.transactions:
@@ -86,17 +84,17 @@ def statement(
 
     count = nodes.call(work)
     if output is not None and not nodes.as_json:
-        say(f"{output} has {counted(count, 'transaction')} of {user}")
+        say(f"wrote {counted(count, 'transaction')} of {user} to {output}")
 
 
 @with_options(timeout=30.0)
 def totals(
-    user: Annotated[str, typer.Argument(help="Whose amounts.")],
+    user: Annotated[str, typer.Argument(help="The user id.")],
     *,
     selected: Selection,
     nodes: Nodes,
 ) -> None:
-    """Add up a user's amounts by kind and currency, exactly."""
+    """Show the exact totals of a user's amounts by kind and currency."""
     found = nodes.call(
         lambda ledger: ledger.totals(
             user, since=selected.first, until=selected.last, kind=selected.kind
@@ -110,7 +108,7 @@ def totals(
         return
     if found.totals:
         rows = [
-            # No currency is a dash, and empty text is quoted.
+            # A missing currency is shown as a dash, and an empty one as "".
             (
                 one.kind,
                 "-" if one.currency is None else one.currency or '""',
@@ -121,19 +119,21 @@ def totals(
         ]
         headers = ("kind", "currency", "amount", "transactions")
         print_table(headers, rows, right="amount transactions")
-    rest = "all transactions are in a sum"
+    rest = "all transactions are included"
     if found.without_amount:
-        rest = f"in no sum: {counted(found.without_amount, 'transaction')} without an exact amount"
+        rest = (
+            f"not included: {counted(found.without_amount, 'transaction')} without an exact amount"
+        )
     say(f"{rest}, through block {found.read_index}")
 
 
 @with_options(timeout=30.0)
 def users(
-    prefix: Annotated[str, typer.Argument(help="Only those whose names begin so.")] = "",
+    prefix: Annotated[str, typer.Argument(help="List only user ids with this prefix.")] = "",
     *,
     nodes: Nodes,
 ) -> None:
-    """List the users there are, a name on each line. With --json each is an object."""
+    """List the user ids, one per line. --json prints one object per line."""
 
     async def work(ledger: LedgerClient) -> None:
         async for name in ledger.users(prefix, page_size=_PAGE_ROWS):
@@ -146,7 +146,7 @@ def users(
 
 
 def cells_of(item: HistoryItem) -> tuple[str, ...]:
-    """Return the cells of a transaction, as no spreadsheet calculates them."""
+    """Return the CSV cells of a transaction, with formulas escaped."""
     payload = item.payload
     amount = amount_of(payload)
     if amount is not None:
@@ -164,13 +164,13 @@ def cells_of(item: HistoryItem) -> tuple[str, ...]:
 
 
 def as_text(cell: str) -> str:
-    """Return a text that stays what it is: an apostrophe stands before what would be calculated."""
+    """Prefix with an apostrophe anything that a spreadsheet would evaluate as a formula."""
     return _FORMULA.sub(r"\1'", cell)
 
 
 @contextmanager
 def _opened(output: Path | None) -> Iterator[BinaryIO]:
-    """Open what is written to; a new file is removed where it does not become whole."""
+    """Open stdout or a new file. The file is removed if writing fails."""
     if output is None:
         sys.stdout.flush()
         yield sys.stdout.buffer
@@ -184,7 +184,7 @@ def _opened(output: Path | None) -> Iterator[BinaryIO]:
                 output.unlink()
                 raise
     except FileExistsError as error:
-        raise CommandError(f"{output} is there already", ExitCode.ALREADY_THERE) from error
+        raise CommandError(f"{output} already exists", ExitCode.ALREADY_THERE) from error
     except OSError as error:
         raise CommandError(f"{output}: {error.strerror}", ExitCode.INPUT) from error
 

@@ -1,6 +1,6 @@
-"""`bitnexus status`: the cluster as each of its nodes sees it, once or again and again.
+"""`bitnexus status`: shows each node's view of the cluster.
 
-Any node that answers tells of the others, so one address is enough. Relies on `node.client.ledger`.
+One URL is enough, because any node lists the other members.
 """
 
 from __future__ import annotations
@@ -24,8 +24,7 @@ from bitnexus.node.cli.errors import (
 from bitnexus.node.cli.output import Table, print_table, say, write_json
 from bitnexus.node.client.errors import AccessError, LedgerClientError, UnavailableError
 from bitnexus.node.client.http import RequestError
-from bitnexus.node.client.retrying import Nodes as HttpNodes
-from bitnexus.node.client.retrying import Request
+from bitnexus.node.client.retrying import HttpNodes, Request
 from bitnexus.node.config import url_of
 
 if TYPE_CHECKING:
@@ -36,9 +35,9 @@ if TYPE_CHECKING:
 
 WATCH_S: Final = 1.0
 ROUNDS: Final = 3
-"""How often better views may name members that were not asked yet."""
+"""The maximum number of rounds for querying newly discovered members."""
 SILENT_SHARE: Final = 4
-"""Once a node has answered, the others are given this part of the time that one may take."""
+"""After the first response, the remaining nodes get the timeout divided by this number."""
 _HEADERS: Final = (
     *("node", "role", "term", "last", "commit", "applied"),
     *("checkpoint", "http", "alarms"),
@@ -51,7 +50,7 @@ _TOLD_OF_NODE: Final = (
 
 
 class SilentError(UnavailableError):
-    """A node said nothing while others answered: it may be frozen, or far away."""
+    """A node did not respond while others did. It may be frozen or on a slow link."""
 
 
 class CertificateError(UnavailableError):
@@ -60,15 +59,15 @@ class CertificateError(UnavailableError):
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """What the nodes say at one moment: the best view, and the own view of each by its name."""
+    """Each node's own status by name, and the most authoritative status as `best`."""
 
     best: Cluster
     own: dict[str, Cluster]
     errors: dict[str, LedgerClientError]
-    """Why there is none of others, by the addresses that were asked."""
+    """The error of each node that returned no status, by address."""
 
     def document(self) -> dict[str, object]:
-        """The snapshot for machines."""
+        """Return the status as a JSON document."""
         return {
             "name": self.best.name,
             "cluster_id": self.best.cluster_id,
@@ -80,11 +79,11 @@ class Snapshot:
         }
 
     def rows(self) -> list[tuple[str, ...]]:
-        """A row of the table for each member."""
+        """Return one table row per member."""
         return [self._row(member) for member in self.best.members]
 
     def headline(self) -> str:
-        """The cluster on one line."""
+        """Return a one-line summary of the cluster."""
         best = self.best
         leader = f"{best.leader} leads in term {best.term}" if best.leader else "there is no leader"
         line = f"cluster {best.name} ({best.cluster_id[:16]}): {leader}"
@@ -92,8 +91,8 @@ class Snapshot:
             return line
         absent = [member.name for member in best.members if member.name not in self.own]
         if absent and best.verdict.state == "healthy":
-            # The others may reach it, or have not missed it yet.
-            return f"{line}. No answer from {' and '.join(absent)}"
+            # The other nodes may still reach it, or have not detected the failure yet.
+            return f"{line}. No response from {' and '.join(absent)}"
         return f"{line}. {best.verdict.text}"
 
     def _node_document(self, member: MemberState) -> dict[str, object]:
@@ -122,33 +121,33 @@ class Snapshot:
         return (name, _role(member, view), *numbers, _lag_text(checkpoint), http, alarms)
 
     def _error(self, http: str) -> LedgerClientError | str:
-        """Why a member does not tell of itself; it was asked where this machine reaches it."""
+        """Return the error for the member with this HTTP address, or an empty string."""
         return self.errors.get(url_of(http).partition("://")[2], "")
 
 
 def _role(member: MemberState, view: Cluster) -> str:
-    """What a node says it is, or a learner: that it does not vote the others know best."""
+    """Return the node's own role, unless the member list shows it as a learner."""
     return member.role if member.role == "learner" else view.role
 
 
 def _absence(error: LedgerClientError | str) -> str:
-    """What stands for the role of a node that does not tell."""
+    """Return the text of the role column for a node that returned no status."""
     if isinstance(error, AccessError):
-        return "refuses us"
+        return "access denied"
     if isinstance(error, CertificateError):
         return "bad certificate"
-    return "silent" if isinstance(error, SilentError) else "unreachable"
+    return "no response" if isinstance(error, SilentError) else "unreachable"
 
 
 def _lag_text(checkpoint: Checkpoint | None) -> str:
-    """How far PostgreSQL is behind; a dash where the node keeps no checkpoints."""
+    """Format the lag of PostgreSQL, or a dash if the node has no PostgreSQL."""
     if checkpoint is None:
         return "-"
-    return f"{checkpoint.lag_blocks} behind" if checkpoint.lag_blocks else "in step"
+    return f"{checkpoint.lag_blocks} behind" if checkpoint.lag_blocks else "in sync"
 
 
 def show_status(nodes: Nodes, *, watch: bool) -> ExitCode:
-    """Show the cluster, with `watch` until Ctrl-C; return whether it can record."""
+    """Print the cluster status and return the exit code. With `watch`, repeat until Ctrl-C."""
     if watch:
         asyncio.run(_watch(nodes))
     snapshot = asyncio.run(take_snapshot(nodes.urls, timeout_s=nodes.timeout))
@@ -157,16 +156,18 @@ def show_status(nodes: Nodes, *, watch: bool) -> ExitCode:
 
 
 async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> Snapshot:
-    """Ask the nodes given, then the members that the best view names, as better ones are found.
+    """Query the given nodes, then the members that the most authoritative response lists.
 
-    A node that lags names members where they were once, or who are none any more.
+    This takes several rounds, because a lagging node may list old addresses or removed members.
     """
     errors: dict[str, LedgerClientError] = {}
     views = await _ask_all(urls, errors, timeout_s=timeout_s)
     if not views:
         raise _no_view(urls, errors)
     if len({view.cluster_id for view in views}) > 1:
-        raise CommandError("the nodes given are of different clusters", ExitCode.OTHER_CLUSTER)
+        raise CommandError(
+            "the specified nodes belong to different clusters", ExitCode.OTHER_CLUSTER
+        )
     own = {view.node: view for view in views}
     best, asked = max(own.values(), key=_knowledge), set(urls)
     for _ in range(ROUNDS):
@@ -183,23 +184,23 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> Snapshot:
 
 
 def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> CommandError:
-    """Who lets us not in is there: that says more than another's silence."""
+    """Return the error if no node returned a status. An access error takes precedence."""
     error = next((one for one in errors.values() if isinstance(one, AccessError)), None)
     if error is not None:
         return command_error(error)
     why = error_text(next(iter(errors.values())))
-    return CommandError(f"no node answers at {', '.join(urls)}; {why}", ExitCode.UNREACHABLE)
+    return CommandError(f"no node responds at {', '.join(urls)}; {why}", ExitCode.UNREACHABLE)
 
 
 def _knowledge(view: Cluster) -> tuple[bool, int, bool]:
-    """Order views by how much they can tell: the leader's own of the latest term is best."""
+    """Return a sort key that ranks the leader of the latest term highest."""
     return view.leader is not None, view.term, view.leader == view.node
 
 
 async def _ask_all(
     urls: Iterable[str], errors: dict[str, LedgerClientError], *, timeout_s: float
 ) -> list[Cluster]:
-    """Return the views of those that answer; one that is frozen keeps nobody waiting."""
+    """Query the nodes concurrently, without waiting the full timeout for a frozen node."""
     asked = {asyncio.ensure_future(_ask(url, errors, timeout_s=timeout_s)): url for url in urls}
     views: list[Cluster] = []
     silent = set(asked)
@@ -213,7 +214,9 @@ async def _ask_all(
             break
     for call in silent:
         call.cancel()
-        detail = f"no answer within {timeout_s / SILENT_SHARE:g} s, while others answered"
+        detail = (
+            f"no response within {timeout_s / SILENT_SHARE:g} s, although other nodes responded"
+        )
         errors[asked[call].partition("://")[2]] = SilentError(detail)
     await asyncio.gather(*silent, return_exceptions=True)
     return views
@@ -222,7 +225,7 @@ async def _ask_all(
 async def _ask(
     url: str, errors: dict[str, LedgerClientError], *, timeout_s: float
 ) -> Cluster | None:
-    """Return a node's view; None where there is none, with the reason in `errors`."""
+    """Return a node's status, or None after storing the failure in `errors`."""
     try:
         async with open_client([url], timeout_s=timeout_s) as ledger:
             if url.startswith("https:"):
@@ -252,7 +255,7 @@ async def _check_certificate(url: str, *, timeout_s: float) -> None:
 
 
 async def _watch(nodes: Nodes) -> NoReturn:
-    """Show one snapshot after the other, until interrupted, also while nobody answers."""
+    """Show the status repeatedly until interrupted, even while no node responds."""
     urls = nodes.urls
     with _display(as_json=nodes.as_json) as show:
         while True:
@@ -265,7 +268,7 @@ async def _watch(nodes: Nodes) -> NoReturn:
 
 @contextmanager
 def _display(*, as_json: bool) -> Iterator[Callable[[Snapshot | CommandError], None]]:
-    """How a watch shows what it sees: JSON lines, plain lines, or in place on a terminal."""
+    """Yield a function that shows a status as JSON, as text, or in place on a terminal."""
     if as_json or not sys.stdout.isatty():
         yield partial(_show_below, as_json=as_json)
         return

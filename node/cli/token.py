@@ -1,8 +1,4 @@
-"""`bitnexus token …` and `client-key new`: make clients' credentials for HTTP and ZeroMQ.
-
-The access file has the tokens' digests alone. The secret half of a key is written for its owner
-alone, and never shown. Relies on `node.access` and on libsodium.
-"""
+"""`bitnexus token` and `bitnexus client-key`: manage credentials for HTTP and ZeroMQ clients."""
 
 from __future__ import annotations
 
@@ -21,9 +17,9 @@ from bitnexus.node.cli.output import print_table, tell, write_json
 from bitnexus.node.client_keys import key_text
 from bitnexus.node.rights import Right
 
-token_app = typer.Typer(no_args_is_help=True, help="The tokens by which HTTP knows its clients.")
+token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
 
-ClientArgument = Annotated[str, typer.Argument(metavar="CLIENT", help="What the client is called.")]
+ClientArgument = Annotated[str, typer.Argument(metavar="CLIENT", help="The client's name.")]
 FileOption = Annotated[Path, typer.Option(help="The access file of the nodes.")]
 CopyToOption = Annotated[
     list[str] | None,
@@ -35,9 +31,7 @@ CopyToOption = Annotated[
         show_default=False,
     ),
 ]
-client_key_app = typer.Typer(
-    no_args_is_help=True, help="The key by which a client port knows a client."
-)
+client_key_app = typer.Typer(no_args_is_help=True, help="Manage keys for the ZeroMQ client port.")
 
 
 @token_app.command()
@@ -45,14 +39,14 @@ def new(
     name: ClientArgument,
     *,
     may: Annotated[
-        list[Right], typer.Option(help="What it may do; may be repeated, and must be given.")
+        list[Right], typer.Option(help="A right to grant. Required, and may be repeated.")
     ],
     user: Annotated[
         list[str] | None,
         typer.Option(
             metavar="ID",
-            help="Hold it to this user, or with a * at the end to those whose ids begin so; may "
-            "be repeated. (default: all users)",
+            help="Scope the token to this user id, or to a prefix that ends with *. May be "
+            "repeated. (default: all users)",
             show_default=False,
         ),
     ] = None,
@@ -74,12 +68,12 @@ def new(
         ),
     ] = None,
     file: Annotated[
-        Path, typer.Option(help="The access file of the nodes; made where there is none.")
+        Path, typer.Option(help="The access file of the nodes. Created if missing.")
     ] = Path("access.toml"),
     copy_to: CopyToOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a token, show it this once, and add the client to the access file."""
+    """Create a token, print it once, and add the client to the access file."""
     from bitnexus.node.access import add_client, format_time
 
     end = None if expires is None else _parse_expiry(expires)
@@ -89,20 +83,20 @@ def new(
             file, name, frozenset(may), user or (), strict_ids=not any_id, expires=end
         )
     document: dict[str, object] = {"client": name, "token": token}
-    lines = [f"The token of {name}, which is not shown again: {token}"]
+    lines = [f"Token for {name} (shown only once): {token}"]
     if end is not None:
         document["expires"] = format_time(end)
         lines.append(f"It expires at {format_time(end)}.")
     if not targets:
         lines.append(
-            f"{file} lets it in: copy it to every node. Here, name it in {TOKEN_VARIABLE}."
+            f"Copy {file} to every node. On the client, set {TOKEN_VARIABLE} to the token."
         )
     _copy_and_report(file, targets, document, lines, as_json=as_json)
 
 
 @token_app.command("list")
 def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption = False) -> None:
-    """Show the clients of the access file, what they may do, and with whose data."""
+    """List the clients in the access file, with their rights, users and expiry."""
     from bitnexus.node.access import format_time, load_clients
 
     with naming(file, code=ExitCode.CONFIG):
@@ -141,13 +135,13 @@ def remove(
     copy_to: CopyToOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take a client off the access file: its token opens nothing once every node has the file."""
+    """Remove a client from the access file. Its token is revoked once every node has the file."""
     from bitnexus.node.access import remove_client
 
     targets = _targets(file, copy_to)
     with naming(file, code=ExitCode.CONFIG):
         remove_client(file, name)
-    line = f"{name} is off {file}: copy it to every node, or {name} is still let in there."
+    line = f"Removed {name} from {file}. Copy the file to every node to revoke the token."
     if targets:
         line = f"Removed {name} from {file}."
     _copy_and_report(file, targets, {"client": name}, [line], as_json=as_json)
@@ -219,12 +213,12 @@ def _copy_and_report(
 def new_key(
     file: Annotated[
         Path,
-        typer.Argument(metavar="FILE", help="Where the secret key goes; nothing may be there."),
+        typer.Argument(metavar="FILE", help="The file to create for the secret key."),
     ],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a key pair: the secret one into a file, the public one for nodes' client_keys."""
+    """Create a key pair. Saves the secret key and prints the public key for client_keys."""
     from nacl.public import PrivateKey
 
     secret = PrivateKey.generate()
@@ -233,7 +227,7 @@ def new_key(
         write_new(file, key_text(bytes(secret)) + "\n", mode=0o600)
     tell(
         {"public_key": public, "secret_key_file": str(file.absolute())},
-        f"The secret key is in {file}: name it in {CLIENT_KEY_VARIABLE}.",
+        f"Saved the secret key to {file}. Set {CLIENT_KEY_VARIABLE} to this path.",
         f"The public key, for client_keys in node.toml: {public}",
         as_json=as_json,
     )

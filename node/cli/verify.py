@@ -1,8 +1,7 @@
-"""`bitnexus verify`: a chain on disk, its look-ups, the chain a node tells, and PostgreSQL.
+"""`bitnexus verify`: checks a stored chain, its index, an export, a node or PostgreSQL.
 
-Of what a node tells everything is computed anew from the JSON: canonical bytes, hashes, roots and
-signatures. It can hide nothing but what it does not tell. All of it stops at the first thing that
-is wrong. Relies on `node.offline.audit` and `storage.postgres.compare`.
+For a node, the canonical bytes, hashes, roots and signatures are recomputed from its JSON
+responses. Verification stops at the first failure.
 """
 
 from __future__ import annotations
@@ -55,13 +54,13 @@ if TYPE_CHECKING:
     from bitnexus.node.offline.export_audit import ProvedExport
 
 _AHEAD: Final = 16
-"""How many blocks a node is asked for at a time."""
+"""The number of blocks that are requested concurrently."""
 _NUMBERS: Final = "blocks transactions"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """What became of one comparison. Blocks 0 to `through` hold, but for the finding."""
+    """The result of verifying one subject. Blocks 0 to `through` are valid."""
 
     subject: str
     """chain, index, node or postgres."""
@@ -71,9 +70,9 @@ class Verdict:
     note: str = ""
     finding: AuditFailure | None = None
     changes: tuple[MemberChange, ...] = ()
-    """What the blocks that hold did to the membership."""
+    """The membership changes in the valid blocks."""
     cluster_records: int = 0
-    """Those of the transactions of a chain that are the cluster's own: genesis, and each change."""
+    """The number of internal transactions: the genesis and each membership change."""
 
 
 @cleaning_up()
@@ -85,7 +84,7 @@ def verify_all(
     genesis_file: Path | None,
     timeout_s: float,
 ) -> list[Verdict]:
-    """Verify the folder, if any, then the nodes, if any, until there is a finding."""
+    """Verify the data directory and then the nodes, stopping at the first failure."""
     verdicts: list[Verdict] = []
     if data_dir is not None:
         verdicts += verify_folder(data_dir, genesis_file=genesis_file, postgres_dsn=postgres_dsn)
@@ -96,7 +95,7 @@ def verify_all(
 
 
 def show_verdicts(verdicts: Sequence[Verdict], *, as_json: bool) -> None:
-    """Show what was found; the first finding ends the command."""
+    """Print the results. Raises CommandError if a verification failed."""
     bad = next((verdict for verdict in verdicts if verdict.finding is not None), None)
     if as_json:
         write_json({"ok": bad is None, "verdicts": verdicts})
@@ -106,17 +105,17 @@ def show_verdicts(verdicts: Sequence[Verdict], *, as_json: bool) -> None:
         for verdict in verdicts:
             if verdict.cluster_records:
                 of_users = verdict.transactions - verdict.cluster_records
-                own = f"{verdict.cluster_records:,} of the cluster's own"
-                say(f"{verdict.where}: {counted(of_users, 'transaction')} of users, {own}")
+                own = f"{verdict.cluster_records:,} internal"
+                say(f"{verdict.where}: {counted(of_users, 'user transaction')}, {own}")
             _say_changes(verdict)
     if bad is not None:
         raise CommandError(f"{bad.where}: {bad.finding}", ExitCode.VERIFY_FAILED)
 
 
 def _row(verdict: Verdict) -> tuple[str, ...]:
-    words = "holds" if verdict.finding is None else f"does not hold at {verdict.finding.index}"
+    words = "valid" if verdict.finding is None else f"invalid at block {verdict.finding.index}"
     if verdict.through < 0 and verdict.finding is None:
-        words = verdict.note or "is empty"
+        words = verdict.note or "empty"
     elif verdict.note:
         words = f"{words}, {verdict.note}"
     blocks, transactions = f"{verdict.through + 1:,}", f"{verdict.transactions:,}"
@@ -124,7 +123,7 @@ def _row(verdict: Verdict) -> tuple[str, ...]:
 
 
 def _say_changes(verdict: Verdict) -> None:
-    """Who the members are, where that changed, and, loudly, where a lost quorum was given up."""
+    """Print the membership changes, with a warning for each forced recovery."""
     if not verdict.changes:
         return
     members = ", ".join(verdict.changes[-1].members)
@@ -134,19 +133,19 @@ def _say_changes(verdict: Verdict) -> None:
     for one in verdict.changes:
         if one.kind is ChangeKind.RECOVER:
             say(
-                f"BREAK AT BLOCK {one.index} of {verdict.where}: at {time_text(one.timestamp_us)} "
-                f"{one.member} went on alone, without the consent of the other members; "
-                "what only they had recorded is not in this chain"
+                f"BREAK AT BLOCK {one.index} of {verdict.where}: at "
+                f"{time_text(one.timestamp_us)} {one.member} forced a recovery without the "
+                "other members; transactions that only they stored are not in this chain"
             )
 
 
 def verify_folder(
     data_dir: Path, *, genesis_file: Path | None = None, postgres_dsn: str | None = None
 ) -> list[Verdict]:
-    """Verify the chain in a node's data folder, its index, and PostgreSQL against it.
+    """Verify the chain in a data directory, then check its index and PostgreSQL against it.
 
-    The node may run. Without `genesis_file` the folder's own is trusted. A backup must be one that
-    a restore takes, so its files are compared with its manifest before anything reads them.
+    The node may be running. `genesis_file` defaults to the directory's own genesis. A backup's
+    files are first checked against its manifest, as in a restore.
     """
     head = open_backup(data_dir).head if is_backup(data_dir) else None
     if genesis_file is None and (data_dir / NODE_FILE).exists():
@@ -156,10 +155,9 @@ def verify_folder(
     try:
         chain = open_to_read(data_dir)
     except StoreMissingError as error:
-        detail = f"{data_dir} holds no chain: its node has never run"
+        detail = f"{data_dir} contains no chain: its node has never run"
         if (data_dir / "cluster.toml").exists():
-            detail = f"{data_dir} is the folder of a whole cluster: name one node's, "
-            detail += f"{data_dir}/node1"
+            detail = f"{data_dir} contains a whole cluster: specify a node, as in {data_dir}/node1"
         raise CommandError(detail, ExitCode.CONFIG) from error
     except DamagedBlockError as error:
         return [
@@ -181,7 +179,7 @@ def verify_folder(
 def _verify_chain(
     chain: ChainStore, where: str, genesis: Genesis, head: ChainEnd | None
 ) -> Verdict:
-    """Verify every block; where there is a `head`, the last one must be that."""
+    """Verify every block. If `head` is given, the chain must end with that block."""
     steps = audit_store(chain, genesis=genesis)
     verdict = _walk("chain", where, steps, total=chain.last_index + 1)
     is_sound = verdict.finding is None
@@ -194,8 +192,8 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> Verdict:
     nothing = Verdict(subject="index", where=str(data_dir / INDEX_FOLDER))
     try:
         index = open_index(data_dir, cluster_id=chain.cluster_id)
-    except (StoreMissingError, IndexUnusableError):  # it is derived
-        return replace(nothing, note="absent or of no use: its node rebuilds it")
+    except (StoreMissingError, IndexUnusableError):  # the index is derived data
+        return replace(nothing, note="missing or unusable: the node will rebuild it")
     with closing(index):
         if index.applied_index < 0:
             return nothing
@@ -247,7 +245,7 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> Verdict:
         prefix = f"block {found.difference.index}"
         what = str(found.difference).removeprefix(prefix).lstrip(",: ")
         if found.difference.index > chain.hard_state.commit_index:
-            what += " (this node does not know this block to be committed: try another node)"
+            what += " (this block is not committed on this node: try another node)"
         finding = AuditFailure(found.difference.index, what)
     behind = chain.hard_state.commit_index - found.checkpointed_index
     return Verdict(
@@ -262,23 +260,23 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> Verdict:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportVerdict(Verdict):
-    """What became of an export. Hashes are in hex."""
+    """The result of verifying an export. Hashes are in hex."""
 
     cluster_id: str = ""
     lines: int = 0
     block_hash: str = ""
-    """Of the last block."""
+    """The hash of the last block."""
     sealer: str | None = None
     """The member that signed the last block."""
     signer: str | None = None
-    """The member that signed a head of these blocks, where the proof has one."""
+    """The member that signed the head in the proof, if there is one."""
     head: str | None = None
-    """That head, as `bitnexus head verify` takes it."""
+    """The signed head, in the format of `bitnexus head verify`."""
 
 
 @cleaning_up()
 def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportVerdict:
-    """Verify an export; what does not hold is a finding."""
+    """Verify an export. A verification failure is returned, not raised."""
     try:
         with progress_bar(f"verify {file.name}", total=file.stat().st_size) as move:
             proved = audit_export(file, cluster_id=cluster_id, on_bytes=move)
@@ -290,7 +288,7 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportVerdict:
     except FileNotFoundError as error:
         if error.filename != str(proof_path(file)):
             raise CommandError(f"{file}: {error.strerror}", ExitCode.INPUT) from error
-        detail = f"{file} has no proof beside it: `bitnexus export --resume` makes one"
+        detail = f"{file} has no .proof file: create it with `bitnexus export --resume`"
         raise CommandError(detail, ExitCode.INPUT) from error
     except OSError as error:
         raise CommandError(f"{error.filename or file}: {error.strerror}", ExitCode.INPUT) from error
@@ -310,7 +308,7 @@ def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportVerdi
     elif proved.sealer is not None:
         note = f"its last block signed by {proved.sealer.name}"
     if not is_known:
-        note += f"; compare the ledger's id: {cluster_id}"
+        note += f"; check the cluster id: {cluster_id}"
     return ExportVerdict(
         subject="export",
         where=str(file),
@@ -330,7 +328,7 @@ def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportVerdi
 async def verify_nodes(
     urls: Sequence[str], *, genesis: Genesis | None, timeout_s: float
 ) -> list[Verdict]:
-    """Verify the chain that each node tells, and that all tell the same one."""
+    """Verify the chain that each node serves, and check that the chains agree."""
     verdicts: list[Verdict] = []
     longest: list[str] = []
     for url in urls:
@@ -365,7 +363,7 @@ async def _walk_node(
     others: Sequence[str],
     move: Callable[[int], None],
 ) -> AuditFailure | None:
-    """Walk to `last_index` or the first finding; `others` are the hashes that a node has told."""
+    """Verify a node's blocks and return the first failure. `others` are another node's hashes."""
     try:
         async for told in _told_blocks(ledger, last_index):
             finding = check_served_block(auditor, told)
@@ -374,20 +372,22 @@ async def _walk_node(
             hashes.append(told.hash)
             known = others[told.index] if told.index < len(others) else told.hash
             if known != told.hash:
-                detail = f"fork: another node tells {known}, {told.hash} here"
+                detail = f"fork: the hash is {told.hash} here, but {known} on another node"
                 return AuditFailure(told.index, detail)
             move(told.index + 1)
     except AccessError:
-        raise  # it is about who asks, and says nothing of the chain
+        raise  # an access error is not a fault of the chain
     except NotFoundError:
-        return AuditFailure(auditor.next_index, "the node does not tell this block")
+        return AuditFailure(auditor.next_index, "the node does not serve this block")
     except RejectedError as error:
-        return AuditFailure(auditor.next_index, f"the node refuses to tell it: {error}")
+        return AuditFailure(
+            auditor.next_index, f"the node rejected the request for this block: {error}"
+        )
     return None
 
 
 async def _told_blocks(ledger: LedgerClient, last_index: int) -> AsyncIterator[BlockDetail]:
-    """Blocks 0 to `last_index` in their order, some asked for at a time."""
+    """Yield blocks 0 to `last_index` in order, fetching several concurrently."""
     for first in range(0, last_index + 1, _AHEAD):
         indexes = range(first, min(first + _AHEAD, last_index + 1))
         for detail in await asyncio.gather(*(ledger.block(index) for index in indexes)):

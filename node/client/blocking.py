@@ -1,12 +1,8 @@
-"""The client for programs without an event loop: the calls of `LedgerClient`, which block.
+"""`Ledger`, the synchronous client, which wraps `LedgerClient`.
 
-    with Ledger("http://127.0.0.1:8001") as ledger:
-        receipt = ledger.record_transaction(user_id="alice", kind="deposit", payload={...})
-
-Each `Ledger` has a `LedgerClient`. All of them run on one event loop, in a thread that the first
-call of a process starts: so threads share connections, and a program or notebook that runs a loop
-of its own is not disturbed. A forked process has no such thread, and makes its own with its first
-call. Relies on `node.client.ledger`.
+All instances share one event loop in a background thread that starts with the first call. Threads
+can therefore share connections, and an application's own event loop is not affected. A forked
+process starts its own thread.
 """
 
 from __future__ import annotations
@@ -40,27 +36,29 @@ Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")
 
 _STOP_S: Final = 2.0
-"""How long the end of the program waits for connections to close."""
+"""How long to wait at exit for connections to close."""
 
 
 class _LoopThread:
-    """An event loop in a thread of its own. It ends with the program."""
+    """An event loop in a background thread that stops when the program exits."""
 
     def __init__(self) -> None:
         self._on_closed: Callable[[], object] = lambda: None
         try:
             self._loop = start_thread(new_loop_factory(), self._run)
         except RuntimeError as error:
-            raise UsageError(f"the program is ending: {error}") from error
+            raise UsageError(f"the interpreter is shutting down: {error}") from error
 
     def call(self, work: Coroutine[Any, Any, Value]) -> Value:
         """Run `work` in the loop and return its result. An interruption cancels it."""
         if asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - exported by asyncio
             work.close()
-            raise UsageError("a Ledger blocks, and this is its own event loop: use LedgerClient")
+            raise UsageError(
+                "a blocking Ledger call cannot run on the client's own event loop: use LedgerClient"
+            )
         if self._loop.is_closed():
             work.close()
-            raise UsageError("the program is ending")
+            raise UsageError("the interpreter is shutting down")
         tasks: list[asyncio.Task[Value]] = []
         with wakeup() as done:
 
@@ -82,7 +80,7 @@ class _LoopThread:
         return tasks[0].result()
 
     def end_soon(self, resource: LedgerClient | _Source[Any]) -> None:
-        """Close what nobody uses any more. It never waits: the garbage collector may call it."""
+        """Schedule closing a resource. Never blocks, because the garbage collector may call it."""
         self._call_soon(lambda: asyncio.run_coroutine_threadsafe(_closed(resource), self._loop))
 
     def stop(self) -> None:
@@ -104,8 +102,8 @@ class _LoopThread:
             self._on_closed()
 
     async def _end(self) -> None:
-        # Callers have heard what became of their calls. What asyncio would still print is of
-        # generators inside them, which end with the loop.
+        # Callers have already received their errors. Silence asyncio's warnings about the async
+        # generators that end with the loop.
         self._loop.set_exception_handler(lambda _loop, _context: None)
         under_way = asyncio.all_tasks() - {asyncio.current_task()}
         for task in under_way:
@@ -118,7 +116,7 @@ async def _closed(resource: LedgerClient | _Source[Any]) -> None:
 
 
 class _Source(Generic[Value]):
-    """A stream of the client. It is closed also while somebody waits for its next value."""
+    """An async generator that can be closed while a caller waits for its next value."""
 
     def __init__(self, values: AsyncIterator[Value]) -> None:
         self._values = cast("AsyncGenerator[Value, None]", values)
@@ -141,14 +139,14 @@ class _Source(Generic[Value]):
 
 
 class _Process:
-    """What all ledgers of this process share."""
+    """The state that all `Ledger` instances in this process share."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.thread: _LoopThread | None = None
 
     def loop_thread(self) -> _LoopThread:
-        """Return the thread, started if there is none; called with the lock held."""
+        """Return the loop thread, starting it if needed. The caller must hold the lock."""
         if self.thread is None:
             self.thread = _LoopThread()
             atexit.register(self.thread.stop)
@@ -157,11 +155,11 @@ class _Process:
 
 _process = _Process()
 _left_to_the_parent: Final[list[object]] = []
-"""Connections of the process that this one was forked from: to close them here would touch its."""
+"""Objects inherited through fork. Closing them would break the parent's connections."""
 
 
 def _begin_anew() -> None:
-    """Start without a thread in a forked process, where none but the forking one goes on."""
+    """Reset the shared state after a fork, because the loop thread does not exist in the child."""
     global _process  # noqa: PLW0603 - one for each process
     if _process.thread is not None:
         atexit.unregister(_process.thread.stop)
@@ -176,7 +174,7 @@ if hasattr(os, "register_at_fork"):
 def _blocking(
     call: Callable[Concatenate[LedgerClient, Parameters], Coroutine[Any, Any, Value]],
 ) -> Callable[Concatenate[Ledger, Parameters], Value]:
-    """Make a call of `LedgerClient` one that blocks, with its parameters and its description."""
+    """Wrap a `LedgerClient` coroutine as a blocking method with the same signature and docs."""
 
     @functools.wraps(call)
     def wait(ledger: Ledger, *args: Parameters.args, **kwargs: Parameters.kwargs) -> Value:
@@ -189,7 +187,7 @@ def _blocking(
 def _iterating(
     call: Callable[Concatenate[LedgerClient, Parameters], AsyncIterator[Value]],
 ) -> Callable[Concatenate[Ledger, Parameters], Generator[Value, None, None]]:
-    """Make a stream of `LedgerClient` one for an ordinary `for`."""
+    """Wrap a `LedgerClient` async generator as a synchronous generator."""
 
     @functools.wraps(call)
     def iterate(
@@ -208,10 +206,10 @@ def _iterating(
 
 
 class Ledger:
-    """A ledger, reached through any of its nodes, by calls that block. Use with `with`, or `close`.
+    """A synchronous ledger client. Use it as a context manager, or call `close`.
 
-    Any number of threads may share one, and forked processes as well. It takes what `LedgerClient`
-    takes, has the same calls and raises the same errors, all of them LedgerClientError.
+    It is safe to share between threads and across a fork. It has the same arguments, methods and
+    errors as `LedgerClient`.
     """
 
     def __init__(
@@ -241,14 +239,13 @@ class Ledger:
         self._is_closed = False
 
     def __enter__(self) -> Self:
-        """Return the ledger; connections are made when they are needed."""
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
-        """Close every connection; calls under way in other threads end."""
+        """Close all connections. Calls in progress in other threads fail."""
         if not self._is_closed:
             thread, client = self._reach()
             self._is_closed = True
@@ -257,7 +254,7 @@ class Ledger:
     def _reach(self) -> tuple[_LoopThread, LedgerClient]:
         """Return this process's client and its thread; raises UsageError once closed."""
         if self._is_closed:
-            raise UsageError("the ledger is closed: make a new one")
+            raise UsageError("the ledger is closed: create a new Ledger")
         with _process.lock:
             thread = _process.loop_thread()
             if self._thread is not thread:

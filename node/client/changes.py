@@ -1,10 +1,9 @@
-"""Sends a change of the cluster to the leader, and reports it where the outcome is unknown.
+"""Sends a membership change or leadership transfer to the leader.
 
-Unlike a transaction a change has no id, so it is made again only where it is certain that it was
-not made: a node was not reached, said that it does not lead, or refused for a reason that passes.
-Where a request may have arrived and no answer says what became of it, the caller must look. So that
-this is rare, a node must say that it is there before it is sent a change: one that is frozen would
-take it and be silent. Relies on `node.client.retrying` for the attempts.
+A change has no id and is not idempotent. It is retried only if it was certainly not applied: the
+node was unreachable, was not the leader, or returned a transient refusal. Otherwise the outcome is
+reported as unknown. To make that rare, the client checks that a node is alive before it sends the
+change, because a frozen node would accept the request and never respond.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.retrying import Attempts, Nodes
 
 MAX_MOVES: Final = 3
-"""How often the nodes may send a call on, one after the other, before it begins anew."""
+"""The maximum number of redirects to follow in one attempt."""
 
 _OK: Final = range(200, 300)
 _REDIRECT: Final = 307
@@ -35,19 +34,19 @@ _NOT_MADE: Final = frozenset(
 )
 _PAUSE_S: Final = 0.2
 _ALIVE: Final = "/livez"
-"""Answered by every node and to everybody, and by nothing that takes its time."""
+"""Every node serves this path immediately and without authentication."""
 
 
 class _AbsentError(Exception):
-    """A node did not say that it is there. It was sent no change."""
+    """A node failed the liveness check, so the change was not sent to it."""
 
 
 async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Response:
-    """Return the answer of the node that leads, which may be a refusal.
+    """Send the change and return the leader's response, which may be a refusal.
 
     Raises:
-        UnavailableError: no node that leads was found in time; nothing is changed.
-        UnknownChangeFateError: it may be changed.
+        UnavailableError: no leader was found in time. Nothing was changed.
+        UnknownChangeFateError: the change may have been applied.
     """
     answer_s = nodes.silence_s
     while True:
@@ -57,11 +56,11 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
             response = await _follow(nodes, url, request, attempts, answer_s=answer_s)
         except _AbsentError as error:
             failure = Failure(str(error), may_be_recorded=False, is_unreachable=True)
-            answer_s *= 2  # it may be far away
+            answer_s *= 2  # the link may be slow
         except ConnectError as error:
             failure = Failure(_words(error), may_be_recorded=False, is_unreachable=True)
         except RequestError as error:
-            detail = f"the change may be made: {_words(error)}"
+            detail = f"the change may have been applied: {_words(error)}"
             raise UnknownChangeFateError(detail) from error
         else:
             problem = None if response.status_code in _OK else problem_of(response)
@@ -69,8 +68,11 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
                 return response
             detail = problem.detail
             if problem.status == _REDIRECT:
-                detail += ", but another node answers there; ask the leader itself with --node"
-            # The leader's refusal is waited out; after any other one the next node is tried.
+                detail += (
+                    ", but a different node responds at that address; pass the leader's URL "
+                    "with --node"
+                )
+            # After a refusal by the leader, wait. After any other failure, try the next node.
             pause_s = _PAUSE_S if problem.status == _REFUSED else None
             failure = Failure(detail, may_be_recorded=False, retry_after_s=pause_s)
         try:
@@ -84,10 +86,7 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
 async def _follow(
     nodes: Nodes, url: str, request: Request, attempts: Attempts, *, answer_s: float
 ) -> Response:
-    """Return the answer at the end of where the nodes send the call.
-
-    Raises RequestError, and _AbsentError for a node beside which there is another to ask.
-    """
+    """Send the request and follow redirects. Raises RequestError or _LivenessError."""
     if nodes.count > 1:
         await _check_alive(nodes, url, min(answer_s, attempts.left_s()))
     response = await nodes.attempt(url, request, attempts.left_s())
@@ -101,45 +100,44 @@ async def _follow(
 
 
 async def _check_alive(nodes: Nodes, url: str, answer_s: float) -> None:
-    """Raise _AbsentError for a node that does not answer at all; whatever it answers will do."""
+    """Raise _LivenessError unless the node responds in time, with any status."""
     try:
         async with nodes.waits.within(answer_s):
             await nodes.attempt(url, Request("GET", _ALIVE), answer_s)
     except TimeoutError:
-        raise _AbsentError(f"{url}: no answer within {answer_s:g} s") from None
+        raise _AbsentError(f"{url}: no response within {answer_s:g} s") from None
     except RequestError as error:
         raise _AbsentError(_words(error)) from error
 
 
 def _words(error: RequestError) -> str:
-    """Return what went wrong, and where: a call may have been sent on."""
+    """Format an error with its URL, which may be the target of a redirect."""
     return f"{error.url}: {type(error).__name__} {error}".rstrip()
 
 
 def _may_try_again(problem: Problem) -> bool:
-    """Whether a change is certainly not made and may be later; raises UnknownChangeFateError."""
+    """Return whether a retry is safe and may succeed. Raises UnknownChangeFateError."""
     if problem.status == _REDIRECT or problem.type in _NOT_MADE:
         return True
     if problem.status in RETRIED:
-        raise UnknownChangeFateError(f"the change may be made: {problem.detail}")
+        raise UnknownChangeFateError(f"the change may have been applied: {problem.detail}")
     return problem.status == _REFUSED and problem.reason in TRANSIENT_REFUSALS
 
 
 def _location(response: Response, request: Request) -> str:
-    """Return the node that a call is sent on to. The query is made anew: less time is left now."""
+    """Return the base URL of a redirect's target. The caller rebuilds the query string."""
     location = response.headers.get("location", "")
     if not location:
-        raise ProtocolError(f"{response.host} sends the call on and does not say where")
+        raise ProtocolError(f"{response.host} sent a redirect without a Location header")
     target = urljoin(response.url, location).partition("?")[0]
     if response.url.startswith("https:") and target.startswith("http:"):
-        # Where something in front of the nodes speaks TLS, they do not know of it. Without it
-        # anybody on the way could read the client's token.
+        # Nodes behind a TLS proxy redirect to http. Keep TLS, to protect the client's token.
         target = target.replace("http:", "https:", 1)
     url = target.removesuffix(request.path)
     if url == target:
-        raise ProtocolError(f"{response.host} sends the call to another one: {target}")
+        raise ProtocolError(f"{response.host} redirected to an unexpected path: {target}")
     try:
         origin_of(url)
     except ValueError as error:
-        raise ProtocolError(f"{response.host} sends the call on to no node: {error}") from error
+        raise ProtocolError(f"{response.host} redirected to an invalid URL: {error}") from error
     return url

@@ -1,8 +1,8 @@
-"""Keeps a client with one cluster.
+"""Pins a client to one cluster.
 
-Before its first request to a node, the client asks for the node's cluster id. The first id is
-pinned unless the application gave one, and nodes of any other cluster are skipped. Every HTTP
-request also names the pinned id, so a node rejects it if the URL leads elsewhere later.
+Before its first request to a node, the client fetches the node's cluster id. The first id is pinned
+unless the application specified one, and nodes of other clusters are skipped. Every HTTP request
+also carries the pinned id, so a node of another cluster rejects it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ClusterPin:
         self._foreign: set[str] = set()
 
     def admit(self, node: str, reported_id: str | None) -> bool:
-        """Return whether a node belongs to the pinned cluster. None is a node that cannot say."""
+        """Return whether a node belongs to the pinned cluster. A node without an id is accepted."""
         self.cluster_id = self.cluster_id or reported_id
         if reported_id not in {None, self.cluster_id}:
             return False

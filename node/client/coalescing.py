@@ -1,9 +1,8 @@
 """Coalesces concurrent single calls into batch requests.
 
-A request costs an HTTP client far more than a transaction does, so while `MAX_REQUESTS` of them are
-under way whoever else calls waits for one of those to end, and then goes along with all others that
-wait. One caller alone never waits. Every transaction is still recorded for itself: it has an id and
-an answer of its own. Relies on the client's calls for one transaction and for many.
+An HTTP request costs far more than a transaction. While `MAX_REQUESTS` requests are in flight,
+further calls wait and are then sent as one batch. A single caller never waits. Each transaction
+keeps its own id and outcome.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ if TYPE_CHECKING:
     Outcome = Receipt | LedgerClientError
 
 MAX_REQUESTS: Final = 2
-"""Two, so that one is under way while the answers to the other are handed out."""
+"""Two, so that one request is in flight while the results of the other are delivered."""
 MAX_TOGETHER: Final = 500
 MAX_TOGETHER_BYTES: Final = 1 << 20
-"""Well below what a node takes in one request."""
+"""Well below a node's limit for one request."""
 
 
 class _Call(NamedTuple):
@@ -42,7 +41,7 @@ class _Call(NamedTuple):
     answer: asyncio.Future[Receipt]
 
     def settle(self, outcome: Receipt | BaseException) -> None:
-        """Answer the caller, unless it has gone."""
+        """Deliver the outcome, unless the caller has stopped waiting."""
         if self.answer.done():
             return
         if isinstance(outcome, BaseException):
@@ -52,7 +51,7 @@ class _Call(NamedTuple):
 
 
 class Coalescer:
-    """The callers of one client. Lives on one event loop."""
+    """Batches the concurrent calls of one client. Use it on a single event loop."""
 
     def __init__(
         self,
@@ -60,10 +59,10 @@ class Coalescer:
         record_one: Callable[[NewTransaction, Attempts], Awaitable[Receipt]],
         try_many: Callable[[list[NewTransaction], Attempts], Awaitable[Sequence[Outcome | None]]],
     ) -> None:
-        """`begin` makes the attempts of a request, on which those go on that it leaves open.
+        """`begin` creates the retry state of one request.
 
-        `try_many` sends one request and has an outcome for each; None where one is still open. It
-        raises RejectedError where all are refused together.
+        `try_many` sends one batch and returns an outcome per transaction, or None where a retry is
+        needed. It raises RejectedError if the whole batch is rejected.
         """
         self._begin = begin
         self._record_one = record_one
@@ -72,10 +71,9 @@ class Coalescer:
         self._requests: dict[asyncio.Task[None], list[_Call]] = {}
 
     async def record(self, new: NewTransaction, size_bytes: int, *, timeout_s: float) -> Receipt:
-        """Record one transaction, whose encoding takes about so many bytes.
+        """Record one transaction of about `size_bytes` bytes, and return its receipt.
 
-        Raises what recording it alone raises; at the end of its time UnavailableError where it was
-        not even sent, else UnknownOutcomeError.
+        On timeout, raises UnavailableError if it was never sent, and otherwise UnknownOutcomeError.
         """
         answer: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         call = _Call(new, size_bytes, answer)
@@ -85,10 +83,10 @@ class Coalescer:
             async with asyncio.timeout(timeout_s):
                 return await answer
         except TimeoutError:
-            raise self._given_up(call, f"no answer within {timeout_s:g} s") from None
+            raise self._given_up(call, f"no response within {timeout_s:g} s") from None
 
     def close(self) -> None:
-        """End what is under way; whoever waits hears that the client is closed."""
+        """Cancel all requests and fail the waiting calls."""
         calls = [*self._waiting, *(call for calls in self._requests.values() for call in calls)]
         for call in calls:
             call.settle(self._given_up(call, "the client is closed"))
@@ -97,7 +95,7 @@ class Coalescer:
             request.cancel()
 
     def _given_up(self, call: _Call, why: str) -> LedgerClientError:
-        """What a call ends with that has no outcome."""
+        """Return the error for a call that ends without an outcome."""
         if call in self._waiting:
             return UnavailableError(f"{why}, and nothing was sent")
         assert isinstance(call.new.id, UUID), "every transaction has an id before it is sent"
@@ -112,7 +110,7 @@ class Coalescer:
             request.add_done_callback(self._end)
 
     def _take(self) -> list[_Call]:
-        """Those who have waited longest, as many as go together."""
+        """Dequeue the oldest calls that fit into one batch."""
         size_bytes = count = 0
         for call in self._waiting[:MAX_TOGETHER]:
             size_bytes += call.size_bytes
@@ -124,10 +122,7 @@ class Coalescer:
         return calls
 
     async def _carry(self, calls: list[_Call]) -> None:
-        """One request for all of them, and another for those it leaves open; the last goes alone.
-
-        Nothing is sent for callers who have gone.
-        """
+        """Send the calls as a batch, retrying the undecided ones and skipping cancelled ones."""
         attempts = self._begin()
         try:
             while len(calls := _open_of(calls)) > 1:
@@ -136,8 +131,8 @@ class Coalescer:
                     if outcome is not None:
                         call.settle(outcome)
         except RejectedError as error:
-            # One that is refused must not take the others with it; but all show the same token,
-            # and where that is refused, rather than a user whom it does not name, so are all.
+            # One invalid transaction must not fail the others, so they are retried separately
+            # below. A rejected token fails all calls, unless only a user is out of its scope.
             is_token = isinstance(error, AccessError) and not error.problem.errors
             if is_token and not attempts.may_be_recorded:
                 for call in calls:
@@ -146,13 +141,13 @@ class Coalescer:
             if call.answer.done():
                 continue
             try:
-                # Each remembers what they tried together, and nothing of what others try alone.
+                # Each call gets its own copy of the batch's retry state.
                 call.settle(await self._record_one(call.new, copy(attempts)))
             except LedgerClientError as error:
                 call.settle(error)
 
     def _end(self, request: asyncio.Task[None]) -> None:
-        """Let the next request go; a fault of ours is heard by all who went together."""
+        """Pass an unexpected exception to all calls of a request, and start the next request."""
         calls = self._requests.pop(request)
         fault = None if request.cancelled() else request.exception()
         if fault is not None:

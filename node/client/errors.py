@@ -1,7 +1,4 @@
-"""What a call of the Python client may raise: one type for each thing a caller does differently.
-
-Relies on the shapes of the HTTP API, and on the core for what a transaction must be.
-"""
+"""The exceptions of the Python client. Each type calls for different handling."""
 
 from __future__ import annotations
 
@@ -17,27 +14,26 @@ if TYPE_CHECKING:
 
 
 class LedgerClientError(PicklableError):
-    """Base of every error of a call: catch it where all of them are handled alike.
+    """The base class of all client errors.
 
-    Each subclass says what to do. In short: after UnavailableError call again later; after
-    UnknownOutcomeError call again with the id that it carries, and nothing is recorded twice;
-    after any other one correct the call, the client's rights or its addresses first.
+    After UnavailableError, retry later. After UnknownOutcomeError, retry with the same id, which
+    never records a transaction twice. After any other error, first fix the call, token or URLs.
     """
 
 
 class UsageError(LedgerClientError, ValueError):
-    """The program makes a mistake, and nothing was sent: correct it, since no retry can help.
+    """The client was used incorrectly. Nothing was sent, and a retry cannot help.
 
-    Such are a closed client, a LedgerClient on a second event loop, or an id that is none.
+    Examples are a closed client, a LedgerClient on a second event loop, or a malformed id.
     """
 
 
 class InvalidContentError(UsageError, InvalidTransactionError):
-    """The transaction breaks a rule, and nothing was sent: correct what `field` names."""
+    """The transaction is invalid and was not sent. `field` names the invalid field."""
 
 
 class RejectedError(LedgerClientError):
-    """The ledger refused for good, and nothing was recorded: correct what `problem` names."""
+    """The ledger rejected the request and recorded nothing. `problem` has the details."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(problem.detail)
@@ -45,15 +41,15 @@ class RejectedError(LedgerClientError):
 
 
 class ConflictError(RejectedError):
-    """The id is in the chain, or on its way there, with other content: use a new id for that."""
+    """The id is already committed or pending with different content. Use a new id."""
 
 
 class AccessError(RejectedError):
-    """The nodes do not know the client's token, or it lacks the right: give the client another."""
+    """The token is missing, invalid or lacks the required right."""
 
 
 class NotFoundError(RejectedError):
-    """There is no such block, transaction or member: check the name, or ask again later."""
+    """The block, transaction or member does not exist, or does not exist yet."""
 
 
 class ClusterMismatchError(RejectedError):
@@ -61,7 +57,7 @@ class ClusterMismatchError(RejectedError):
 
 
 class ChangeRefusedError(RejectedError):
-    """The cluster does not make this change: do first what `reason`, one word, calls for."""
+    """The cluster rejected a membership change. `reason` is a machine-readable code."""
 
     def __init__(self, problem: Problem, reason: str) -> None:
         super().__init__(problem)
@@ -69,43 +65,46 @@ class ChangeRefusedError(RejectedError):
 
 
 class UnavailableError(LedgerClientError):
-    """No node could do it in time, and nothing was recorded: call again later."""
+    """No node could serve the request in time, and nothing was recorded. Retry later."""
 
 
 class LedgerFullError(UnavailableError):
-    """The nodes' disks are full, and nothing was recorded: free space there, then call again."""
+    """The nodes' disks are full, and nothing was recorded. Free some space, then retry."""
 
 
 class UnknownOutcomeError(LedgerClientError):
-    """It may be recorded, or not. Call again with the same id to find out, and to record it."""
+    """The transaction may have been recorded. Retry with the same id to get its receipt."""
 
     def __init__(self, transaction_id: UUID, detail: str) -> None:
-        super().__init__(f"transaction {transaction_id} may be recorded: {detail}")
+        super().__init__(f"transaction {transaction_id} may have been recorded: {detail}")
         self.transaction_id = transaction_id
 
 
 class UnknownChangeFateError(LedgerClientError):
-    """A change of the cluster may be made, or not: look at `members()` to find out."""
+    """A membership change may have been applied. Call `members()` to check."""
 
 
 class BatchError(LedgerClientError):
-    """Some transactions of a batch have no receipt: go through `outcomes`, one for each, in order.
+    """Some transactions of a batch have no receipt.
 
-    An outcome is a receipt, or the error that the transaction would have ended with alone.
+    `outcomes` contains a receipt or an error for each transaction, in the order of the batch.
     """
 
     def __init__(self, outcomes: tuple[Receipt | LedgerClientError, ...]) -> None:
         failed = [outcome for outcome in outcomes if isinstance(outcome, LedgerClientError)]
-        super().__init__(f"{len(failed)} of {len(outcomes)} have no receipt; first: {failed[0]}")
+        super().__init__(
+            f"{len(failed)} of {len(outcomes)} transactions have no receipt; first error: "
+            f"{failed[0]}"
+        )
         self.outcomes = outcomes
 
 
 class NoHttpError(LedgerClientError):
-    """The call needs the HTTP address of a node: give the client one beside the client ports."""
+    """The call needs an HTTP URL, but the client has only `tcp://` URLs."""
 
 
 class ProtocolError(LedgerClientError):
-    """What answered is no ledger, or speaks another version: check the client's URLs."""
+    """The server is not a ledger node, or runs an incompatible version. Check the URLs."""
 
 
 class PositionError(ProtocolError):
@@ -116,4 +115,4 @@ class PositionError(ProtocolError):
 
 
 class NotProvedError(ProtocolError):
-    """What a node gave as a proof or a signed head does not hold, or is of another ledger."""
+    """A node returned a proof or signed head that is invalid or belongs to another cluster."""

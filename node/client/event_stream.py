@@ -1,9 +1,8 @@
-"""Follows the committed blocks, whichever nodes come and go: the client's end of `GET /events`.
+"""The client side of `GET /events`: streams committed blocks, with failover between nodes.
 
-Every block comes once, and is linked to the one before it by its hash. A filtered stream skips
-blocks, so the node checks the link each time the client connects. `EventReader` reads events
-out of bytes as they arrive, without I/O: what the WHATWG standard says of `text/event-stream`, but
-for a byte order mark and lone carriage returns, which a ledger does not send.
+Each block is delivered once, and its previous hash is checked. A filtered stream skips blocks, so
+the node checks the hash on each connect instead. `EventReader` parses WHATWG `text/event-stream`,
+except for byte order marks and bare carriage returns, which nodes never send.
 """
 
 from __future__ import annotations
@@ -40,19 +39,19 @@ _POSITION_LOST: Final = TYPE_PREFIX + ProblemKind.POSITION_LOST
 _EVENTS: Final = "/api/v1/ledger/events"
 _OK: Final = 200
 _STEADY_S: Final = 9.0
-"""A stream that lasted for so long was alive, though there was no block."""
+"""A stream that lasts this long counts as healthy, even if it delivered no block."""
 _SILENCE_S: Final = 7.0
 """A node sends a keep-alive at least every 5 s. After this long, the client fails over."""
 MAX_EVENT_BYTES: Final = 32 << 20
-"""More than any block can be as JSON; a peer that sends more is no ledger."""
+"""Larger than the JSON form of any valid block."""
 
 
 class StreamError(ValueError):
-    """What arrived is no stream of events."""
+    """The received data is not a valid event stream."""
 
 
 class StreamEvent(NamedTuple):
-    """One event. `data` is None where only the id was told."""
+    """One server-sent event. `data` is None if the event has only an id."""
 
     id: str
     kind: str
@@ -60,10 +59,9 @@ class StreamEvent(NamedTuple):
 
 
 class EventReader:
-    """Reads one stream from its beginning."""
+    """An incremental parser for one event stream. It does no I/O."""
 
     def __init__(self, *, max_bytes: int = MAX_EVENT_BYTES) -> None:
-        """No event may be larger than `max_bytes`."""
         self._max_bytes = max_bytes
         self._parts: list[bytes] = []
         self._line_bytes = 0
@@ -74,11 +72,11 @@ class EventReader:
         self._has_id = False
 
     def feed(self, received: bytes) -> list[StreamEvent]:
-        """Take what has arrived and return the events that are whole; raises StreamError."""
+        """Parse received bytes and return the completed events. Raises StreamError."""
         events: list[StreamEvent] = []
         *lines, rest = received.split(b"\n")
         for line in lines:
-            # Long lines come in many parts, which are joined once.
+            # A long line arrives in many parts. Join them only once.
             whole = b"".join((*self._parts, line)) if self._parts else line
             self._parts, self._line_bytes = [], 0
             self._take_line(whole.removesuffix(b"\r"), events)
@@ -116,11 +114,11 @@ def _text(value: bytes) -> str:
     try:
         return value.decode()
     except UnicodeDecodeError as error:
-        raise StreamError("it is not UTF-8") from error
+        raise StreamError("the event stream is not valid UTF-8") from error
 
 
 class _ElsewhereError(Exception):
-    """This node cannot go on with the stream; another may."""
+    """The current node cannot continue the stream, so the client must fail over."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.detail)
@@ -128,7 +126,7 @@ class _ElsewhereError(Exception):
 
 
 class Follower(Generic[EventShape]):
-    """One stream over several nodes."""
+    """A stream of committed blocks that fails over between nodes."""
 
     def __init__(
         self,
@@ -142,7 +140,7 @@ class Follower(Generic[EventShape]):
     ) -> None:
         """`filters` are the query parameters of a stream of `FilteredBlock`."""
         if not isinstance(first, int | None):
-            raise UsageError(f"a block's index is a number, and {first!r} is none")
+            raise UsageError(f"from_index must be an integer, not {first!r}")
         if previous_hash is not None and (first is None or first < 1):
             raise UsageError("previous_hash requires a from_index of 1 or more")
         self._nodes = nodes
@@ -153,10 +151,10 @@ class Follower(Generic[EventShape]):
         self._parameters = filters or {"transactions": "true" if shape is BlockDetail else "false"}
         self._last_hash = previous_hash
         self._head_s = nodes.silence_s if nodes.count > 1 else nodes.attempt_timeout_s
-        """How long a node may take to begin; longer each time that one did not."""
+        """The timeout for the response headers. It grows after each failed request."""
 
     async def blocks(self) -> AsyncGenerator[EventShape, None]:
-        """Yield block after block, from node after node."""
+        """Yield the blocks in order, reconnecting to another node after a failure."""
         clock = asyncio.get_running_loop()
         attempts = Attempts(self._nodes, self._timeout_s)
         accepted_by: set[str] = set()  # since the last stream that worked
@@ -193,7 +191,7 @@ class Follower(Generic[EventShape]):
 
     @asynccontextmanager
     async def _connection(self, url: str, head_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Open a stream where this one goes on; raises _ElsewhereError or a refusal."""
+        """Open the stream at the current position. Raises _FailoverError or RejectedError."""
         parameters = dict(self._parameters)
         headers = {}
         if self._is_filtered and self._last_hash is not None:
@@ -218,7 +216,7 @@ class Follower(Generic[EventShape]):
             yield _heard(url, parts)
 
     def _read(self, event: StreamEvent) -> EventShape | None:
-        """Return the block of an event, the one that follows; raises _ElsewhereError."""
+        """Decode an event and check that its block is the next one. Raises _FailoverError."""
         if event.kind not in {"message", "progress"}:
             raise _end_error(event)
         if event.data is None:
@@ -228,30 +226,30 @@ class Follower(Generic[EventShape]):
         try:
             block = msgspec.json.decode(event.data, type=self._shape)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise _elsewhere(f"an event is no block: {error}") from error
+            raise _elsewhere(f"an event is not a valid block: {error}") from error
         expected = block.index if self._next is None else self._next
         if self._is_filtered:
             expected = max(expected, block.index)
         if (event.id, block.index) != (str(expected), expected):
-            raise _elsewhere(f"block {block.index} came where {expected} follows")
+            raise _elsewhere(f"received block {block.index}, but expected block {expected}")
         if isinstance(block, BlockSummary) and self._last_hash not in {None, block.previous_hash}:
             raise PositionError(
-                f"block {block.index} is not of the chain of the subscriber: it follows "
-                f"{block.previous_hash}, not {self._last_hash}. The ledger was restored from a "
-                "backup, or the node belongs to another ledger"
+                f"block {block.index} does not continue the subscriber's chain: its previous "
+                f"hash is {block.previous_hash}, not {self._last_hash}. The ledger was "
+                "restored from a backup, or the node belongs to another cluster"
             )
         self._next, self._last_hash = block.index + 1, block.hash
         return block
 
 
 async def _heard(url: str, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Yield what comes; raises ReadError where nothing does for too long."""
+    """Yield the chunks of a body. Raises ReadError after `_SILENCE_S` without data."""
     while True:
         try:
             async with asyncio.timeout(_SILENCE_S):
                 part = await anext(parts, b"")
         except TimeoutError as error:
-            raise ReadError(url, f"nothing came for {_SILENCE_S:g} s") from error
+            raise ReadError(url, f"no data received for {_SILENCE_S:g} s") from error
         if not part:
             return
         yield part

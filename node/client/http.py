@@ -1,9 +1,8 @@
-"""HTTP/1.1 as the client needs it: requests whose answers are read whole, and streams.
+"""A minimal HTTP/1.1 client on asyncio streams, with keep-alive and streaming responses.
 
-A connection serves one request at a time and is kept for the next one. Whoever calls bounds the
-time. Answers come from a node or from a reverse proxy, so their bodies may be of a given length, in
-chunks, or end with the connection (RFC 9112 §6). Relies on asyncio's streams: the libraries that
-do more take longer to import than most programs' calls do.
+The caller enforces timeouts. A response may come through a reverse proxy, so its body may have a
+Content-Length, be chunked, or end with the connection (RFC 9112 §6). General HTTP libraries take
+longer to import than a typical call takes.
 """
 
 from __future__ import annotations
@@ -31,18 +30,18 @@ _MAX_HEAD_BYTES: Final = 1 << 16
 _PART_BYTES: Final = 1 << 16
 _NO_BODY: Final = frozenset({204, 304})
 _FIRST_ANSWER: Final = 200
-"""Status codes below this one announce that an answer will come."""
+"""Lower status codes are interim responses."""
 _NEXT_ADDRESS_S: Final = 0.25
-"""When the next address of a host is tried beside one that is silent, as RFC 8305 has it."""
+"""The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 _SAFE_IN_PATH: Final = "/%:@!$&'()*+,;="
 _TLS_ALERT: Final = b"\x15\x03"
-"""How a server that speaks TLS alone answers plain HTTP."""
+"""The first bytes of a TLS server's response to plain HTTP."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""What versions of OpenSSL say of an answer in plain HTTP."""
+"""OpenSSL's error codes for a response in plain HTTP."""
 
 
 class RequestError(Exception):
-    """An exchange that has failed; the node may have heard the request. `url` is where."""
+    """A request to `url` failed. The node may have received it."""
 
     def __init__(self, url: str, detail: str) -> None:
         super().__init__(detail)
@@ -50,27 +49,27 @@ class RequestError(Exception):
 
 
 class ConnectError(RequestError):
-    """There was no connection: the node has heard nothing."""
+    """The connection failed, so the node did not receive the request."""
 
 
 class ReadError(RequestError):
-    """The connection broke, or no whole answer came in time."""
+    """The connection broke, or the response was not complete before the timeout."""
 
 
 class Origin(NamedTuple):
-    """A server, as the beginning of a URL names it."""
+    """The parts of a node's base URL."""
 
     scheme: str
     host: str
     port: int
     path: str
-    """What stands before the path of each call, where a reverse proxy has the ledger below it."""
+    """The path prefix under which a reverse proxy serves the API."""
     user: str | None
-    """`name:password` for a proxy that asks for them."""
+    """`name:password` for HTTP Basic authentication at a proxy."""
 
     @property
     def header(self) -> str:
-        """What the header `Host` says."""
+        """The value of the `Host` header."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.port == _DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
 
@@ -87,7 +86,7 @@ def quote_invalid_url(url: str) -> str:
 
 @lru_cache(maxsize=256)
 def origin_of(url: str) -> Origin:
-    """Return the server that a URL names; raises ValueError where it is no HTTP URL of one."""
+    """Parse a node's base URL. Raises ValueError unless it is a valid HTTP or HTTPS URL."""
     shown = quote_invalid_url(url)
     if not url.isprintable() or " " in url:
         raise ValueError(f"{shown} is not a URL: it has a space or a control character")
@@ -108,7 +107,7 @@ def origin_of(url: str) -> Origin:
 
 
 class Response(msgspec.Struct, frozen=True):
-    """An answer. The names of its headers are in lower case."""
+    """An HTTP response. Header names are in lower case."""
 
     url: str
     status_code: int
@@ -117,17 +116,17 @@ class Response(msgspec.Struct, frozen=True):
 
     @property
     def host(self) -> str:
-        """Who has answered."""
+        """The host that sent the response."""
         return origin_of(self.url.partition("?")[0]).host
 
     @property
     def text(self) -> str:
-        """The body as text; what is no UTF-8 is replaced."""
+        """The body as text, with invalid UTF-8 replaced."""
         return self.content.decode(errors="replace")
 
 
 class _Connection:
-    """One connection to one server, which is at `url`."""
+    """One HTTP connection. `url` is used in error messages."""
 
     def __init__(
         self, url: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -150,16 +149,16 @@ class _Connection:
         self._writer.transport.abort()
 
     async def send(self, head: str, body: bytes) -> tuple[int, dict[str, str]]:
-        """Send a request; return status and headers of its answer. Raises ReadError."""
+        """Send a request, and return the response's status and headers. Raises ReadError."""
         self._is_idle = False
         with self._told_where():
-            # Nobody waits until it has left: a server may refuse a body that it has not read.
+            # Do not drain, because a server may reject a request without reading its body.
             self._writer.write(head.encode("latin-1") + body)
             while True:
                 status_line, *lines = (await self._read_head()).split("\r\n")
                 version, _, rest = status_line.partition(" ")
                 if not version.startswith("HTTP/1.") or not rest[:3].isdigit():
-                    raise ValueError(f"it speaks no HTTP/1.1, but {status_line[:40]!r}")
+                    raise ValueError(f"the response is not HTTP/1.1: {status_line[:40]!r}")
                 status = int(rest[:3])
                 if status >= _FIRST_ANSWER:
                     break
@@ -172,7 +171,7 @@ class _Connection:
         return status, headers
 
     async def parts(self, status: int, headers: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
-        """Yield the body as it comes; raises ReadError."""
+        """Yield the chunks of the response body as they arrive. Raises ReadError."""
         with self._told_where():
             if status in _NO_BODY:
                 pass
@@ -200,7 +199,7 @@ class _Connection:
         while size > 0:
             part = await self._reader.read(min(size, _PART_BYTES))
             if not part:
-                raise EOFError("the connection was closed within the answer")
+                raise EOFError("the connection closed before the response was complete")
             size -= len(part)
             yield part
 
@@ -214,10 +213,10 @@ class _Connection:
 
 
 class HttpClient:
-    """Connections to any number of servers. Lives on one event loop."""
+    """A pool of connections to any number of servers. Use it on a single event loop."""
 
     def __init__(self, *, token: str | None, tls: ssl.SSLContext | None, keep_s: float) -> None:
-        """Show `token`, if any; use a connection again within `keep_s`."""
+        """`token` is sent as a bearer token. Idle connections are reused for `keep_s` seconds."""
         self._rights = {} if token is None else {"authorization": f"Bearer {token}"}
         self._tls = tls
         self._keep_s = keep_s
@@ -226,13 +225,13 @@ class HttpClient:
         self._is_closed = False
 
     async def aclose(self) -> None:
-        """Close every connection, and keep none of those that are still being made."""
+        """Close all connections. A connection that is still opening is closed after its use."""
         self._is_closed = True
         idle = [one for connections in self._idle.values() for one in connections]
         for connection in (*idle, *self._busy):
             connection.close()
         self._idle.clear()
-        await asyncio.sleep(0)  # asyncio closes the sockets in its next turn
+        await asyncio.sleep(0)  # asyncio closes the sockets in its next iteration
 
     async def request(
         self,
@@ -245,7 +244,7 @@ class HttpClient:
         body: bytes | None = None,
         connect_s: float,
     ) -> Response:
-        """Return the whole answer of the server at `url`; raises RequestError."""
+        """Send a request and return the complete response. Raises RequestError."""
         target = _target(path, parameters)
         head = _head(method, origin_of(url), target, {**self._rights, **(headers or {})}, body)
         async with self._connection(url, connect_s) as connection:
@@ -264,7 +263,7 @@ class HttpClient:
         connect_s: float,
         wait: Wait,
     ) -> AsyncIterator[tuple[Response, AsyncGenerator[bytes, None]]]:
-        """Give an answer without its body, begun within `wait`, and the body as it comes."""
+        """Yield a response and an iterator over its body. `wait` bounds the time to the headers."""
         target = _target(path, parameters)
         head = _head("GET", origin_of(url), target, {**self._rights, **headers}, None)
         async with AsyncExitStack() as stack:
@@ -276,7 +275,7 @@ class HttpClient:
 
     @asynccontextmanager
     async def _connection(self, url: str, connect_s: float) -> AsyncIterator[_Connection]:
-        """Lend a connection; it is kept where the whole answer was read."""
+        """Yield a connection, and return it to the pool if its response was read completely."""
         origin = origin_of(url)
         connection = await self._take(origin) or await self._connect(url, origin, connect_s)
         self._busy.add(connection)
@@ -291,14 +290,14 @@ class HttpClient:
                 connection.close()
 
     async def _take(self, origin: Origin) -> _Connection | None:
-        """Return an idle connection, the one that was used last; close those that are too old."""
+        """Return the most recently used idle connection, closing any that are stale."""
         idle = self._idle.get(origin, [])
         oldest = asyncio.get_running_loop().time() - self._keep_s
         while idle:
             connection = idle.pop()
             is_fit = False
             try:
-                for _ in range(2):  # the loop hears in its next turn that a server has closed it
+                for _ in range(2):  # let the loop detect a close by the server
                     await asyncio.sleep(0)
                 is_fit = connection.idle_since >= oldest and connection.is_usable()
             finally:  # the caller may be cancelled meanwhile
@@ -310,8 +309,8 @@ class HttpClient:
 
     async def _connect(self, url: str, origin: Origin, connect_s: float) -> _Connection:
         loop = asyncio.get_running_loop()
-        # uvloop tries one address after the other. A race that is cancelled may leave a socket
-        # open, so there is none where there is one address.
+        # uvloop has no Happy Eyeballs. Skip it for an IP address too, because a cancelled race can
+        # leak a socket.
         is_address = ":" in origin.host or origin.host.replace(".", "").isdigit()
         has_race = isinstance(loop, asyncio.BaseEventLoop) and not is_address
         options = {"happy_eyeballs_delay": _NEXT_ADDRESS_S} if has_race else {}
@@ -332,11 +331,11 @@ class HttpClient:
 
 
 def _words(error: Exception) -> str:
-    """Say what went wrong, and of a URL with the wrong scheme what to do."""
+    """Describe a connection error, with a hint if the URL's scheme seems wrong."""
     if getattr(error, "partial", b"").startswith(_TLS_ALERT):
-        return "that node speaks TLS: ask it by https://"
+        return "the node uses TLS: use an https:// URL"
     if any(word in str(error) for word in _NO_TLS):
-        return f"{error}; that node may speak plain HTTP: ask it by http://"
+        return f"{error}; the node may not use TLS: try an http:// URL"
     return str(error)
 
 

@@ -1,9 +1,8 @@
-"""Checks that an old signed head belongs to this chain, by proofs from untrusted nodes.
+"""Verifies that the current chain extends a saved signed head, without trusting any node.
 
-Today's head comes with a proof of the genesis transaction, which leads from the cluster id over
-every change of the members to whoever signed it. The kept head must be signed by one who was a
-member, and a consistency proof must lead from it to today's. Relies on `node.client.ledger` and
-`node.proofs.verify`.
+The current head comes with a proof of the genesis transaction, which links the cluster id to the
+signer through every membership change. A current or former member must have signed the saved head,
+and a consistency proof must link the two heads.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class KeptHeadError(Exception):
-    """The chain is not one that has only grown since; the message says what does not hold."""
+    """The saved head is invalid, or the current chain does not extend it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,11 +36,11 @@ class ProvedHead:
     signer: Member
     cluster_id: bytes
     members: Mapping[bytes, Member]
-    """Each that is or was a member, by key."""
+    """All current and former members, by public key."""
 
     @property
     def facts(self) -> dict[str, object]:
-        """What there is to say of it, for machines."""
+        """The head as a JSON document."""
         return {
             "cluster_id": self.cluster_id.hex(),
             "size": self.head.size,
@@ -53,13 +52,13 @@ class ProvedHead:
 
 
 async def latest_head(ledger: LedgerClient, *, cluster_id: bytes | None = None) -> ProvedHead:
-    """Return today's head, signed by a proven member; raises LedgerClientError.
+    """Return the current head, verified as signed by a member. Raises LedgerClientError.
 
-    Without a `cluster_id` the result tells of which ledger it is: compare that.
+    Without `cluster_id`, the caller must check the cluster id of the result.
     """
     genesis = await ledger.block(0)
     if len(genesis.transactions) != 1:
-        raise ProtocolError("block 0 as a node tells it is no genesis")
+        raise ProtocolError("the node's block 0 is not a genesis block")
     proved = await ledger.proof(genesis.transactions[0].id, cluster_id=cluster_id)
     return ProvedHead(
         note=proved.note,
@@ -73,42 +72,43 @@ async def latest_head(ledger: LedgerClient, *, cluster_id: bytes | None = None) 
 async def check_kept_head(
     ledger: LedgerClient, note: str, *, cluster_id: bytes | None = None
 ) -> tuple[ProvedHead, ProvedHead]:
-    """Return the kept head and today's, where the chain has only grown in between.
+    """Verify that the current chain extends the saved head `note`, and return both heads.
 
     Raises:
-        KeptHeadError: it was changed or cut, is another ledger's, or nobody known signed the head.
-        LedgerClientError: no node could say.
+        KeptHeadError: the chain was rewritten or truncated, belongs to another cluster, or the
+            signer is unknown.
+        LedgerClientError: the proofs could not be fetched.
     """
     try:
         kept = parse_head(note)
     except HeadError as error:
-        raise KeptHeadError(f"is no signed head: {error}") from error
+        raise KeptHeadError(f"is not a signed head: {error}") from error
     if cluster_id is not None and kept.head.origin != origin_of(cluster_id):
         raise KeptHeadError(f"is a head of {kept.head.origin}, not of {origin_of(cluster_id)}")
     latest = await latest_head(ledger)
     if kept.head.origin != latest.head.origin:
-        detail = f"is a head of {kept.head.origin}, and the nodes have {latest.head.origin}"
+        detail = f"is a head of {kept.head.origin}, but the nodes serve {latest.head.origin}"
         raise KeptHeadError(detail)
     try:
         signer = latest.members[kept.verify(latest.members)]
     except HeadError as error:
-        raise KeptHeadError(f"was not signed by a member of this ledger: {error}") from error
+        raise KeptHeadError(f"was not signed by a member of this cluster: {error}") from error
     if kept.head.size > latest.head.size:
-        detail = f"covers {kept.head.size:,} blocks, and the chain has {latest.head.size:,} today"
-        raise KeptHeadError(f"{detail}: it was cut")
+        detail = f"covers {kept.head.size:,} blocks, but the chain has only {latest.head.size:,}"
+        raise KeptHeadError(f"{detail}: the chain was truncated")
     await _check_growth(ledger, kept.head, latest)
     proved = ProvedHead(note, kept.head, signer, latest.cluster_id, latest.members)
     return proved, latest
 
 
 async def _check_growth(ledger: LedgerClient, kept: Head, latest: ProvedHead) -> None:
-    """Check that the blocks of one head begin those of the other; raises KeptHeadError."""
+    """Check that the saved head is a prefix of the current chain. Raises KeptHeadError."""
     try:
         signed = await ledger.consistency(kept, latest.head.size, keys=latest.members)
     except ProtocolError as error:
         if not isinstance(error.__cause__, ProofError):
             raise
-        detail = f"covers {kept.size:,} blocks that are not the first ones of today's chain"
-        raise KeptHeadError(f"{detail}: it was changed since ({error})") from error
+        detail = f"covers {kept.size:,} blocks that are not a prefix of the current chain"
+        raise KeptHeadError(f"{detail}: the chain was rewritten ({error})") from error
     if signed.head != latest.head:
-        raise KeptHeadError("cannot be compared: two members sign different chains today")
+        raise KeptHeadError("cannot be compared: two members currently sign different chains")

@@ -1,7 +1,6 @@
-"""Modules of Python that are imported when a client first uses something of them.
+"""Standard-library modules that are imported on first use, to keep the client quick to import.
 
-They take longer to import than the client itself, and a program that imports a client may not need
-it at once, or ever. For type checkers these are the modules themselves.
+Type checkers see the real modules.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ __all__ = ["LateModule", "asyncio", "random", "ssl", "urllib_parse"]
 
 
 class LateModule:
-    """Stands for a module until something of it is used."""
+    """A proxy that imports its module on the first attribute access."""
 
     def __init__(self, name: str) -> None:
         self._name = name
 
     def __getattr__(self, name: str) -> object:
-        """Import the module where it is not yet, and keep what is asked for."""
+        """Import the module and cache the requested attribute."""
         value: object = getattr(self._load(), name)
         setattr(self, name, value)
         return value

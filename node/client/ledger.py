@@ -1,15 +1,8 @@
-"""The Python client: one ledger out of several nodes.
+"""`LedgerClient`, the asyncio client. `node.client.blocking.Ledger` is its synchronous wrapper.
 
-    async with LedgerClient(["http://127.0.0.1:8001", "http://127.0.0.1:8002"]) as ledger:
-        receipt = await ledger.record_transaction(user_id="alice", kind="deposit", payload={...})
-
-`Ledger` in `node.client.blocking` has the same calls for programs without an event loop.
-
-Every transaction has its id before it is first sent, and every retry keeps it, so nothing is ever
-recorded twice. A call goes on to the next node when one does not answer or cannot, and ends with an
-answer or with a typed error by its deadline. `tcp://host:port?key=...` is a node's client port, for
-high rates: where there are such URLs transactions go over these alone, and reads and changes of the
-cluster over the http ones. Relies on the shapes of the HTTP API.
+A transaction gets its id before it is first sent, so retries never record it twice. A call fails
+over to the next node, and returns or raises by its deadline. If any `tcp://host:port?key=...` URLs
+are given, transactions use these ZeroMQ client ports, while reads and membership changes use HTTP.
 """
 
 from __future__ import annotations
@@ -140,7 +133,7 @@ PORT_SCHEME: Final = "tcp://"
 DEFAULT_TIMEOUT_S: Final = 30.0
 DEFAULT_ATTEMPT_TIMEOUT_S: Final = 5.0
 _COALESCING_GRACE_S: Final = 0.1
-"""A request ends by itself at its deadline and says more than a caller that gives it up."""
+"""Extra waiting time, so that the caller gets the request's more specific timeout error."""
 
 _LEDGER: Final = "/api/v1/ledger/"
 _TRANSACTIONS: Final = _LEDGER + "transactions"
@@ -150,27 +143,30 @@ _OK: Final = range(200, 300)
 _NO_TIMEOUT: Final = "a timeout must be above 0 s"
 
 _ADDED_AT_ONCE: Final = 10_000
-"""Transactions that a node adds up for one answer, within the time that it is given."""
+"""The number of transactions that a node sums per request."""
 
 Order = Literal["desc", "asc"]
 Moment: TypeAlias = date | str
-"""A day or, as a datetime is a date too, a time; or the text of either, as over HTTP."""
+"""A date, a datetime, or either as text in the format of the HTTP API."""
 Consistency = Literal["linearizable", "local"]
 _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
 class LedgerClient:
-    """A ledger, reached through any of its nodes. For one event loop; use with `async with`.
+    """An asyncio ledger client with failover. Use it with `async with`, on one event loop.
 
-    Times are in seconds: `timeout_s` bounds a whole call, `attempt_timeout_s` what one node is
-    given before the next is tried. Proxy settings in the environment are ignored.
-    Where nodes let only some in, `token` is the client's for HTTP, and `client_key` its secret
-    CURVE key for client ports. A certificate is checked by those in `ca_file`, else in the
-    file that SSL_CERT_FILE names, else by the authorities of the system.
-    `urls` defaults to BITNEXUS_NODES, and `token` to BITNEXUS_TOKEN.
-    The client uses only nodes of the cluster `cluster_id`. Its default is BITNEXUS_CLUSTER_ID for
-    URLs in BITNEXUS_NODES, and otherwise the cluster of the first node that responds.
-    With tcp URLs alone it records and looks receipts up; all else raises NoHttpError.
+    Proxy settings in the environment are ignored.
+
+    Args:
+        urls: The nodes' URLs. Defaults to BITNEXUS_NODES. With only `tcp://` URLs, the client can
+            record transactions and look up receipts, and other calls raise NoHttpError.
+        timeout_s: The timeout of a whole call, including retries.
+        attempt_timeout_s: The timeout of one attempt at one node.
+        client_key: The client's secret CURVE key for `tcp://` URLs.
+        token: The bearer token for HTTP. Defaults to BITNEXUS_TOKEN.
+        ca_file: The CA certificates to trust. Defaults to SSL_CERT_FILE, then to the system's.
+        cluster_id: Use only nodes of this cluster. Defaults to BITNEXUS_CLUSTER_ID for URLs in
+            BITNEXUS_NODES, and otherwise to the cluster of the first node that responds.
     """
 
     def __init__(
@@ -184,7 +180,6 @@ class LedgerClient:
         ca_file: str | None = None,
         cluster_id: HashLike | None = None,
     ) -> None:
-        """Take a list of node URLs, or a comma-separated string. Raises UsageError."""
         if urls is None:
             urls = environment_urls()
         elif isinstance(urls, str):
@@ -192,7 +187,7 @@ class LedgerClient:
         if not urls:
             detail = f"pass its URL or set {NODES_VARIABLE}"
             raise UsageError(f"a ledger client needs at least one node: {detail}")
-        if not (timeout_s > 0 and attempt_timeout_s > 0):  # nor is NaN
+        if not (timeout_s > 0 and attempt_timeout_s > 0):  # also rejects NaN
             raise UsageError(_NO_TIMEOUT)
         self._timeout_s = timeout_s
         self._coalescer = Coalescer(self._attempts, self._record_one, self._try_many)
@@ -215,7 +210,7 @@ class LedgerClient:
         token: str | None,
         ca_file: str | None,
     ) -> None:
-        """Tell the URLs of client ports from those of HTTP; raises ValueError or TypeError."""
+        """Create the HTTP and ZeroMQ transports. Raises ValueError or TypeError."""
         for url in urls:
             if not isinstance(url, str):
                 raise TypeError(f"a URL must be a str, not {type(url).__name__}")
@@ -250,7 +245,6 @@ class LedgerClient:
             )
 
     async def __aenter__(self) -> Self:
-        """Return the client; connections are made when they are needed."""
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -276,17 +270,16 @@ class LedgerClient:
     ) -> Receipt:
         """Record one transaction and return its receipt once it is committed.
 
-        `key` is an idempotency key, as `Idempotency-Key` is over HTTP. The id is derived from
-        `user_id` and `key`, so a repeated call returns the first receipt.
-
-        Calls without a `timeout_s` of their own that are under way at once share requests.
+        `key` is an idempotency key, like the `Idempotency-Key` header. The id is derived from
+        `user_id` and `key`, so a repeated call returns the first receipt. Concurrent calls without
+        their own `timeout_s` are batched automatically.
 
         Raises:
-            InvalidContentError: it breaks a rule; nothing was sent.
-            ConflictError, RejectedError: the ledger refused; nothing was recorded.
-            UnavailableError: no node could record it in time; nothing was recorded. It is a
-                LedgerFullError where disks are full.
-            UnknownOutcomeError: it may be recorded; it carries the id to call again with.
+            InvalidContentError: the transaction is invalid and was not sent.
+            ConflictError, RejectedError: the ledger rejected it. Nothing was recorded.
+            UnavailableError: no node could record it in time. Nothing was recorded. The subclass
+                LedgerFullError means that the disks are full.
+            UnknownOutcomeError: it may have been recorded. Retry with the error's `transaction_id`.
         """
         given = cast("UUID | None", transaction_id)  # `with_id` converts the other forms
         new = with_id(
@@ -318,7 +311,7 @@ class LedgerClient:
     async def _try_many(
         self, news: Sequence[NewTransaction], attempts: Attempts
     ) -> Sequence[Receipt | LedgerClientError | None]:
-        """One request for all of them; None for each that another one may still decide."""
+        """Send one batch request. The outcome is None for a transaction that needs a retry."""
         batch = Batch(news)
         try:
             await attempts.resume()
@@ -333,15 +326,15 @@ class LedgerClient:
     async def record_transactions(
         self, transactions: Sequence[NewTransaction], *, timeout_s: float | None = None
     ) -> list[Receipt]:
-        """Record a batch, at most 10,000 or 8 MiB, and return the receipts in its order.
+        """Record up to 10,000 transactions or 8 MiB, and return the receipts in the same order.
 
-        Transactions are recorded each for itself: where some are refused the others are recorded
-        all the same. Each transaction can have an `id` or a `key`; otherwise it gets a new id.
+        A batch is not atomic: if some transactions are rejected, the others are still recorded. A
+        transaction without an `id` or a `key` gets a new id.
 
         Raises:
-            InvalidContentError: one breaks a rule; nothing was sent.
-            RejectedError: the ledger refused the batch as a whole; nothing was recorded.
-            BatchError: some have no receipt; it has the outcome of each.
+            InvalidContentError: a transaction is invalid. Nothing was sent.
+            RejectedError: the ledger rejected the whole batch. Nothing was recorded.
+            BatchError: some transactions have no receipt. The error lists every outcome.
         """
         batch = Batch(transactions)
         attempts = self._attempts(timeout_s, self._ports)
@@ -357,7 +350,7 @@ class LedgerClient:
         return batch.receipts()
 
     async def _send_open(self, batch: Batch, attempts: Attempts) -> Failure | None:
-        """Send what is open of a batch; return why some of it still is, if any."""
+        """Send a batch's pending transactions. Return the failure if any remain pending."""
         response = await self._submit(list(batch.open.values()), attempts, is_batch=True)
         told = _decode_as(response, BatchAnswer).receipts
         return batch.settle([_read_outcome(one) for one in told])
@@ -400,10 +393,10 @@ class LedgerClient:
         until: Moment | None = None,
         kind: str | None = None,
     ) -> AsyncIterator[HistoryItem]:
-        """Yield a user's transactions, newest first unless `order` is asc, page by page.
+        """Yield a user's transactions, newest first unless `order` is "asc".
 
-        Only those from `since` until `until`, and of this kind. Both ends are included: each is a
-        date, which is a whole day in UTC, or a datetime with a time zone.
+        `since`, `until` and `kind` filter the result. Both bounds are inclusive, and each is a date
+        (a whole day in UTC) or a timezone-aware datetime.
         """
         after = None
         while True:
@@ -436,11 +429,11 @@ class LedgerClient:
         until: Moment | None = None,
         kind: str | None = None,
     ) -> HistoryPage:
-        """Return one page of a user's transactions; `after` is the `next` of the page before.
+        """Return one page of a user's transactions. `after` is the previous page's `next`.
 
-        It is at least as new as block `min_index`, of a receipt or of an earlier `read_index`. With
-        `since`, `until` and `kind`, which are those of `transactions`, a page may have few rows, or
-        none, though there is a `next`.
+        The page reflects at least block `min_index`, such as a receipt's index or an earlier
+        `read_index`. The filters work as in `transactions`. A filtered page may be short or empty
+        and still have a `next`.
         """
         parameters = {"limit": str(limit), "order": order, "consistency": consistency}
         parameters |= _selected(since, until, kind)
@@ -460,10 +453,10 @@ class LedgerClient:
         kind: str | None = None,
         consistency: Consistency = "linearizable",
     ) -> TotalsPage:
-        """Return the sums of a user's amounts by kind and currency, exact, however many there are.
+        """Return the exact totals of a user's amounts by kind and currency.
 
-        They hold for all that is recorded through block `read_index`. `since`, `until` and `kind`
-        are those of `transactions`.
+        The totals cover all transactions through block `read_index`. The filters work as in
+        `transactions`.
         """
         from bitnexus.node.api.totals import Totals
 
@@ -485,12 +478,12 @@ class LedgerClient:
         consistency: Consistency = "linearizable",
         page_size: int = 100,
     ) -> AsyncIterator[str]:
-        """Yield the users there are whose names begin so, in order, page by page.
+        """Yield the user ids that start with `prefix`, in sorted order.
 
-        Raises UnavailableError where no node has made its list yet, as after an upgrade.
+        Raises UnavailableError while the nodes are still building their user list after an upgrade.
         """
         if not isinstance(prefix, str):
-            raise UsageError(f"{prefix!r} is no beginning of a name, which is text")
+            raise UsageError(f"prefix must be a string, not {prefix!r}")
         parameters = {"prefix": prefix, "limit": str(page_size), "consistency": consistency}
         while True:
             page = await self._get(f"{_LEDGER}users", UserPage, parameters, is_timed=True)
@@ -541,15 +534,15 @@ class LedgerClient:
         return await self._get(path, ReceiptLookup, {"consistency": consistency}, is_timed=True)
 
     async def block(self, index: int | HashLike) -> BlockDetail:
-        """Return a committed block by its index, its hash, or `latest`.
+        """Return a committed block by its index, its hash, or "latest".
 
-        Raises NotFoundError where the node asked has none yet.
+        Raises NotFoundError if the responding node does not have the block yet.
         """
         name = as_hash("a block hash", index).hex() if isinstance(index, bytes) else str(index)
         return await self._get(f"{_LEDGER}blocks/{_segment(name)}", BlockDetail, {})
 
     async def blocks(self, first: int | None = None, limit: int = 20) -> BlockPage:
-        """Return blocks without their transactions, in order; without `first` the last ones."""
+        """Return block headers in order from index `first`, or the latest ones by default."""
         parameters = {"limit": str(limit)}
         if first is not None:
             parameters["first"] = str(first)
@@ -558,11 +551,11 @@ class LedgerClient:
     async def events(
         self, from_index: int | None = None, *, previous_hash: HashLike | None = None
     ) -> AsyncGenerator[BlockDetail, None]:
-        """Yield the committed blocks from `from_index` on, or what is committed from now on.
+        """Yield the committed blocks starting at `from_index`, or only new blocks by default.
 
         The iteration never ends. It yields every block once and in order, and fails over if a node
         stops or loses its leader. To resume, pass the index after the last block, and that block's
-        hash as `previous_hash`. For some users or one kind, use `filtered_events`.
+        hash as `previous_hash`. To filter by user or kind, use `filtered_events`.
 
         Raises:
             AccessError: the token may not read, is revoked, or is scoped to some users.
@@ -576,7 +569,7 @@ class LedgerClient:
     async def block_headers(
         self, from_index: int | None = None, *, previous_hash: HashLike | None = None
     ) -> AsyncGenerator[BlockSummary, None]:
-        """As `events`, without the transactions."""
+        """Yield the committed blocks like `events`, but without their transactions."""
         async with aclosing(self._follow(from_index, previous_hash, BlockSummary)) as blocks:
             async for block in blocks:
                 yield block
@@ -618,10 +611,10 @@ class LedgerClient:
     async def head(
         self, size: int | None = None, *, keys: Collection[HashLike] | None = None
     ) -> SignedHead:
-        """Return the signed head of the first `size` blocks, or of all that a node has applied.
+        """Return the signed head of the first `size` blocks, or of all applied blocks.
 
-        It is signed by one of `keys`; without any, by one of those whom the nodes call members.
-        Raises ProtocolError where it is not.
+        Raises ProtocolError unless it is signed by one of `keys`, which default to the keys of the
+        members that the nodes report.
         """
         from bitnexus.node.proofs.signed_head import HeadError, parse_head
 
@@ -631,7 +624,9 @@ class LedgerClient:
             signed = parse_head(response.text)
             signed.verify(await self._keys(keys))
         except HeadError as error:
-            raise NotProvedError(f"{response.host} gave a head that is none: {error}") from error
+            raise NotProvedError(
+                f"{response.host} returned an invalid signed head: {error}"
+            ) from error
         _check_size(response, signed.head, size)
         return signed
 
@@ -642,14 +637,14 @@ class LedgerClient:
         size: int | None = None,
         cluster_id: HashLike | None = None,
     ) -> ProvedTransaction:
-        """Return a transaction that is proved to be in the chain; its `document` is the proof.
+        """Fetch and verify a transaction's inclusion proof. The result's `document` is the proof.
 
         The proof must belong to `cluster_id`, which defaults to the client's cluster.
 
         Raises:
-            NotFoundError: it is not committed.
-            UnavailableError: no node could prove it, or none that was a member at that size.
-            ProtocolError: what the node gave proves nothing of the kind.
+            NotFoundError: the transaction is not committed.
+            UnavailableError: no reachable node that was a member at that size could prove it.
+            ProtocolError: the node returned an invalid proof.
         """
         from bitnexus.node.proofs.verify import ProofError, verify_proof
 
@@ -661,9 +656,9 @@ class LedgerClient:
         try:
             proved = verify_proof(response.content, cluster_id=expected or self._pin.cluster_id)
         except ProofError as error:
-            raise NotProvedError(f"{response.host} gave a proof that is none: {error}") from error
+            raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
         if proved.transaction.id != wanted.bytes:
-            raise NotProvedError(f"{response.host} proved another transaction")
+            raise NotProvedError(f"{response.host} returned the proof of a different transaction")
         _check_size(response, proved.head, size)
         return proved
 
@@ -674,10 +669,10 @@ class LedgerClient:
         *,
         keys: Collection[HashLike] | None = None,
     ) -> SignedHead:
-        """Return a later head of the chain that `old` is of: nothing of that was changed since.
+        """Return a newer signed head, after verifying that it extends the head `old`.
 
-        `old` can also be the text of a signed head, as `bitnexus head` and HTTP return it.
-        Raises ProtocolError where that is not proved; keys are as of `head`.
+        `old` can also be the text of a signed head, as `bitnexus head` and HTTP return it. `keys`
+        works as in `head`. Raises ProtocolError if the consistency proof is invalid.
         """
         from bitnexus.node.proofs.shapes import Consistency
         from bitnexus.node.proofs.signed_head import Head, HeadError, SignedHead, parse_head
@@ -689,7 +684,7 @@ class LedgerClient:
             raise UsageError(f"`old` is not a signed head: {error}") from None
         known = old.head if isinstance(old, SignedHead) else old
         if not isinstance(known, Head):
-            raise UsageError(f"{old!r} is no head of a chain")
+            raise UsageError(f"`old` must be a Head, a SignedHead or a string, not {old!r}")
         parameters = {"from": str(known.size)}
         if size is not None:
             parameters["to"] = str(size)
@@ -699,7 +694,9 @@ class LedgerClient:
             signed = check_consistency(answer, old=known)
             signed.verify(await self._keys(keys))
         except (msgspec.DecodeError, UnicodeDecodeError, ProofError, HeadError) as error:
-            raise NotProvedError(f"{response.host} did not prove it: {error}") from error
+            raise NotProvedError(
+                f"{response.host} returned an invalid consistency proof: {error}"
+            ) from error
         _check_size(response, signed.head, size)
         return signed
 
@@ -710,11 +707,11 @@ class LedgerClient:
         return [bytes.fromhex(member.public_key) for member in listed.members]
 
     async def cluster(self) -> Cluster:
-        """Return the cluster as the node that answers sees it."""
+        """Return the cluster status as the responding node reports it."""
         return await self._get(_CLUSTER, Cluster, {})
 
     async def members(self) -> MemberList:
-        """Return the members, and who leads, as the node that answers sees them."""
+        """Return the members and the leader as the responding node reports them."""
         return await self._get(_MEMBERS, MemberList, {})
 
     async def add_member(
@@ -726,24 +723,24 @@ class LedgerClient:
         http: str,
         timeout_s: float | None = None,
     ) -> MembersChanged:
-        """Add a member: it learns, and becomes a voter by itself once it has caught up.
+        """Add a member as a learner. It is promoted to voter automatically once it has caught up.
 
-        Raises of this and of every other change:
-            ChangeRefusedError, NotFoundError, RejectedError: nothing is changed.
-            UnavailableError: no leader was found in time; nothing is changed.
-            UnknownChangeFateError: no answer came in time; it may be changed.
+        This method and all other membership changes raise:
+            ChangeRefusedError, NotFoundError, RejectedError: nothing was changed.
+            UnavailableError: no leader was found in time. Nothing was changed.
+            UnknownChangeFateError: the request timed out, and the change may have been applied.
         """
         key = public_key.hex() if isinstance(public_key, bytes) else public_key
         new = NewMember(name=name, public_key=key, peer=peer, http=http)
         return await self._change("POST", _MEMBERS, MembersChanged, new, timeout_s)
 
     async def remove_member(self, name: str, *, timeout_s: float | None = None) -> MembersChanged:
-        """Remove a member for good: its key never comes back."""
+        """Remove a member permanently. Its key can never rejoin."""
         path = f"{_MEMBERS}/{_segment(name)}"
         return await self._change("DELETE", path, MembersChanged, None, timeout_s)
 
     async def promote_member(self, name: str, *, timeout_s: float | None = None) -> MembersChanged:
-        """Make a learner that has caught up a voter now."""
+        """Promote a caught-up learner to voter now."""
         path = f"{_MEMBERS}/{_segment(name)}/promote"
         return await self._change("POST", path, MembersChanged, None, timeout_s)
 
@@ -755,7 +752,7 @@ class LedgerClient:
         http: str | None = None,
         timeout_s: float | None = None,
     ) -> MembersChanged:
-        """Give a member other addresses; None keeps the one it has."""
+        """Change a member's addresses. None leaves an address unchanged."""
         new = NewAddresses(
             peer=UNSET if peer is None else peer, http=UNSET if http is None else http
         )
@@ -765,7 +762,7 @@ class LedgerClient:
     async def transfer_leadership(
         self, to: str | None = None, *, timeout_s: float | None = None
     ) -> str:
-        """Hand the leadership to the voter `to`, or to whoever is closest; return who leads."""
+        """Transfer leadership to `to`, or to the most up-to-date voter. Return the new leader."""
         path, wanted = f"{_CLUSTER}/transfer-leadership", Handover(to=UNSET if to is None else to)
         return (await self._change("POST", path, NewLeader, wanted, timeout_s)).leader
 
@@ -800,7 +797,7 @@ class LedgerClient:
     async def _fetch(
         self, path: str, parameters: Mapping[str, str], *, is_timed: bool = False
     ) -> Response:
-        """A good answer, from any node."""
+        """Send a GET with failover and return the successful response. Raises RejectedError."""
         request = Request("GET", path, parameters=parameters, is_timed=is_timed)
         try:
             response = await self._nodes.exchange(request, self._attempts(None), _is_final)
@@ -813,7 +810,9 @@ class LedgerClient:
     @property
     def _nodes(self) -> Nodes:
         if self._http is None:
-            raise NoHttpError("this call needs a node's http URL beside the client ports")
+            raise NoHttpError(
+                "this call needs a node's HTTP URL, but the client has only tcp:// URLs"
+            )
         return self._http
 
     def _attempts(
@@ -821,8 +820,8 @@ class LedgerClient:
     ) -> Attempts:
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         if not isinstance(timeout_s, int | float):
-            raise UsageError(f"a timeout is a number of seconds, and {timeout_s!r} is none")
-        if not timeout_s > 0:  # nor is NaN
+            raise UsageError(f"a timeout must be a number of seconds, not {timeout_s!r}")
+        if not timeout_s > 0:  # also rejects NaN
             raise UsageError(_NO_TIMEOUT)
         return Attempts(picker or self._nodes, timeout_s)
 
@@ -844,27 +843,31 @@ def as_hash(name: str, given: HashLike) -> bytes:
 
 
 def _check_size(response: Response, head: Head, size: int | None) -> None:
-    """Raise ProtocolError where a head is not of the size that was asked for, if any was."""
+    """Raise ProtocolError if `size` is set and the head has a different size."""
     if size not in {None, head.size}:
-        raise ProtocolError(f"{response.host} gave the head of {head.size} blocks")
+        raise ProtocolError(
+            f"{response.host} returned the head of {head.size} blocks, not of {size}"
+        )
 
 
 def _selected(since: Moment | None, until: Moment | None, kind: str | None) -> dict[str, str]:
-    """Return the parameters that select some of a user's transactions."""
+    """Return the query parameters that filter a user's transactions."""
     if not isinstance(kind, str | None):
-        raise UsageError(f"{kind!r} is no kind, which is text")
+        raise UsageError(f"kind must be a string, not {kind!r}")
     given = {"from": _moment_text(since), "to": _moment_text(until), "kind": kind}
     return {name: text for name, text in given.items() if text is not None}
 
 
 def _moment_text(moment: Moment | None) -> str | None:
-    """Return a date or a time as nodes read it; text is left to them. Raises UsageError."""
+    """Format a date or time for the API. A string is passed unchanged. Raises UsageError."""
     if moment is None or isinstance(moment, str):
         return moment
     if isinstance(moment, datetime) and moment.utcoffset() is None:
-        raise UsageError(f"{moment!r} has no time zone: datetime.now(UTC) has one")
+        raise UsageError(
+            f"{moment!r} has no time zone: use an aware datetime, such as datetime.now(UTC)"
+        )
     if not isinstance(moment, date):
-        raise UsageError(f"{moment!r} is no date")
+        raise UsageError(f"{moment!r} is not a date or datetime")
     if isinstance(moment, datetime):
         try:
             moment = moment.astimezone(UTC)
@@ -874,13 +877,13 @@ def _moment_text(moment: Moment | None) -> str | None:
 
 
 def _segment(text: str) -> str:
-    """Return text as one segment of a path: dots alone would be taken for another folder."""
+    """Percent-encode one path segment, including `.` and `..`, which servers would resolve."""
     try:
         encoded = urllib_parse.quote(text, safe="")
     except TypeError as error:
-        raise UsageError(f"{text!r} is no name: {error}") from error
+        raise UsageError(f"{text!r} is not a valid name: {error}") from error
     except UnicodeEncodeError as error:
-        raise UsageError(f"{text!r} is no text in utf-8") from error
+        raise UsageError(f"{text!r} cannot be encoded as UTF-8") from error
     return encoded.replace(".", "%2E") if text in {".", ".."} else encoded
 
 
@@ -905,7 +908,7 @@ def _decode_as(response: Response, shape: type[_Shape]) -> _Shape:
     try:
         return msgspec.json.decode(response.content, type=shape)
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"{response.host} is no ledger: {error}") from error
+        raise ProtocolError(f"{response.host} is not a ledger node: {error}") from error
 
 
 def _read_outcome(document: object) -> Receipt | Problem:
@@ -914,5 +917,7 @@ def _read_outcome(document: object) -> Receipt | Problem:
     except msgspec.ValidationError as error:
         raise ProtocolError(str(error)) from error
     if not isinstance(outcome, Receipt | Problem):
-        raise ProtocolError("a transaction that was to be committed is pending")
+        raise ProtocolError(
+            "the node reported a transaction as pending instead of waiting for its commit"
+        )
     return outcome

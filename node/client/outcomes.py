@@ -1,8 +1,4 @@
-"""What a call of the Python client ends with: receipts, errors, and a batch that has some of each.
-
-The same for what is sent over HTTP and over the client port, whose refusals are problems alike.
-Relies on the shapes of the HTTP API.
-"""
+"""Converts HTTP and client-port responses to receipts and errors, and tracks a batch's outcomes."""
 
 from __future__ import annotations
 
@@ -56,11 +52,11 @@ _NOT_FOUND: Final = 404
 _CONFLICT: Final = 409
 _FINAL_KINDS: Final = frozenset({TYPE_PREFIX + ProblemKind.CONFLICT})
 FINAL_ERRORS: Final = (RejectedError, ProtocolError)
-"""After these no further attempt is made."""
+"""The errors that are never retried."""
 
 
 def lost(identifier: UUID, error: OutOfTimeError) -> LedgerClientError:
-    """What a transaction ends with whose time is up."""
+    """Return the error for a transaction whose deadline has passed."""
     if error.failure.may_be_recorded:
         return UnknownOutcomeError(identifier, error.failure.detail)
     if error.failure.is_full:
@@ -69,16 +65,16 @@ def lost(identifier: UUID, error: OutOfTimeError) -> LedgerClientError:
 
 
 def check_known(identifier: UUID, error: LedgerClientError, attempts: Attempts) -> None:
-    """Raise UnknownOutcomeError where a refusal says nothing of what an earlier attempt did."""
+    """Raise UnknownOutcomeError if the transaction may have been recorded despite `error`."""
     if not _is_known(error, attempts):
         raise UnknownOutcomeError(identifier, str(error)) from error
 
 
 def _is_known(error: LedgerClientError, attempts: Attempts) -> bool:
-    """Whether nothing is recorded of what was refused.
+    """Return whether the error proves that the transaction was not recorded.
 
-    A node, or what stands before it, may refuse what another one has recorded; only a conflict
-    tells that the chain holds something else. An answer that cannot be read tells nothing.
+    A node or proxy may reject a transaction that an earlier attempt has recorded. In that case only
+    a conflict is conclusive. An unreadable response proves nothing.
     """
     if isinstance(error, ProtocolError):
         return False
@@ -86,7 +82,7 @@ def _is_known(error: LedgerClientError, attempts: Attempts) -> bool:
 
 
 def refusal(problem: Problem) -> RejectedError:
-    """What a problem is raised as that no further attempt would change."""
+    """Return the exception for a problem that a retry cannot fix."""
     if problem.type in _NOT_ALLOWED:
         return AccessError(problem)
     if problem.type == TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH:
@@ -101,7 +97,7 @@ def refusal(problem: Problem) -> RejectedError:
 
 
 def has_outcomes(response: Response) -> bool:
-    """Whether an answer says what became of each transaction; raises if all are rejected."""
+    """Return whether a response has an outcome per transaction. Raises RejectedError."""
     if response.status_code in RETRIED:
         try:
             return msgspec.json.decode(response.content, type=_MaybeOutcomes).receipts is not None
@@ -129,9 +125,9 @@ def without_key(new: NewTransaction) -> NewTransaction:
 
 
 def canonical_bytes(new: NewTransaction) -> bytes:
-    """The transaction as it is recorded.
+    """Return the canonical encoding of a transaction.
 
-    Raises InvalidContentError also for what JSON would change on its way, such as NaN.
+    Raises InvalidContentError, also for values such as NaN that JSON cannot represent.
     """
     assert isinstance(new.id, UUID), "`with_id` was called"
     try:
@@ -143,51 +139,57 @@ def canonical_bytes(new: NewTransaction) -> bytes:
 
 
 def checked(receipt: Receipt, transaction_id: object) -> Receipt:
-    """Return the receipt of the id `transaction_id`; raises ProtocolError where it is another's."""
+    """Return the receipt. Raises ProtocolError if it is for a different transaction."""
     if receipt.id != str(transaction_id):
-        raise ProtocolError(f"a receipt of {receipt.id} came for {transaction_id}")
+        raise ProtocolError(
+            f"expected a receipt for {transaction_id}, but received one for {receipt.id}"
+        )
     return receipt
 
 
 def as_recorded(new: NewTransaction, raw: bytes) -> NewTransaction:
-    """Return the transaction of some canonical bytes, with a payload of its own.
+    """Return the transaction with a copy of its payload, decoded from the canonical bytes.
 
-    The caller's may change while the call lasts, and every attempt must send the same.
+    Every attempt must send the same content, even if the caller mutates the original payload.
     """
     payload = msgspec.msgpack.decode(decode_transaction(raw).payload)
     return msgspec.structs.replace(new, payload=payload)
 
 
 class _MaybeOutcomes(msgspec.Struct):
-    """A problem that is the same for all of a batch has the problem of each beside it."""
+    """A problem response, which may also list an outcome for each transaction."""
 
     receipts: list[msgspec.Raw] | None = None
 
 
 class Batch:
-    """A batch under way: what is still to be sent, and what became of the rest."""
+    """A batch in progress: the transactions still to send, and the outcomes of the others."""
 
     def __init__(self, transactions: Iterable[NewTransaction]) -> None:
-        """Gives an id to each that has none; raises UsageError."""
+        """Validate the transactions and assign missing ids. Raises UsageError."""
         if not isinstance(transactions, Iterable):
-            raise UsageError(f"a batch is a list of NewTransaction, not {type(transactions)}")
+            raise UsageError(f"a batch must be a list of NewTransaction, not {type(transactions)}")
         transactions = list(transactions)
         self.outcomes: list[Receipt | LedgerClientError | None] = [None] * len(transactions)
-        """What became of each; None for those that are open."""
+        """The outcome of each transaction, or None while it is pending."""
         self.open: dict[int, NewTransaction] = {}
         self.raw: dict[int, bytes] = {}
-        """The canonical bytes of those that are open."""
+        """The canonical bytes of the pending transactions."""
         for position, new in enumerate(transactions):
             if not isinstance(new, NewTransaction):
-                raise UsageError(f"transaction {position} is no NewTransaction: {type(new)}")
+                raise UsageError(
+                    f"transaction {position} must be a NewTransaction, not {type(new)}"
+                )
             identified = with_id(new)
             self.raw[position] = raw = canonical_bytes(identified)
             self.open[position] = as_recorded(identified, raw)
 
     def settle(self, outcomes: Sequence[Receipt | Problem]) -> Failure | None:
-        """Take the outcomes of an answer; return why some transactions are still open, if any."""
+        """Store a response's outcomes. Return the failure if any transactions remain pending."""
         if len(outcomes) != len(self.open):
-            raise ProtocolError(f"{len(outcomes)} outcomes for {len(self.open)} transactions")
+            raise ProtocolError(
+                f"received {len(outcomes)} outcomes for {len(self.open)} transactions"
+            )
         for outcome, new in zip(outcomes, self.open.values(), strict=True):
             if isinstance(outcome, Receipt):
                 checked(outcome, new.id)
@@ -204,13 +206,13 @@ class Batch:
         return failure
 
     def give_up(self, error: OutOfTimeError) -> None:
-        """End what is still open."""
+        """Fail the pending transactions after the deadline has passed."""
         self._end(lambda identifier: lost(identifier, error))
 
     def refuse(self, error: LedgerClientError, attempts: Attempts) -> None:
-        """End what is still open by a refusal of all of it.
+        """Fail the pending transactions after the request was rejected.
 
-        Raises it where nothing of the batch is recorded, nor may be by an earlier attempt.
+        Raises `error` instead if it is certain that no part of the batch was recorded.
         """
         is_known = _is_known(error, attempts)
         if is_known and len(self.open) == len(self.outcomes):
@@ -225,7 +227,7 @@ class Batch:
         self.raw.clear()
 
     def receipts(self) -> list[Receipt]:
-        """Return the receipts of a batch that has all of them; raises BatchError."""
+        """Return the receipts. Raises BatchError if any transaction has none."""
         receipts = [outcome for outcome in self.outcomes if isinstance(outcome, Receipt)]
         if len(receipts) == len(self.outcomes):
             return receipts

@@ -1,9 +1,8 @@
-"""Retries one call across nodes: which node is next, which errors are retried, when to give up.
+"""Retries and failover: picks the next node, backs off, and enforces the deadline.
 
-What makes an attempt the last is for the caller to say; everything else is decided here. Where a
-node says nothing for a moment the next one is asked as well, and the first answer counts: all that
-comes this way is safe to repeat. A call that ran out of time says whether anything may have been
-recorded by it. Relies on `node.client.http`.
+Requests are hedged: if a node is slow to respond, the next node gets the request too, and the first
+response wins. All requests sent through this module must therefore be idempotent. A timeout error
+reports whether anything may have been recorded.
 """
 
 from __future__ import annotations
@@ -50,21 +49,20 @@ TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 """A file with the certificates to trust, instead of the system's."""
 
 _KEEP_ALIVE_S: Final = 60.0
-"""Below the server's own, so that no request meets a connection that is being closed."""
+"""Shorter than the server's idle timeout, so that no request races with a close."""
 _CONNECT_TIMEOUT_S: Final = 2.0
 _WAY_SHARE: Final = 0.1
 _LONGEST_WAY_S: Final = 0.5
-"""What is kept of an attempt's time for the way to the node and back."""
+"""The maximum part of an attempt's timeout that is reserved for the network round trip."""
 _SHORTEST_ATTEMPT_S: Final = 0.001
 _SHORTEST_RETRY_S: Final = 0.05
-"""With less time left nothing is tried again: its answer would come too late to be heard."""
+"""No retry starts with less time left than this."""
 SILENCE_S: Final = 0.25
-"""How long a node may say nothing before another is asked as well. A node that is well answers in
-a few milliseconds, and an election takes about a second."""
+"""The base delay before hedging. A healthy node responds within a few milliseconds."""
 _LONGEST_USUAL_S: Final = 1.0
-"""Some calls wait for a block that is still to come, which says nothing of how busy nodes are."""
+"""The cap on the latency estimate, because some calls wait for a future block."""
 _SLOWEST_BYTES_PER_S: Final = 512 << 10
-"""A large batch takes its time at any node: another is asked later by this rate."""
+"""The assumed minimum throughput, by which a large request delays hedging."""
 _FIRST_PAUSE_S: Final = 0.05
 _LONGEST_PAUSE_S: Final = 1.0
 _ENDLESS_S: Final = 1e9
@@ -86,7 +84,7 @@ _NOT_RECORDED: Final = frozenset(
 
 
 class Request(msgspec.Struct, frozen=True):
-    """One call, the same at every node. A timed one tells the node how long it may take."""
+    """An HTTP request for any node. With `is_timed`, it carries a `timeout_ms` parameter."""
 
     method: str
     path: str
@@ -102,19 +100,19 @@ class _ClusterIdentity(msgspec.Struct):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """Why an attempt is not the last. `retry_after_s` is set where the ledger asked to wait."""
+    """A retryable failure of one attempt. `retry_after_s` is the delay that the node requested."""
 
     detail: str
     may_be_recorded: bool
     retry_after_s: float | None = None
     is_full: bool = False
-    """Whether the node had no room on disk."""
+    """True if the node's disk was full."""
     is_unreachable: bool = False
     """Whether the client could not connect. A response of another node is more informative."""
 
 
 class OutOfTimeError(UnavailableError):
-    """The deadline came before a final answer, or the client was closed."""
+    """The deadline passed before a final response, or the client was closed."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.detail)
@@ -122,7 +120,7 @@ class OutOfTimeError(UnavailableError):
 
 
 class NodePicker:
-    """Which of several nodes is tried next; a call starts where the last one ended."""
+    """Chooses the next node to try. A call starts at the node where the previous call ended."""
 
     def __init__(self, count: int, *, attempt_timeout_s: float) -> None:
         self.count = count
@@ -130,43 +128,40 @@ class NodePicker:
         self.silence_s = SILENCE_S
         self.sleep = asyncio.sleep
         self.waits = Waits()
-        """Once they are closed no further attempt begins."""
+        """No attempt starts after this is closed."""
         self._home: asyncio.AbstractEventLoop | None = None
         self.current = 0
-        """The node that is tried next, by its place among the URLs."""
+        """The index of the node to try next."""
         self._silent: set[int] = set()
-        """Those that said nothing when they were asked last: they are asked after all others."""
+        """The nodes that did not respond to their last request. They are tried last."""
         self._usual_s = 0.0
 
     def check_use(self) -> None:
-        """Raise UsageError for a call that the caller must not make.
-
-        The first call decides on which event loop the connections live.
-        """
+        """Raise UsageError if the client is closed or was first used on another event loop."""
         if self.waits.is_closed:
-            raise UsageError("the client is closed: make a new one")
+            raise UsageError("the client is closed: create a new one")
         loop = asyncio.get_running_loop()
         self._home = self._home or loop
         if self._home is not loop:
             raise UsageError(
-                "this LedgerClient was used on another event loop before: make one inside each "
+                "this LedgerClient was used on another event loop: create one inside each "
                 "asyncio.run, or use bitnexus.Ledger, which needs no event loop"
             )
 
     def order(self, first: int) -> list[int]:
-        """Return all nodes in the order in which a call that begins at `first` asks them."""
+        """Return all node indexes in the order to try them, starting with `first`."""
         others = [(first + step) % self.count for step in range(1, self.count)]
         return [first, *sorted(others, key=lambda node: node in self._silent)]
 
     def hedge_s(self, size_bytes: int) -> float:
-        """Return how long to wait for an answer to so many bytes before another node is asked.
+        """Return the delay before a request of this size is also sent to another node.
 
-        Nodes that all answer slowly have much to do: asking more of them would not help.
+        The delay grows with recent latency, because hedging would only add load to a busy cluster.
         """
         return self.silence_s + 2 * self._usual_s + size_bytes / _SLOWEST_BYTES_PER_S
 
     def heard(self, node: int, silent: Collection[int], *, took_s: float = 0.0) -> None:
-        """Note that a node has answered while others were silent: calls begin there from now on."""
+        """Record that `node` responded and the `silent` nodes did not, and prefer `node`."""
         self._usual_s = max(min(took_s, _LONGEST_USUAL_S), self._usual_s / 2)
         self._silent.update(silent)
         self._silent.discard(node)
@@ -174,13 +169,13 @@ class NodePicker:
             self.current = node
 
     def leave(self, node: int) -> None:
-        """Try the node after this one from now on, unless another call has moved on already."""
+        """Advance to the next node, unless a concurrent call has already done so."""
         if self.current == node:
             self.current = [*self.order(node), node][1]
 
 
 class Nodes(NodePicker):
-    """The nodes of one ledger by their HTTP, and the connections to them."""
+    """The HTTP transport: the URLs of a cluster's nodes and the connections to them."""
 
     def __init__(
         self,
@@ -199,14 +194,14 @@ class Nodes(NodePicker):
         self._http = HttpClient(token=token, tls=_tls_context(urls, ca_file), keep_s=_KEEP_ALIVE_S)
 
     async def close(self) -> None:
-        """Close every connection, and begin no further attempt."""
+        """Close all connections and prevent further attempts."""
         self.waits.close()
         await self._http.aclose()
 
     async def exchange(
         self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]
     ) -> Response:
-        """Try node after node until one gives a final answer; raises OutOfTimeError."""
+        """Try the nodes until one returns a final response. Raises OutOfTimeError."""
 
         async def ask(node: int) -> Response | Failure:
             url = self.urls[node]
@@ -228,9 +223,9 @@ class Nodes(NodePicker):
         *,
         head_s: float,
     ) -> AsyncIterator[tuple[Response, AsyncGenerator[bytes, None]]]:
-        """Give an answer that does not end, and its body as it comes; raises RequestError.
+        """Yield a streaming response and an iterator over its body. Raises RequestError.
 
-        Its head must come within `head_s`.
+        The response headers must arrive within `head_s`.
         """
         if url not in self._pin.checked:
             await self._check_cluster(url, head_s)
@@ -240,7 +235,7 @@ class Nodes(NodePicker):
             parameters=parameters,
             headers={**headers, **self._pin_header()},
             connect_s=min(_CONNECT_TIMEOUT_S, head_s),
-            wait=self._answered(url, head_s, "no answer began in time"),
+            wait=self._answered(url, head_s, "timed out waiting for the response headers"),
         ) as opened:
             yield opened
 
@@ -277,7 +272,7 @@ class Nodes(NodePicker):
         parameters = dict(request.parameters)
         if request.is_timed:
             parameters["timeout_ms"] = str(node_timeout_ms(attempt_s))
-        async with self._answered(url, attempt_s, "no whole answer in time"):
+        async with self._answered(url, attempt_s, "timed out waiting for the response"):
             response = await self._http.request(
                 request.method,
                 self._with_password.get(url, url),
@@ -285,7 +280,7 @@ class Nodes(NodePicker):
                 parameters=parameters,
                 headers=self._pin_header(),
                 body=request.body,
-                # Ended before the attempt is: where nothing was sent that must be told.
+                # Shorter than the attempt, so that a connect timeout is reported as "not sent".
                 connect_s=min(_CONNECT_TIMEOUT_S, _without_way(attempt_s)),
             )
         mismatch = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
@@ -295,7 +290,7 @@ class Nodes(NodePicker):
 
     @asynccontextmanager
     async def _answered(self, url: str, seconds: float, otherwise: str) -> AsyncIterator[None]:
-        """Bound an exchange; raises ReadError at the end of its time, or of the client."""
+        """Apply a timeout. Raises ReadError when it expires or the client is closed."""
         try:
             async with self.waits.within(seconds):
                 yield
@@ -305,31 +300,28 @@ class Nodes(NodePicker):
 
 
 class Attempts:
-    """The attempts of one call: how long each may take, the pauses between them, and the end."""
+    """The retry state of one call: its deadline, attempt timeouts and backoff."""
 
     def __init__(self, nodes: NodePicker, timeout_s: float) -> None:
-        """Raises UsageError where the client is closed, or belongs to another event loop."""
+        """Raise UsageError if the client is closed or belongs to another event loop."""
         nodes.check_use()
         self._nodes = nodes
         self._loop = asyncio.get_running_loop()
-        self._deadline = self._loop.time() + max(0.0, timeout_s)  # of NaN as well that is 0
+        self._deadline = self._loop.time() + max(0.0, timeout_s)  # NaN also becomes 0
         self._began = self._loop.time()
         self._node = nodes.current
         self._moves = 0
         self._pause_s = _FIRST_PAUSE_S
         self.may_be_recorded = False
-        """Whether anything may be recorded by an attempt so far."""
+        """True if any attempt so far may have recorded something."""
         self._noted: Failure | None = None
         self._why = ""
-        """What went wrong last, but for an attempt that the deadline cut short."""
+        """The latest failure, ignoring attempts that the deadline cut short."""
         self._why_node: int | None = None
         """The node that `_why` comes from, or None if `_why` is a failure to connect."""
 
     def begin(self) -> int:
-        """Begin an attempt, and return the node it is to be made at.
-
-        Raises OutOfTimeError once the client is closed.
-        """
+        """Start an attempt and return its node. Raises OutOfTimeError if the client is closed."""
         if self._nodes.waits.is_closed:
             raise OutOfTimeError(Failure("the client is closed", self.may_be_recorded))
         self._began = self._loop.time()
@@ -339,7 +331,7 @@ class Attempts:
     async def first_answer(
         self, ask: Callable[[int], Awaitable[Answer | Failure]], *, size_bytes: int = 0
     ) -> Answer:
-        """Ask node after node until one gives an answer; raises OutOfTimeError."""
+        """Call `ask` for each node until one returns a result. Raises OutOfTimeError."""
         while True:
             node = self.begin()
             if self._nodes.count == 1:
@@ -353,10 +345,10 @@ class Attempts:
     async def _ask_several(
         self, ask: Callable[[int], Awaitable[Answer | Failure]], hedge_s: float
     ) -> Answer | Failure:
-        """Ask one node, and another whenever those before it are silent for so long.
+        """Send a hedged request: add another node after every `hedge_s` without a response.
 
-        A failure is returned once no node is silent, or none is left to ask. If all other nodes
-        are unreachable, they are retried until a silent node responds, which may name the cause.
+        A failure is returned once no request is in flight or no node is left. If all other nodes
+        are unreachable, they are retried until the slow node responds, which may name the cause.
         """
         waiting = self._nodes.order(self._node)
         unreachable: list[int] = []
@@ -378,7 +370,7 @@ class Attempts:
                 for call in done:
                     self._node, began = asked.pop(call)
                     silent = [other for other, _ in asked.values()]
-                    # Whatever this node says, a silent one may have recorded it.
+                    # A node that has not responded yet may have recorded the transaction.
                     self.may_be_recorded |= bool(silent)
                     outcome = call.result()
                     if not isinstance(outcome, Failure):
@@ -398,25 +390,22 @@ class Attempts:
             await asyncio.gather(*asked, return_exceptions=True)
 
     def attempt_s(self) -> float:
-        """Return how long the attempt that begins now may take."""
+        """Return the timeout for an attempt that starts now."""
         return min(self.left_s(), max(_SHORTEST_ATTEMPT_S, self._nodes.attempt_timeout_s))
 
     def left_s(self) -> float:
-        """Return how long an attempt may take that is the last in any case."""
+        """Return the time left until the deadline."""
         return max(_SHORTEST_ATTEMPT_S, self._deadline - self._loop.time())
 
     def note(self, failure: Failure) -> None:
-        """Remember why there may be another attempt, and whether anything may be recorded by this.
-
-        No later one undoes that.
-        """
+        """Record a failure. Once set, `may_be_recorded` stays set for the whole call."""
         self.may_be_recorded = self.may_be_recorded or failure.may_be_recorded
         self._noted = failure
         self._update_reason(failure)
 
     def _update_reason(self, failure: Failure) -> None:
         """Keep the most informative failure for the final error."""
-        # The time to connect, and the node's own, end a little before the deadline does.
+        # The connect timeout and the node's timeout expire shortly before the deadline.
         is_cut_short = self._loop.time() - self._began >= _without_way(self._deadline - self._began)
         if failure.is_unreachable:
             is_better = not is_cut_short and self._why_node in {None, self._node}
@@ -427,7 +416,7 @@ class Attempts:
             self._why_node = None if failure.is_unreachable else self._node
 
     async def resume(self) -> None:
-        """Prepare an attempt after one whose failure was noted, if any; raises as `go_on`."""
+        """Back off if the previous attempt recorded a failure. Raises OutOfTimeError."""
         if self._noted is not None:
             await self.go_on(self._noted)
 
@@ -445,22 +434,22 @@ class Attempts:
                     await self._nodes.sleep(pause_s)
 
     def _next_pause(self, failure: Failure) -> float:
-        """Move on where that can help, and return how long to wait before the next attempt."""
+        """Advance to the next node if that can help, and return the delay before the retry."""
         if failure.retry_after_s is not None:
-            # The queue is the leader's: every node would say the same.
+            # The leader's queue is full, so every node would return the same error.
             return failure.retry_after_s
         self._nodes.leave(self._node)
         self._moves += 1
         if self._moves % self._nodes.count:
             return 0.0
-        # Every node was tried: back off, each client at another moment.
+        # Every node was tried, so back off with jitter.
         pause_s = self._pause_s * random.uniform(0.5, 1.0)
         self._pause_s = min(_LONGEST_PAUSE_S, self._pause_s * 2)
         return pause_s
 
 
 def node_timeout_ms(attempt_s: float) -> int:
-    """Return what a node is told of the time for an attempt, within which its answer must come."""
+    """Return the timeout to send to a node: the attempt's timeout minus the round trip."""
     return min(MAX_TIMEOUT_MS, max(1, int(_without_way(attempt_s) * 1000)))
 
 
@@ -469,16 +458,15 @@ def _without_way(attempt_s: float) -> float:
 
 
 def check_token(token: str, *, source: str = "token") -> None:
-    """Raise ValueError for what cannot be shown as a token: RFC 6750 has one line of ASCII."""
+    """Raise ValueError unless the token is one word of printable ASCII (RFC 6750)."""
     if not (token.isascii() and token.isprintable() and token.split() == [token]):
-        raise ValueError(f"{source}: a token is one word of ASCII characters")
+        raise ValueError(f"{source}: a token must be one word of ASCII characters")
 
 
 def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | None:
-    """Return what TLS is checked with; None without an https URL.
+    """Return the TLS context, or None if there is no https URL.
 
-    Raises ValueError where the file that is to be trusted cannot be used: OpenSSL by itself would
-    trust nobody then, and not say why.
+    Raises ValueError if the CA file is unusable, because OpenSSL would silently trust nothing.
     """
     if not any(url.startswith("https:") for url in urls):
         return None
@@ -491,14 +479,14 @@ def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | N
 
 
 def failure_at(url: str, error: RequestError) -> Failure:
-    """Return what a broken exchange means for the next attempt."""
+    """Convert a transport error to a retryable failure."""
     detail = f"{url}: {type(error).__name__} {error}".rstrip()
     is_unreachable = isinstance(error, ConnectError)
     return Failure(detail, may_be_recorded=not is_unreachable, is_unreachable=is_unreachable)
 
 
 def failure_of(problem: Problem) -> Failure:
-    """Return what a problem that is not final means for the next attempt."""
+    """Convert a retryable problem response to a failure."""
     wait_s = None
     if problem.status == _TOO_MANY:
         seconds = problem.retry_after_s
@@ -514,7 +502,7 @@ def failure_of(problem: Problem) -> Failure:
 
 
 def worse_of(one: Failure | None, other: Failure) -> Failure:
-    """Return two failures as one: the longest wait, and unknown if either is."""
+    """Merge two failures, keeping the longer delay and any uncertainty about the outcome."""
     if one is None:
         return other
     waits = [wait for wait in (one.retry_after_s, other.retry_after_s) if wait is not None]
@@ -524,22 +512,22 @@ def worse_of(one: Failure | None, other: Failure) -> Failure:
 
 
 def problem_of(response: Response) -> Problem:
-    """Return the problem in an answer; what stands before a node may answer without one."""
+    """Decode a response's problem details, or synthesize them for a proxy's error page."""
     try:
         problem = msgspec.json.decode(response.content, type=Problem)
     except DECODE_ERRORS:
-        detail = f"{response.host} answered {response.status_code} without problem details"
+        detail = f"{response.host} returned status {response.status_code} without problem details"
         problem = Problem(type="about:blank", title="", status=response.status_code, detail=detail)
     header = response.headers.get("retry-after", "")
     if header.isascii() and header.isdigit():
-        # The header is the standard's word, which anything in between also speaks.
+        # The header takes precedence, because a proxy may have set it.
         seconds = int(header[:_ENDLESS_DIGITS])
         problem = msgspec.structs.replace(problem, retry_after_s=seconds)
     return problem
 
 
 class Waits:
-    """What a client waits for. Lives on one event loop."""
+    """A client's active timeouts, which all expire when it closes. Use on a single event loop."""
 
     def __init__(self) -> None:
         self.is_closed = False
@@ -547,7 +535,7 @@ class Waits:
 
     @asynccontextmanager
     async def within(self, seconds: float | None) -> AsyncIterator[None]:
-        """Bound what is awaited; raises TimeoutError at the end of its time, or of the client."""
+        """Apply a timeout. Raises TimeoutError when it expires or the client is closed."""
         if self.is_closed:
             raise TimeoutError
         async with asyncio.timeout(seconds) as wait:
@@ -558,7 +546,7 @@ class Waits:
                 self._under_way.discard(wait)
 
     def close(self) -> None:
-        """End all of them."""
+        """Expire all active timeouts now."""
         self.is_closed = True
         for wait in self._under_way:
             if not wait.expired():

@@ -1,9 +1,4 @@
-"""The Python client's ZeroMQ transport: the same calls, retries and errors as over HTTP.
-
-A transaction's canonical bytes are made once, its id in them, so every retry sends the same bytes,
-at whichever node. Relies on `node.client.zmq_link` for the connections, and on
-`node.client.retrying` for which node is tried when.
-"""
+"""The client's ZeroMQ transport, with the same calls, retries and errors as HTTP."""
 
 from __future__ import annotations
 
@@ -52,7 +47,7 @@ _KEY_BYTES: Final = 32
 
 
 class Ports(NodePicker):
-    """The client ports of one ledger's nodes."""
+    """The ZeroMQ transport: connections to the client ports of a cluster's nodes."""
 
     def __init__(
         self,
@@ -62,18 +57,18 @@ class Ports(NodePicker):
         client_key: bytes | None,
         pin: ClusterPin,
     ) -> None:
-        """`client_key` is the client's secret CURVE key; None makes one. Raises ValueError."""
+        """`client_key` is a secret CURVE key, or None to generate one. Raises ValueError."""
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
         self._pin = pin
         if client_key is None:
             client_key = z85.decode(curve_keypair()[1])
         if len(client_key) != _KEY_BYTES:
-            raise ValueError(f"a client's key has {_KEY_BYTES} bytes")
+            raise ValueError(f"client_key must be {_KEY_BYTES} bytes long")
         self._links = [PortLink(PortAddress.of(url), client_key) for url in urls]
         self._names = [str(link.address) for link in self._links]
 
     def close(self) -> None:
-        """Close every connection, and begin no further attempt."""
+        """Close all connections and prevent further attempts."""
         self.waits.close()
         for link in self._links:
             link.close()
@@ -89,13 +84,13 @@ class Ports(NodePicker):
         except FINAL_ERRORS as error:
             check_known(identifier, error, attempts)
             raise
-        raise refusal(outcome)  # a conflict: all else was tried again, or refused above
+        raise refusal(outcome)  # only a conflict reaches this line
 
     async def send_open(self, batch: Batch, attempts: Attempts) -> Failure | None:
-        """Send what is open of a batch; return why some of it still is, if any."""
+        """Send a batch's pending transactions. Return the failure if any remain pending."""
         raws = tuple(batch.raw.values())
         try:
-            check_batch(len(raws), sum(map(len, raws)))  # no node would even read the message
+            check_batch(len(raws), sum(map(len, raws)))  # a node would drop an oversized message
         except ProblemError as error:
             raise refusal(error.problem) from None
         return batch.settle(await self._submit(raws, attempts))
@@ -103,7 +98,7 @@ class Ports(NodePicker):
     async def receipt(
         self, transaction_id: UUID, attempts: Attempts, *, is_linearizable: bool
     ) -> ReceiptLookup:
-        """Return what is known of an id; raises UnavailableError."""
+        """Look up the status of a transaction id. Raises UnavailableError."""
 
         def make(number: int) -> LookUp:
             timeout_ms = node_timeout_ms(attempts.attempt_s())
@@ -118,7 +113,7 @@ class Ports(NodePicker):
     async def _submit(
         self, raws: tuple[bytes, ...], attempts: Attempts
     ) -> Sequence[Receipt | Problem]:
-        """An outcome for each transaction. Raises OutOfTimeError and RejectedError."""
+        """Return an outcome per transaction. Raises OutOfTimeError or RejectedError."""
 
         def make(number: int) -> Submit:
             return Submit(number, Wait.COMMITTED, node_timeout_ms(attempts.attempt_s()), raws)
@@ -131,7 +126,7 @@ class Ports(NodePicker):
                 and isinstance(first, ProblemResult)
                 and first.problem != ProblemKind.CONFLICT
             ):
-                # The request as a whole, or the one transaction of it.
+                # The problem applies to the whole request, or to its only transaction.
                 await attempts.go_on(_failure(_problem(first)))
                 continue
             return [_outcome(one) for one in _exactly(len(raws), answer)]
@@ -139,7 +134,7 @@ class Ports(NodePicker):
     async def _ask(
         self, make: Callable[[int], Submit | LookUp], attempts: Attempts, size_bytes: int = 0
     ) -> tuple[PortOutcome, ...]:
-        """The first answer of any node. Raises OutOfTimeError."""
+        """Return the first response from any node. Raises OutOfTimeError."""
 
         async def ask(node: int) -> tuple[PortOutcome, ...] | Failure:
             link = self._links[node]
@@ -170,7 +165,7 @@ class Ports(NodePicker):
 
 
 def _failure(problem: Problem) -> Failure:
-    """Why to try again; raises RejectedError where that is of no use."""
+    """Convert a retryable problem to a failure. Raises RejectedError for any other problem."""
     if problem.status not in RETRIED:
         raise refusal(problem)
     return failure_of(problem)
@@ -178,7 +173,7 @@ def _failure(problem: Problem) -> Failure:
 
 def _exactly(count: int, outcomes: tuple[PortOutcome, ...]) -> tuple[PortOutcome, ...]:
     if len(outcomes) != count:
-        raise ProtocolError(f"{len(outcomes)} outcomes for {count} transactions")
+        raise ProtocolError(f"received {len(outcomes)} outcomes for {count} transactions")
     return outcomes
 
 
@@ -187,14 +182,18 @@ def _outcome(outcome: PortOutcome) -> Receipt | Problem:
         return receipt_answer(outcome)
     if isinstance(outcome, ProblemResult):
         return _problem(outcome)
-    raise ProtocolError("a transaction that was to be committed is pending")
+    raise ProtocolError(
+        "the node reported a transaction as pending instead of waiting for its commit"
+    )
 
 
 def _problem(refused: ProblemResult) -> Problem:
     try:
         kind = ProblemKind(refused.problem)
     except ValueError as error:
-        raise ProtocolError(f"refused for a reason that is not known: {refused.problem}") from error
+        raise ProtocolError(
+            f"the node returned an unknown problem type: {refused.problem}"
+        ) from error
     if refused.path is not None:
         return fault_error(
             kind, refused.path, refused.detail.removeprefix(f"{refused.path}: ")

@@ -1,10 +1,9 @@
-"""The client's end of a client port: one DEALER to one node, for any number of calls at once.
+"""One DEALER socket to a node's client port, shared by concurrent calls.
 
-What calls want to send within one turn of the loop leaves in one message. A link connects when it
-is first used, and again after it broke; whatever breaks it ends every call that is under way, and
-each hears whether its request may have reached the node. libzmq is told to queue nothing for a
-connection that is not there, so "not sent" is certain. Relies on `node.peers.zmq_loop` for the
-socket.
+Requests from the same event-loop iteration are sent in one message. The link connects on first use
+and reconnects after a failure. A failure ends all calls in flight, and each error reports whether
+the request may have been sent. ZMQ_IMMEDIATE prevents queueing without a connection, so "not sent"
+is reliable.
 """
 
 from __future__ import annotations
@@ -41,14 +40,14 @@ if TYPE_CHECKING:
     from bitnexus.node.zmq_port.messages import LookUp, PortOutcome
 
 CONNECT_S: Final = 2.0
-"""How long a connection may take, handshake included."""
+"""The connect timeout, including the handshake."""
 SCHEME: Final = "tcp://"
 
 _HEX_KEY: Final = re.compile("[0-9a-f]{64}")
 _HEARTBEAT_MS: Final = 5_000
 _SILENT_MS: Final = 15_000
 _REQUEST_BYTES: Final = 64
-"""What stands around the transactions of a request, at most."""
+"""An upper bound on the encoding overhead of one request."""
 _PREFIX_BYTES: Final = 5
 _FAILED: Final = (
     zmq.EVENT_CLOSED
@@ -58,15 +57,15 @@ _FAILED: Final = (
     | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
 )
 _WORDS: Final[dict[int, str]] = {
-    zmq.EVENT_CLOSED: "cannot be connected to",
-    zmq.EVENT_HANDSHAKE_FAILED_AUTH: "does not let this client's key in",
-    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "broke off the handshake: has it another key?",
-    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "does not speak CURVE as a node does",
+    zmq.EVENT_CLOSED: "is unreachable",
+    zmq.EVENT_HANDSHAKE_FAILED_AUTH: "rejected this client's key",
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "aborted the handshake: check the node's key in the URL",
+    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "failed the CURVE handshake with a protocol error",
 }
 
 
 class LinkError(Exception):
-    """No answer; `may_be_recorded` is False where the node has heard nothing of the request."""
+    """A request got no response. `may_be_recorded` is False if it was never sent."""
 
     def __init__(self, detail: str, *, may_be_recorded: bool) -> None:
         super().__init__(detail)
@@ -75,7 +74,7 @@ class LinkError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PortAddress:
-    """Where a node's client port is, and the Ed25519 key by which the node is known."""
+    """The address of a node's client port, and the node's Ed25519 public key."""
 
     host: str
     port: int
@@ -83,7 +82,7 @@ class PortAddress:
 
     @classmethod
     def of(cls, url: str) -> PortAddress:
-        """The address in `tcp://host:port?key=<64 hex digits>`; raises ValueError."""
+        """Parse `tcp://host:port?key=<64 hex digits>`. Raises ValueError."""
         try:
             parts = urlsplit(url)
             host, port = parts.hostname, parts.port
@@ -94,8 +93,8 @@ class PortAddress:
         is_whole = parts.scheme == "tcp" and host and port and not parts.path.strip("/")
         if not is_whole or query or parts.fragment or not _HEX_KEY.fullmatch(key):
             raise ValueError(
-                f"{quote_invalid_url(url)} is not a node's client port, "
-                "tcp://HOST:PORT?key=<its public key in hex>"
+                f"{quote_invalid_url(url)} is not a client port URL of the form "
+                "tcp://HOST:PORT?key=<the node's public key in hex>"
             )
         assert host is not None
         assert port is not None
@@ -106,13 +105,13 @@ class PortAddress:
         return cls(host, port, bytes.fromhex(key))
 
     def __str__(self) -> str:
-        """The address as people know it, without the key."""
+        """Return the URL without the key."""
         return SCHEME + join_address(self.host, self.port)
 
 
 @dataclass(slots=True)
 class _Call:
-    """A request on its way, and who waits for its answer."""
+    """A request in flight and the future for its response."""
 
     request: Submit | LookUp
     answer: asyncio.Future[tuple[PortOutcome, ...]]
@@ -120,7 +119,7 @@ class _Call:
 
 
 class PortLink:
-    """One node's port. Lives on one asyncio loop; `client_secret` is the client's CURVE key."""
+    """The link to one client port, on one event loop. `client_secret` is a CURVE key."""
 
     def __init__(self, address: PortAddress, client_secret: bytes) -> None:
         self.address = address
@@ -133,12 +132,12 @@ class PortLink:
         self._connecting = asyncio.Lock()
         self._waits = Waits()
         self._hosts: list[str] = []
-        """The addresses of the node that are still to be tried."""
+        """The resolved addresses that have not been tried yet."""
 
     async def ask(
         self, make: Callable[[int], Submit | LookUp], timeout_s: float
     ) -> tuple[PortOutcome, ...]:
-        """The outcomes that answer the request `make(number)`. Raises LinkError."""
+        """Send the request `make(number)` and return its outcomes. Raises LinkError."""
         loop = asyncio.get_running_loop()
         if self._connection is None:
             began = loop.time()
@@ -159,15 +158,15 @@ class PortLink:
             self._unsent.pop(number, None)
 
     def close(self) -> None:
-        """Closes the connection for good; calls under way end."""
+        """Close the link permanently and fail the calls in flight."""
         self._waits.close()
         self._break("was closed by this client")
 
     async def _connect(self, timeout_s: float) -> None:
-        """Opens a socket to where the node is; names are looked up beside the loop."""
+        """Resolve the host name without blocking the event loop, and open the socket."""
         loop, address = asyncio.get_running_loop(), self.address
         try:
-            # Whoever waits for another caller's look-up has no more time than that one.
+            # The timeout includes waiting for another caller's DNS lookup.
             async with self._waits.within(timeout_s), self._connecting:
                 if self._connection is not None:
                     return
@@ -177,11 +176,11 @@ class PortLink:
                 self._hosts = list(dict.fromkeys(str(place[4][0]) for place in found))
                 self._open_next()
         except (OSError, TimeoutError, UnicodeError) as error:
-            detail = f"{address}: its name was not found: {type(error).__name__} {error}"
+            detail = f"{address}: cannot resolve the host name: {type(error).__name__} {error}"
             raise LinkError(detail, may_be_recorded=False) from error
 
     def _open_next(self) -> None:
-        """Connects to the best of the name's addresses that have not been tried."""
+        """Connect to the next untried address of the host."""
         self._connection = _Connection(
             SCHEME + join_address(self._hosts.pop(0), self.address.port),
             server_key=curve_public_z85(self.address.public_key),
@@ -189,14 +188,14 @@ class PortLink:
             link=self,
         )
 
-    # What the connection calls
+    # Callbacks of the connection
 
     def take(self, message: bytes) -> None:
-        """Hands answers to those who wait for them; others are of calls that gave up."""
+        """Deliver the responses in a message, ignoring those of calls that have ended."""
         try:
             answers = decode_answers(message)
         except DECODE_ERRORS as error:
-            self._break(f"is no ledger: {error}")
+            self._break(f"is not a ledger node: {error}")
             return
         for answer in answers:
             call = self._calls.get(answer.number)
@@ -204,10 +203,7 @@ class PortLink:
                 call.answer.set_result(answer.outcomes)
 
     def broken(self, event: int) -> None:
-        """The connection is not to be had, or is gone.
-
-        A name may stand for several addresses, as localhost does, of which one is listened at.
-        """
+        """Handle a failed connection. Try the host's next address, if any, before failing."""
         if event == zmq.EVENT_CLOSED and self._hosts and self._connection is not None:
             self._connection.close()
             self._open_next()
@@ -216,11 +212,11 @@ class PortLink:
         self._break(_WORDS.get(event, "closed the connection"))
 
     def failed(self, error: BaseException) -> None:
-        """A fault of our own ends the connection; whoever waits hears of it."""
-        self._break(f"could not be served: {error!r}")
+        """Close the connection after an internal error, and fail the calls in flight."""
+        self._break(f"was disconnected after an internal client error: {error!r}")
 
     def send(self) -> None:
-        """Sends what is unsent, as far as there is room in the socket."""
+        """Send queued requests until the socket would block."""
         while self._unsent and self._connection is not None:
             calls = self._next_calls()
             if not self._connection.send(calls):
@@ -230,7 +226,7 @@ class PortLink:
                 self._unsent.pop(call.request.number, None)
 
     def _next_calls(self) -> list[_Call]:
-        """What fits into one message, at least one."""
+        """Return the queued calls that fit into one message, and at least one call."""
         calls: list[_Call] = []
         size_bytes = 0
         for call in self._unsent.values():
@@ -243,7 +239,7 @@ class PortLink:
     def _expire(self, number: int) -> None:
         call = self._calls.get(number)
         if call is not None and not call.answer.done():
-            detail = f"{self.address} did not answer in time"
+            detail = f"{self.address} did not respond in time"
             call.answer.set_exception(LinkError(detail, may_be_recorded=call.is_sent))
 
     def _break(self, words: str) -> None:
@@ -259,7 +255,7 @@ class PortLink:
 
 
 class _Connection:
-    """A DEALER of one connection: where that ends, so does this."""
+    """A DEALER socket for one TCP connection. It never reconnects."""
 
     def __init__(
         self, address: str, *, server_key: bytes, secret_key: bytes, link: PortLink
@@ -274,7 +270,7 @@ class _Connection:
         for option, value in (
             (zmq.IMMEDIATE, 1),
             (zmq.RECONNECT_IVL, -1),
-            (zmq.CONNECT_TIMEOUT, int(CONNECT_S * 1_000)),  # of TCP; the kernel takes two minutes
+            (zmq.CONNECT_TIMEOUT, int(CONNECT_S * 1_000)),  # the kernel's default is two minutes
             (zmq.HANDSHAKE_IVL, int(CONNECT_S * 1_000)),
             (zmq.HEARTBEAT_IVL, _HEARTBEAT_MS),
             (zmq.HEARTBEAT_TIMEOUT, _SILENT_MS),
@@ -286,13 +282,13 @@ class _Connection:
         self._socket.connect(address)
 
     def send(self, calls: list[_Call]) -> bool:
-        """Sends requests in one message; False where there is no connection or no room yet."""
+        """Send requests in one message. Return False if the socket is not writable yet."""
         is_sent = bool(self._events() & zmq.POLLOUT)
         if is_sent:
             message = encode_requests([call.request for call in calls])
             self._socket.send(message, zmq.DONTWAIT)
-        # Whatever looks at the socket takes its edge: nobody else would tell of an answer that is
-        # there, nor of a connection that has come since the look above.
+        # ZMQ_FD is edge-triggered, and any socket call can consume the edge. Check again for a
+        # response or a connection that arrived in the meantime.
         news = zmq.POLLIN if is_sent else zmq.POLLIN | zmq.POLLOUT
         if self._events() & news:
             self._reader.wake()
@@ -319,7 +315,7 @@ class _Connection:
         return True
 
     def _on_event(self, event: int) -> None:
-        # Answers that came before the end are read first.
+        # First read the responses that arrived before the disconnect.
         while self._is_current() and self._read_one():
             pass
         if self._is_current():

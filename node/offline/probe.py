@@ -1,4 +1,4 @@
-"""Sends one unauthenticated GET to a node, to find out whether it is running."""
+"""Sends one blocking GET to a node, for commands that check whether the node is running."""
 
 from __future__ import annotations
 
@@ -18,11 +18,22 @@ class ProbeResponse(NamedTuple):
     body: bytes
 
 
-def probe(scheme: str, address: str, path: str, *, timeout_s: float) -> ProbeResponse:
+def probe(
+    scheme: str,
+    address: str,
+    path: str,
+    *,
+    timeout_s: float,
+    certificate: bytes | None = None,
+    token: str | None = None,
+) -> ProbeResponse:
     """Request `path` from `address` (host:port). Raises OSError if there is no HTTP response.
 
-    The certificate is not verified, because the request contains no secret.
+    If `certificate` (DER) is given, the server must present exactly that certificate. Otherwise
+    any certificate is accepted, so the request must not contain a `token`.
     """
+    assert token is None or scheme == "http" or certificate is not None
+    headers = {} if token is None else {"authorization": f"Bearer {token}"}
     try:
         if scheme == "https":
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -33,7 +44,12 @@ def probe(scheme: str, address: str, path: str, *, timeout_s: float) -> ProbeRes
         else:
             connection = HTTPConnection(address, timeout=timeout_s)
         with closing(connection):
-            connection.request("GET", path)
+            connection.connect()
+            if certificate is not None:
+                assert isinstance(connection.sock, ssl.SSLSocket)
+                if connection.sock.getpeercert(binary_form=True) != certificate:
+                    raise OSError("the server's certificate differs from the configured one")
+            connection.request("GET", path, headers=headers)
             with connection.getresponse() as response:
                 challenge = response.getheader("WWW-Authenticate", "")
                 return ProbeResponse(response.status, challenge, response.read(MAX_BODY_BYTES))
