@@ -48,7 +48,7 @@ _DIGEST: Final = re.compile("sha256:([0-9a-f]{64})")
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _ANY_REST: Final = "*"
 STRICT_IDS: Final = " strict-ids"
-"""The entry of `users` that sets `Client.strict_ids`.
+"""The entry of `users` that sets `ApiClient.strict_ids`.
 
 It is not a key of its own because version 0.2 refuses a file with unknown keys, which would prevent
 a downgrade. No version records a new transaction for this user: the name begins with a space.
@@ -74,7 +74,7 @@ class Users:
         return sorted([*self.ids, *(prefix + _ANY_REST for prefix in self.prefixes)])
 
 
-class Client(NamedTuple):
+class ApiClient(NamedTuple):
     """An authenticated API client and its rights."""
 
     name: str
@@ -98,7 +98,7 @@ class Client(NamedTuple):
         return self.rights | self.rights_for_users
 
 
-ANYBODY: Final = Client("anybody", ALL_RIGHTS)
+ANYBODY: Final = ApiClient("anybody", ALL_RIGHTS)
 """The client of every request to a node without an access file."""
 
 
@@ -113,7 +113,7 @@ class _Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     expires: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
 
 
-def load_clients(file: Path) -> Mapping[bytes, Client]:
+def load_clients(file: Path) -> Mapping[bytes, ApiClient]:
     """Return an access file's clients by token digest. Raises ConfigError."""
     return _read_clients(read_toml(file), file)
 
@@ -200,7 +200,7 @@ def format_time(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-def clients_digest(clients: Mapping[bytes, Client]) -> bytes:
+def clients_digest(clients: Mapping[bytes, ApiClient]) -> bytes:
     """Hash the content of an access file. Comments, layout and order do not affect the result."""
     entries = [
         (
@@ -217,7 +217,7 @@ def clients_digest(clients: Mapping[bytes, Client]) -> bytes:
 
 
 def changes_between(
-    before: Mapping[bytes, Client] | None, after: Mapping[bytes, Client] | None
+    before: Mapping[bytes, ApiClient] | None, after: Mapping[bytes, ApiClient] | None
 ) -> dict[str, str]:
     """Return log fields that list the added, removed and changed clients."""
     old, new = (
@@ -236,9 +236,9 @@ def changes_between(
     return {what: ",".join(names) for what, names in found.items() if names}
 
 
-def _read_clients(document: Mapping[str, object], file: Path) -> Mapping[bytes, Client]:
+def _read_clients(document: Mapping[str, object], file: Path) -> Mapping[bytes, ApiClient]:
     """Validate a parsed access file and return its clients. Raises ConfigError."""
-    clients: dict[bytes, Client] = {}
+    clients: dict[bytes, ApiClient] = {}
     for name, table in document.items():
         _check_name(name, file)
         try:
@@ -266,9 +266,9 @@ def _check_name(name: str, file: Path) -> None:
         raise ConfigError(file=file, key=name, detail="must be 1 to 63 letters, digits, _ and -")
 
 
-def _client(name: str, entry: _Entry, file: Path) -> Client:
+def _client(name: str, entry: _Entry, file: Path) -> ApiClient:
     if entry.users is UNSET:
-        return Client(name, entry.may, expires=entry.expires)
+        return ApiClient(name, entry.may, expires=entry.expires)
     if Right.ADMINISTER in entry.may:
         detail = "cannot be combined with the administer right, which gives access to all users"
         raise ConfigError(file=file, key=f"{name}.users", detail=detail)
@@ -283,7 +283,7 @@ def _client(name: str, entry: _Entry, file: Path) -> Client:
     ids = frozenset(one for one in patterns if not one.endswith(_ANY_REST))
     prefixes = {one.removesuffix(_ANY_REST) for one in patterns if one.endswith(_ANY_REST)}
     users = Users(ids, tuple(sorted(prefixes)))
-    return Client(name, frozenset(), users, entry.may, STRICT_IDS in entry.users, entry.expires)
+    return ApiClient(name, frozenset(), users, entry.may, STRICT_IDS in entry.users, entry.expires)
 
 
 def _pattern_fault(pattern: str) -> str | None:
@@ -368,12 +368,12 @@ def _without(text: str, name: str) -> str | None:
         for end in range(start + 1, len(lines) + 1):
             if end > start + 1 and lines[end - 1].lstrip().startswith("["):
                 break  # the next client's table
-            if _says(lines[:start] + lines[end:], wanted):
+            if _parses_to(lines[:start] + lines[end:], wanted):
                 return _joined(lines[:start], lines[end:])
     return None
 
 
-def _says(lines: list[str], wanted: dict[str, object]) -> bool:
+def _parses_to(lines: list[str], wanted: dict[str, object]) -> bool:
     try:
         return tomllib.loads("\n".join(lines)) == wanted
     except tomllib.TOMLDecodeError:

@@ -26,8 +26,8 @@ NODE_FILE: Final = "node.toml"
 GENESIS_FILE: Final = "genesis.json"
 IDENTITY_FILE: Final = "identity.key"
 LOCK_FILE: Final = "lock"
-CHAIN_FOLDER: Final = "chain"
-INDEX_FOLDER: Final = "index"
+CHAIN_DIRECTORY: Final = "chain"
+INDEX_DIRECTORY: Final = "index"
 
 HEARTBEATS_PER_ELECTION: Final = 3
 """The minimum election timeout, in heartbeat intervals."""
@@ -134,24 +134,24 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     def __post_init__(self) -> None:
         """Make paths absolute and check the keys against each other."""
-        folder = Path(self.data_dir).absolute()
-        msgspec.structs.force_setattr(self, "data_dir", folder)
-        msgspec.structs.force_setattr(self, "genesis_file", folder / self.genesis_file)
-        msgspec.structs.force_setattr(self, "identity_file", folder / self.identity_file)
+        directory = Path(self.data_dir).absolute()
+        msgspec.structs.force_setattr(self, "data_dir", directory)
+        msgspec.structs.force_setattr(self, "genesis_file", directory / self.genesis_file)
+        msgspec.structs.force_setattr(self, "identity_file", directory / self.identity_file)
         for key in ("access_file", "tls_certificate", "tls_key"):
             if (path := getattr(self, key)) is not None:
-                msgspec.structs.force_setattr(self, key, folder / path)
+                msgspec.structs.force_setattr(self, key, directory / path)
         _check(self)
 
     @property
     def chain_dir(self) -> Path:
         """The directory of the chain store."""
-        return self.data_dir / CHAIN_FOLDER
+        return self.data_dir / CHAIN_DIRECTORY
 
     @property
     def index_dir(self) -> Path:
         """The directory of the index, which is derived from the chain."""
-        return self.data_dir / INDEX_FOLDER
+        return self.data_dir / INDEX_DIRECTORY
 
 
 def load_config(path: Path) -> NodeConfig:
@@ -202,12 +202,12 @@ def join_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def url_of(address: str, *, beside: str = "http://") -> str:
+def url_of(address: str, *, scheme_from: str = "http://") -> str:
     """Convert `host:port` to a URL, replacing a wildcard host with loopback.
 
-    The scheme comes from `beside`, another node's URL, because all nodes use the same scheme.
+    The scheme comes from `scheme_from`, another node's URL, because all nodes use the same scheme.
     """
-    scheme = beside.partition("://")[0]
+    scheme = scheme_from.partition("://")[0]
     host, port = split_address(address)
     try:
         known = ipaddress.ip_address(host)

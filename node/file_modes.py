@@ -31,7 +31,7 @@ _FILE_PREFIX: Final = "file:"
 """Duplicated from `storage.postgres.connection` to avoid importing psycopg."""
 
 
-def refuse_written_by_all(file: Path) -> None:
+def refuse_world_writable(file: Path) -> None:
     """Raise ConfigError if the access file is world-writable."""
     mode = _mode_for_others(file)
     if mode & stat.S_IWOTH:
@@ -81,8 +81,8 @@ def _mode_for_others(file: Path) -> int:
     directory is setgid (as with Kubernetes `fsGroup`).
     """
     try:
-        found, folder = file.stat(), file.parent.stat()
+        found, directory = file.stat(), file.parent.stat()
     except OSError:
         return 0
-    is_chosen = found.st_uid in {_ROOT, found.st_gid} or bool(folder.st_mode & stat.S_ISGID)
+    is_chosen = found.st_uid in {_ROOT, found.st_gid} or bool(directory.st_mode & stat.S_ISGID)
     return found.st_mode & (stat.S_IRWXO if is_chosen else stat.S_IRWXO | stat.S_IRWXG)

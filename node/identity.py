@@ -97,7 +97,7 @@ def mark_used(path: Path) -> None:
     """Durably mark the key at `path` as used. Raises IdentityError."""
     try:
         unused_file(path).unlink(missing_ok=True)
-        _sync_folder(path.parent)
+        _sync_directory(path.parent)
     except OSError as error:
         raise IdentityError(f"{path}: cannot be marked as used: {error.strerror}") from error
 
@@ -169,16 +169,16 @@ def _save_new(path: Path, content: bytes) -> None:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        _sync_folder(path.parent)
+        _sync_directory(path.parent)
     except OSError:
         with contextlib.suppress(FileNotFoundError):
             path.unlink()
         raise
 
 
-def _sync_folder(folder: Path) -> None:
+def _sync_directory(directory: Path) -> None:
     """Fsync a directory, which makes its new entries durable."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
     finally:

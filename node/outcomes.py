@@ -168,7 +168,7 @@ class VerdictState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HealthSummary:
     """The cluster's health state and a short summary, such as "All 3 nodes in sync"."""
 
     state: VerdictState
@@ -212,7 +212,7 @@ class ClusterStatus:
     alarms: tuple[str, ...]
     checkpoint: CheckpointStatus | None = None
     """None if this node has no PostgreSQL configured."""
-    verdict: Verdict | None = None
+    verdict: HealthSummary | None = None
     transactions_per_second: tuple[float, ...] = ()
     """The rate of applied transactions, as 10-second averages over the last ten minutes."""
 

@@ -20,7 +20,7 @@ from bitnexus.cluster.bench.processes import own_memory_mib
 from bitnexus.cluster.bench.stage import options_for, running, wait_applied
 from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import Backoff
-from bitnexus.node.config import CHAIN_FOLDER
+from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.offline.audit import audit_store
 from bitnexus.node.runtime.checkpointer import BATCH_ROWS, Checkpointer
 from bitnexus.node.runtime.status import AppliedBlocks
@@ -115,7 +115,7 @@ async def measure_archive(directory: Path, plan: Plan, recorder: Recorder) -> No
 
 def verify_mb_per_s(data_dir: Path) -> float:
     """Verify a node's chain and return the throughput in MB/s. Raises BenchError on damage."""
-    with closing(ChainStore.open(data_dir / CHAIN_FOLDER, readonly=True)) as store:
+    with closing(ChainStore.open(data_dir / CHAIN_DIRECTORY, readonly=True)) as store:
         blocks = range(store.last_index + 1)
         size_bytes = sum(store.block(index).size_bytes for index in blocks)
         started = time.perf_counter()
@@ -133,7 +133,7 @@ async def _checkpoint(data_dir: Path, postgres_dir: Path) -> tuple[float, float]
     )
     dsn = await database.start()
     try:
-        with closing(ChainStore.open(data_dir / CHAIN_FOLDER, readonly=True)) as store:
+        with closing(ChainStore.open(data_dir / CHAIN_DIRECTORY, readonly=True)) as store:
             whole = WholeChain(store)
             copier = Checkpointer(
                 dsn, AppliedBlocks(whole, store), cluster_id=store.cluster_id, random=Random(1)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from bitnexus.cluster.bench.figures import BenchError, Growth
 from bitnexus.cluster.bench.ratios import compare, headlines, peers_of, shares_of
 from bitnexus.cluster.drawing import WIDTH, Axis, Bar, Chart
-from bitnexus.node.cli.output import print_fields, print_table, say
+from bitnexus.node.cli.output import print_fields, print_line, print_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -43,19 +43,19 @@ _HEADERS = (
 def print_result(result: Result) -> None:
     print_fields(facts_of(result))
     if result.figures:
-        say("")
+        print_line("")
         _print_figures(result)
     if peers_of(result):
-        say("")
+        print_line("")
         _print_peers(result)
     if result.subjects:
-        say("")
+        print_line("")
         _print_durability(result)
     if result.load:
-        say("")
+        print_line("")
         _print_load(result.load)
     for one in result.skipped:
-        say(f"not run: {one.what}: {one.why}")
+        print_line(f"not run: {one.what}: {one.why}")
 
 
 def facts_of(result: Result | Growth) -> list[tuple[str, str]]:
@@ -89,14 +89,14 @@ def print_comparison(before: Result, after: Result) -> None:
     ]
     headers = ("subject", "workload", "measure", "before", "after", "ratio", "verdict")
     print_table(headers, rows, right="before after ratio")
-    say("A ratio above 1 is an improvement, for both throughput and latency.")
+    print_line("A ratio above 1 is an improvement, for both throughput and latency.")
     if before.machine != after.machine:
-        say("The runs used different machines, which affects the ratios.")
+        print_line("The runs used different machines, which affects the ratios.")
     if (before.seconds, before.rounds) != (after.seconds, after.rounds):
-        say("The runs differ in duration or rounds. The shorter run is less reliable.")
+        print_line("The runs differ in duration or rounds. The shorter run is less reliable.")
     unmatched = len(before.figures) + len(after.figures) - 2 * len(found)
     if unmatched:
-        say(f"{unmatched} figures are in only one file or have different conditions.")
+        print_line(f"{unmatched} figures are in only one file or have different conditions.")
 
 
 def comparison_rows(found: list[Comparison]) -> list[dict[str, object]]:
@@ -162,17 +162,23 @@ def _print_peers(result: Result) -> None:
     ]
     headers = ("workload", "measure", "ours", "peer", "theirs", "ratio", "conditions")
     print_table(headers, rows, right="ours theirs ratio")
-    say("A ratio above 1 means that this ledger is better, for both throughput and latency.")
-    say("Failover kills a process, which this ledger detects at once from the closed connections.")
-    say("If a machine stops responding, failover takes an election timeout, as in most peers.")
+    print_line("A ratio above 1 means that this ledger is better, for both throughput and latency.")
+    print_line(
+        "Failover kills a process, which this ledger detects at once from the closed connections."
+    )
+    print_line(
+        "If a machine stops responding, failover takes an election timeout, as in most peers."
+    )
 
 
 def _print_durability(result: Result) -> None:
     for one in result.subjects:
         mark = "" if one.is_durable else f"{_WEAKER_MARK} "
-        say(f"{mark}{one.name} {one.version} acknowledges a write when it is {one.acknowledgement}")
+        print_line(
+            f"{mark}{one.name} {one.version} acknowledges a write when it is {one.acknowledgement}"
+        )
     if _weak(result):
-        say(f"{_WEAKER_MARK} marks a store with weaker durability than this ledger.")
+        print_line(f"{_WEAKER_MARK} marks a store with weaker durability than this ledger.")
 
 
 def _weak(result: Result) -> set[str]:
@@ -209,8 +215,10 @@ def _print_load(points: tuple[LoadPoint, ...]) -> None:
         "from-sending,p99,ms stall,ms elections memory,MiB"
     )
     print_table(("subject", "shape", *numbers.split()), rows, right=numbers)
-    say("The load is open-loop: latency is measured from each request's scheduled send time.")
-    say("A request that finds no free connection within one second counts as unserved.")
+    print_line(
+        "The load is open-loop: latency is measured from each request's scheduled send time."
+    )
+    print_line("A request that finds no free connection within one second counts as unserved.")
 
 
 def _pictures(result: Result) -> Iterator[tuple[str, str]]:
@@ -285,7 +293,7 @@ def _milliseconds(value: float | None) -> str:
 
 def print_growth(found: Growth) -> None:
     print_fields(facts_of(found))
-    say("")
+    print_line("")
     rows = [
         (
             f"{one.transactions:,}",
@@ -307,7 +315,7 @@ def print_growth(found: Growth) -> None:
         for one in found.sizes
     ]
     print_table(_HEADERS, rows)
-    say("")
+    print_line("")
     end = found.end
     print_fields(
         (

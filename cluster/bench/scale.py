@@ -45,7 +45,7 @@ from bitnexus.cluster.local.supervisor import node_command
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.bootstrap import MEMBER_FILE
 from bitnexus.node.cli.init import NewNode, init_node, introduce
-from bitnexus.node.config import CHAIN_FOLDER, INDEX_FOLDER
+from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from bitnexus.node.index.batches import apply_through
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.input.uuid7 import Uuid7Source, uuid_text
@@ -356,8 +356,8 @@ async def _catch_up(stage: Stage, directory: Path) -> float:
 
 
 def _rebuild_index(data_dir: Path) -> float:
-    shutil.rmtree(data_dir / INDEX_FOLDER)
-    with closing(ChainStore.open(data_dir / CHAIN_FOLDER, readonly=True)) as store:
+    shutil.rmtree(data_dir / INDEX_DIRECTORY)
+    with closing(ChainStore.open(data_dir / CHAIN_DIRECTORY, readonly=True)) as store:
         started = time.perf_counter()
         index = open_index(data_dir, cluster_id=store.cluster_id, readonly=False)
         with closing(index):

@@ -30,7 +30,7 @@ from bitnexus.consensus.block import RESERVED_KINDS
 from bitnexus.node.api.answers import block_detail
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
-from bitnexus.node.config import CHAIN_FOLDER
+from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError, StoreMissingError
 from bitnexus.storage.postgres.checkpoint import CheckpointClusterError, CheckpointStore
@@ -155,7 +155,7 @@ def known_commit(context: FaultContext) -> int:
     for node in context.site.nodes.values():
         with (
             suppress(StorageError),
-            closing(ChainStore.open(node.data_dir / CHAIN_FOLDER, readonly=True)) as chain,
+            closing(ChainStore.open(node.data_dir / CHAIN_DIRECTORY, readonly=True)) as chain,
         ):
             known.append(chain.hard_state.commit_index)
     return max(known)
@@ -169,7 +169,7 @@ def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) ->
     unreadable: dict[str, str] = {}
     longest, last_index = None, -1
     for name, node in sorted(context.site.nodes.items()):
-        directory = node.data_dir / CHAIN_FOLDER
+        directory = node.data_dir / CHAIN_DIRECTORY
         try:
             with closing(ChainStore.open(directory, readonly=True)) as chain:
                 # Read whole blocks, because a header does not reveal damaged transactions.
@@ -197,7 +197,7 @@ async def dump_postgres(context: FaultContext, through: int) -> None:
     dsn = context.site.dsn
     if dsn is None:
         return
-    directory = next(iter(context.site.nodes.values())).data_dir / CHAIN_FOLDER
+    directory = next(iter(context.site.nodes.values())).data_dir / CHAIN_DIRECTORY
     journal = context.journal
     try:
         with closing(ChainStore.open(directory, readonly=True)) as chain:

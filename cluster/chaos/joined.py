@@ -265,7 +265,7 @@ def _urls_in(directory: Path) -> list[str]:
     return [
         url_of(
             join_address(one.http_host, one.http_port),
-            beside="http://" if one.tls_certificate is None else "https://",
+            scheme_from="http://" if one.tls_certificate is None else "https://",
         )
         for one in configs
     ]

@@ -28,10 +28,10 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
 )
 from bitnexus.node.config import (
-    CHAIN_FOLDER,
+    CHAIN_DIRECTORY,
     GENESIS_FILE,
     IDENTITY_FILE,
-    INDEX_FOLDER,
+    INDEX_DIRECTORY,
     LOCK_FILE,
     NODE_FILE,
     dump_toml,
@@ -102,7 +102,7 @@ async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
         site.kill([target])
         node = site.nodes[target]
         await node.process.stop(deadline_s=_CHANGE_S)
-        for directory in (CHAIN_FOLDER, INDEX_FOLDER):
+        for directory in (CHAIN_DIRECTORY, INDEX_DIRECTORY):
             shutil.rmtree(node.data_dir / directory, ignore_errors=True)
         code = await _expect_start_failure(context, target)
         await _remove(context, target)
@@ -151,7 +151,7 @@ async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterato
             shutil.copytree,
             context.site.nodes[target].data_dir,
             directory,
-            ignore=shutil.ignore_patterns(LOCK_FILE, INDEX_FOLDER),
+            ignore=shutil.ignore_patterns(LOCK_FILE, INDEX_DIRECTORY),
         )
     except (shutil.Error, OSError) as error:
         shutil.rmtree(directory, ignore_errors=True)

@@ -21,7 +21,7 @@ from bitnexus.cluster.chaos.history import (
     Status,
     Write,
 )
-from bitnexus.node.cli.output import print_fields, print_table, say
+from bitnexus.node.cli.output import print_fields, print_line, print_table
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.conditions import Load
@@ -209,7 +209,7 @@ def facts_of(verdict: Verdict) -> list[tuple[str, str]]:
 def print_verdict(verdict: Verdict) -> None:
     """Print the summary, the rules, the smallest excerpt of each violated rule, and the result."""
     print_fields(facts_of(verdict))
-    say("")
+    print_line("")
     rows = [
         (
             rule_title(each.rule),
@@ -222,14 +222,14 @@ def print_verdict(verdict: Verdict) -> None:
     print_table(("rule", "checked", "violations"), rows, right="checked violations")
     for rule in verdict.broken:
         assert rule.excerpt is not None, "a violated rule has an excerpt"
-        say("")
-        say(f"violated: {rule_title(rule.rule)}")
+        print_line("")
+        print_line(f"violated: {rule_title(rule.rule)}")
         for line in excerpt_lines(rule.excerpt):
-            say(f"  {line}")
-    say("")
+            print_line(f"  {line}")
+    print_line("")
     for note in verdict.notes:
-        say(f"note: {note}")
-    say(verdict.sentence)
+        print_line(f"note: {note}")
+    print_line(verdict.sentence)
 
 
 def excerpt_lines(excerpt: Excerpt) -> list[str]:

@@ -23,7 +23,7 @@ __all__ = ["app", "main"]
 
 app.add_typer(bench_app, name="bench", rich_help_panel="A local cluster")
 app.add_typer(chaos_app, name="chaos", rich_help_panel="A local cluster")
-app.add_typer(cluster_app, name="cluster", rich_help_panel="A node of your own")
+app.add_typer(cluster_app, name="cluster", rich_help_panel="Node setup")
 
 
 @app.command(rich_help_panel="A local cluster")

@@ -153,7 +153,7 @@ def report(history: HistoryArgument, *, output: ReportOption, as_json: JsonOptio
     from bitnexus.cluster.chaos.history import HistoryReader
     from bitnexus.cluster.chaos.report import write_report
     from bitnexus.cluster.chaos.timeline import gather
-    from bitnexus.node.cli.output import say, write_json
+    from bitnexus.node.cli.output import print_line, write_json
 
     verdict = _judge(history)
     page = write_report(verdict, gather(HistoryReader(history)))
@@ -164,8 +164,8 @@ def report(history: HistoryArgument, *, output: ReportOption, as_json: JsonOptio
     if as_json:
         write_json({"sentence": verdict.sentence, "written": str(output)})
     else:
-        say(verdict.sentence)
-        say(f"wrote {output}")
+        print_line(verdict.sentence)
+        print_line(f"wrote {output}")
     raise typer.Exit(_exit_code(verdict))
 
 

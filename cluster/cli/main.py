@@ -15,13 +15,13 @@ def main() -> None:
     if handles_sigint:  # a background job of a script ignores SIGINT
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from bitnexus.node.cli.app import app
-    from bitnexus.node.cli.group import called_alone
+    from bitnexus.node.cli.group import with_single_command
 
-    run = called_alone(app, sys.argv[1:])
+    run = with_single_command(app, sys.argv[1:])
     if run is None:  # a cluster command, --help or a usage error
         from bitnexus.cluster.cli.app import app as whole
 
-        run = called_alone(whole, sys.argv[1:]) or whole
+        run = with_single_command(whole, sys.argv[1:]) or whole
     if handles_sigint:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     run(prog_name="bitnexus")

@@ -19,9 +19,9 @@ from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.output import (
     counted,
     print_fields,
+    print_line,
     print_table,
     progress_bar,
-    say,
     write_json,
 )
 
@@ -127,20 +127,20 @@ def _print_summary(summary: Summary) -> None:
     )
     for title, counts in (("fault", summary.faults), ("reached", summary.coverage)):
         if counts:
-            say("")
+            print_line("")
             rows = [(name, f"{count:,}") for name, count in sorted(counts.items())]
             print_table((title, "times"), rows, right="times")
 
 
 def _print_failures(failed: Iterable[Result], shrunk: Result | None, trace: Path | None) -> None:
     for result in failed:
-        say(f"seed {result.scenario.seed}: {result.violation}")
-        say(f"  replay: {_command(result.scenario)}")
+        print_line(f"seed {result.scenario.seed}: {result.violation}")
+        print_line(f"  replay: {_command(result.scenario)}")
     if shrunk is not None:
-        say(f"minimized, seed {shrunk.scenario.seed}: {shrunk.violation}")
-        say(f"  replay: {_command(shrunk.scenario)}")
+        print_line(f"minimized, seed {shrunk.scenario.seed}: {shrunk.violation}")
+        print_line(f"  replay: {_command(shrunk.scenario)}")
     if trace is not None:
-        say(f"trace: {trace}")
+        print_line(f"trace: {trace}")
 
 
 def _command(scenario: Scenario) -> str:

@@ -31,7 +31,7 @@ from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import naming
 from bitnexus.node.cli.init import NewNode, cluster_id, introduce, refuse_taken
 from bitnexus.node.cli.node_options import TOKEN_VARIABLE
-from bitnexus.node.cli.output import say, write_json
+from bitnexus.node.cli.output import print_line, write_json
 from bitnexus.node.config import GENESIS_FILE, is_loopback
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
@@ -83,11 +83,11 @@ def make_new_cluster(
             }
         )
         return
-    say(f"created {place} for the cluster {new.name} with cluster id {cluster_id(genesis)}")
-    say("next:")
+    print_line(f"created {place} for the cluster {new.name} with cluster id {cluster_id(genesis)}")
+    print_line("next:")
     for line in start_commands(machines, directory=f"{place}/"):
-        say(f"    {line}")
-    say(f"see {place / README} for how to run the nodes as services and use the cluster")
+        print_line(f"    {line}")
+    print_line(f"see {place / README} for how to run the nodes as services and use the cluster")
 
 
 def add_new_node(
@@ -127,17 +127,17 @@ def add_new_node(
     what = f"created {new.data_dir} for {machine.name}, which joins {cluster.genesis.name}"
     if lost is not None:
         what += f" in place of {lost.name}, which must never run again"
-    say(f"{what}; next:")
+    print_line(f"{what}; next:")
     for line in start_commands([machine], directory=f"{directory}/"):
-        say(f"    {line}")
+        print_line(f"    {line}")
     if not is_loopback(machine.host):
-        say("  or, as a service:")
+        print_line("  or, as a service:")
         for line in service_commands(machine, directory=f"{directory}/"):
-            say(f"    {line}")
+            print_line(f"    {line}")
     change = "add" if lost is None else f"replace {lost.name}"
-    say("then, while the node is running:")
-    say(f"    (cd {directory} && . ./client.sh &&")
-    say(f"     bitnexus member {change} --file {machine.name}/{MEMBER_FILE} --wait)")
+    print_line("then, while the node is running:")
+    print_line(f"    (cd {directory} && . ./client.sh &&")
+    print_line(f"     bitnexus member {change} --file {machine.name}/{MEMBER_FILE} --wait)")
 
 
 def renew_all(
@@ -160,11 +160,11 @@ def renew_all(
         write_json({"renewed": list(hosts), "of_another_authority": others})
         return
     if hosts:
-        say(f"renewed: {', '.join(hosts)}")
+        print_line(f"renewed: {', '.join(hosts)}")
     if others:
-        say(f"not renewed (signed by another CA): {', '.join(others)}")
+        print_line(f"not renewed (signed by another CA): {', '.join(others)}")
     if copy_to is None:
-        say(f"next: copy each node's {CERTIFICATE_FILE} to its machine, or pass --copy-to")
+        print_line(f"next: copy each node's {CERTIFICATE_FILE} to its machine, or pass --copy-to")
 
 
 def _copy_certificates(directory: Path, hosts: Mapping[str, str], copy_to: str) -> None:

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from bitnexus.node.outcomes import (
         CheckpointStatus,
         ClusterStatus,
+        HealthSummary,
         HistoryRow,
         Receipt,
         ReceiptStatus,
-        Verdict,
     )
     from bitnexus.node.runtime.administration import CommittedChange
 
@@ -167,7 +167,7 @@ def cluster_answer(status: ClusterStatus) -> shapes.Cluster:
     return shapes.Cluster(**fields, version=VERSION)
 
 
-def _verdict(verdict: Verdict | None) -> shapes.Verdict | None:
+def _verdict(verdict: HealthSummary | None) -> shapes.Verdict | None:
     return None if verdict is None else shapes.Verdict(state=verdict.state, text=verdict.text)
 
 

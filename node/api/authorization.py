@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 from msgspec import Meta
 
 from bitnexus.consensus.block import decode_transaction, transaction_ids
-from bitnexus.node.access import ANYBODY, Client, Users
+from bitnexus.node.access import ANYBODY, ApiClient, Users
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.input.references import id_of_reference, is_uuid8
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.runtime.node import Node
 
-UNKNOWN_CLIENT: Final = Client("an unauthenticated client", frozenset(), Users(frozenset(), ()))
+UNKNOWN_CLIENT: Final = ApiClient("an unauthenticated client", frozenset(), Users(frozenset(), ()))
 """The client of a request without a valid token."""
 _SLICE_TRANSACTIONS: Final = 256
 """Transactions to check per event-loop iteration."""
@@ -33,13 +33,13 @@ _OK: Final = 200
 _SHOWN_RIGHTS: Final = (Right.READ, Right.RECORD, Right.ADMINISTER)
 
 
-def require_user(client: Client, user_id: str) -> None:
+def require_user(client: ApiClient, user_id: str) -> None:
     """Raise ProblemError if the user in the request path is outside the client's scope."""
     if client.users is not None and user_id not in client.users:
         raise _other_users(client, "path.user_id")
 
 
-async def require_users(client: Client, submission: SubmitBody) -> None:
+async def require_users(client: ApiClient, submission: SubmitBody) -> None:
     """Raise ProblemError for the first transaction whose user is outside the client's scope."""
     if client.users is None:
         return
@@ -94,14 +94,14 @@ async def require_own_ids(
         raise fault_error(ProblemKind.FORBIDDEN, f"{_path_of(submission, place)}.id", detail)
 
 
-def reject_scoped(client: Client, detail: str) -> None:
+def reject_scoped(client: ApiClient, detail: str) -> None:
     """Raise ProblemError if the client's token is scoped to specific users."""
     if client.users is not None:
         detail = f"{client.name} is scoped to specific users: {detail}"
         raise ProblemError(make_problem(ProblemKind.FORBIDDEN, detail))
 
 
-async def own_status(client: Client, node: Node, status: ReceiptStatus) -> ReceiptStatus:
+async def own_status(client: ApiClient, node: Node, status: ReceiptStatus) -> ReceiptStatus:
     """Return a transaction's status, hiding it if it is outside the client's scope.
 
     A scoped client sees only committed transactions of its own users. Every other id is reported as
@@ -117,7 +117,7 @@ async def own_status(client: Client, node: Node, status: ReceiptStatus) -> Recei
     return ReceiptStatus(TransactionState.UNKNOWN)
 
 
-def _other_users(client: Client, path: str) -> ProblemError:
+def _other_users(client: ApiClient, path: str) -> ProblemError:
     return fault_error(ProblemKind.FORBIDDEN, path, f"{client.name} has no access to this user")
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from bitnexus.node.access import ANYBODY, Client
+from bitnexus.node.access import ANYBODY, ApiClient
 from bitnexus.node.api.query import Query
 
 
@@ -18,7 +18,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     path: Mapping[str, str]
     query: Query
     body: bytes = b""
-    client: Client = ANYBODY
+    client: ApiClient = ANYBODY
     source: str = ""
     """The client name or address under which fair scheduling and limits count this request."""
     method: str = "GET"

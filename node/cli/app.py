@@ -18,11 +18,11 @@ from bitnexus.node.cli.group import IndexCommand, OneLineGroup
 from bitnexus.node.cli.ledger import block, receipt, submit, transaction, transactions
 from bitnexus.node.cli.member import member_app, transfer_leadership
 from bitnexus.node.cli.node_options import (
+    ClientOptions,
     JoinOption,
     JsonOption,
     NodeOption,
     NodeOptions,
-    Nodes,
     TimeoutOption,
     node_urls,
     with_options,
@@ -81,7 +81,7 @@ def status(
     watch: Annotated[
         bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")
     ] = False,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Show the role, replication progress and alarms of every node."""
     from bitnexus.node.cli.status import show_status
@@ -315,12 +315,12 @@ def node_genesis(
 ) -> None:
     """Create the genesis file of a new cluster. Copy it into each node's data directory."""
     from bitnexus.node.cli.init import cluster_id, make_genesis
-    from bitnexus.node.cli.output import tell
+    from bitnexus.node.cli.output import print_result
 
     genesis = make_genesis(cluster, members, output)
     names = [member.name for member in genesis.members]
     identifier = cluster_id(genesis)
-    tell(
+    print_result(
         {"cluster_id": identifier, "file": str(output.absolute()), "members": names},
         f"created {output} for cluster {identifier} with members {', '.join(names)}",
         "next: copy it into the data directory of each node, then run `bitnexus node run` there",
@@ -406,8 +406,8 @@ def node_recover(
 
     recover_node(
         data_dir,
-        is_meant=yes,
-        is_insisted=insist,
+        is_confirmed=yes,
+        ignores_responding=insist,
         backup=from_backup,
         as_json=as_json,
         ignores_postgres=ignore_postgres,

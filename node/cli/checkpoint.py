@@ -11,13 +11,13 @@ import typer
 from bitnexus.node.cli.errors import postgres_errors
 from bitnexus.node.cli.group import OneLineGroup
 from bitnexus.node.cli.node_options import (
-    FolderOptions,
+    DataDirOptions,
     JoinOption,
     JsonOption,
     node_urls,
     with_options,
 )
-from bitnexus.node.cli.output import tell
+from bitnexus.node.cli.output import print_result
 
 checkpoint_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="Manage the copy of the chain in PostgreSQL."
@@ -53,7 +53,7 @@ def prepare(
         asyncio.run(prepare_tables(postgres, role=role))
     granted = f"; granted append-only access to {role}" if role else ""
     text = f"the tables are at schema version {SCHEMA_VERSION}{granted}"
-    tell({"version": SCHEMA_VERSION, "role": role}, text, as_json=as_json)
+    print_result({"version": SCHEMA_VERSION, "role": role}, text, as_json=as_json)
 
 
 @checkpoint_app.command("restore")
@@ -67,7 +67,7 @@ def checkpoint_restore(
             help="A libpq connection string, or env:NAME or file:/PATH to read it from.",
         ),
     ],
-    options: FolderOptions,
+    options: DataDirOptions,
     join: JoinOption = None,
     cluster_id: Annotated[
         str | None, typer.Option(metavar="HEX", help="The expected cluster id.")

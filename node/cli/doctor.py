@@ -26,7 +26,7 @@ from bitnexus.node.api.shapes import Cluster, Problem
 from bitnexus.node.bootstrap import load_bootstrap
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.local_node import NoResponseError, certifies, get
-from bitnexus.node.cli.output import counted, tell
+from bitnexus.node.cli.output import counted, print_result
 from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
 from bitnexus.node.client.retrying import check_token
 from bitnexus.node.config import (
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from bitnexus.node.access import Client
+    from bitnexus.node.access import ApiClient
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
 
@@ -67,7 +67,7 @@ _MICROS_PER_MILLI: Final = 1_000
 
 
 @unique
-class State(StrEnum):
+class Severity(StrEnum):
     """The severity of a finding."""
 
     WELL = "well"
@@ -77,15 +77,15 @@ class State(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class CheckResult:
     """The result of one check. `text` includes the remedy for a problem."""
 
     check: str
-    state: State
+    state: Severity
     text: str
 
 
-def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
+def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
     """Run all checks on the node in a data directory."""
     try:
         config = load_config(data_dir)
@@ -95,11 +95,11 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
             tls_context(config.tls_certificate, config.tls_key)
     except (ConfigError, GenesisError, IdentityError) as error:
         return [
-            Finding("configuration", State.TROUBLE, f"{error}{_other_folder(data_dir)}"),
+            CheckResult("configuration", Severity.TROUBLE, f"{error}{_directory_hint(data_dir)}"),
             _compiled_part(),
         ]
     return [
-        Finding("configuration", State.WELL, f"{config.name} in {config.data_dir}"),
+        CheckResult("configuration", Severity.WELL, f"{config.name} in {config.data_dir}"),
         *_modes(config),
         *_certificate(config),
         *_tokens(clients.values()),
@@ -110,7 +110,7 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[Finding]:
     ]
 
 
-def _other_folder(data_dir: Path) -> str:
+def _directory_hint(data_dir: Path) -> str:
     """Return a hint if the directory is not a node's, such as the root of a local cluster."""
     if (data_dir / NODE_FILE).exists():
         return ""
@@ -119,76 +119,76 @@ def _other_folder(data_dir: Path) -> str:
     return f"; specify a node's data directory{example}"
 
 
-def show_findings(findings: list[Finding], *, as_json: bool) -> ExitCode:
+def show_findings(findings: list[CheckResult], *, as_json: bool) -> ExitCode:
     """Print the findings and return the exit code."""
-    is_well = all(one.state is not State.TROUBLE for one in findings)
+    is_well = all(one.state is not Severity.TROUBLE for one in findings)
     document = {"well": is_well, "findings": [asdict(one) for one in findings]}
     lines = [f"{one.state:7}  {one.check}: {one.text}" for one in findings]
-    tell(document, *lines, as_json=as_json)
+    print_result(document, *lines, as_json=as_json)
     return ExitCode.OK if is_well else ExitCode.FAILED
 
 
-def _modes(config: NodeConfig) -> Iterator[Finding]:
+def _modes(config: NodeConfig) -> Iterator[CheckResult]:
     found = open_files(config)
     for one in found:
-        yield Finding("files", State.TROUBLE, one)
+        yield CheckResult("files", Severity.TROUBLE, one)
     if not found:
-        yield Finding("files", State.WELL, "secret files are accessible only to their owner")
+        yield CheckResult("files", Severity.WELL, "secret files are accessible only to their owner")
 
 
-def _certificate(config: NodeConfig) -> Iterator[Finding]:
+def _certificate(config: NodeConfig) -> Iterator[CheckResult]:
     file = config.tls_certificate
     if file is None:
         return
     now_s, ends_s = time.time(), expiry_s(file)
     alarm = certificate_alarm(file, ends_s, now_s)
     if alarm is not None:
-        yield Finding("certificate", State.TROUBLE, alarm)
+        yield CheckResult("certificate", Severity.TROUBLE, alarm)
     else:
         days = int((ends_s - now_s) / DAY_S)
-        yield Finding("certificate", State.WELL, f"valid for {days} more days")
+        yield CheckResult("certificate", Severity.WELL, f"valid for {days} more days")
 
 
-def _disk(config: NodeConfig) -> Iterator[Finding]:
+def _disk(config: NodeConfig) -> Iterator[CheckResult]:
     try:
         free_bytes = free_bytes_at(config.data_dir)
         sync_us = statistics.median(sync_time_us(config.data_dir) for _ in range(PROBES))
     except (OSError, StorageFailedError) as error:
-        yield Finding("disk", State.TROUBLE, f"cannot write to the data directory: {error}")
+        yield CheckResult("disk", Severity.TROUBLE, f"cannot write to the data directory: {error}")
         return
     needed_bytes = config.reserve_bytes + AHEAD_BYTES
     free = f"{free_bytes / _GIB:.1f} GiB free"
     if free_bytes < needed_bytes:
         text = f"{free}, but writes need {needed_bytes / _GIB:.2f} GiB: free or add disk space"
-        yield Finding("disk", State.TROUBLE, text)
+        yield CheckResult("disk", Severity.TROUBLE, text)
     else:
-        yield Finding("disk", State.WELL, free)
+        yield CheckResult("disk", Severity.WELL, free)
     took = f"median latency is {sync_us / _MICROS_PER_MILLI:.1f} ms"
     if sync_us > SLOW_SYNC_US:
         took += ", which delays every commit: use a faster or dedicated disk"
-    yield Finding("fsync", State.ADVICE if sync_us > SLOW_SYNC_US else State.WELL, took)
+    yield CheckResult("fsync", Severity.ADVICE if sync_us > SLOW_SYNC_US else Severity.WELL, took)
 
 
-def _open_files() -> Finding:
+def _open_files() -> CheckResult:
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     text = f"the open-file limit of this shell is {files}"
     if files >= ENOUGH_FILES:
-        return Finding("open files", State.WELL, text)
+        return CheckResult("open files", Severity.WELL, text)
     text += f". For many clients, set `ulimit -n {ENOUGH_FILES}` or systemd's LimitNOFILE="
-    return Finding("open files", State.ADVICE, text)
+    return CheckResult("open files", Severity.ADVICE, text)
 
 
-def _compiled_part() -> Finding:
+def _compiled_part() -> CheckResult:
     if compiled.LIBRARY is not None:
-        return Finding("compiled", State.WELL, "the C extension is installed")
+        return CheckResult("compiled", Severity.WELL, "the C extension is installed")
     text = (
         "the C extension is missing, so blocks are hashed and checked more slowly. "
         "Install a C compiler and the Python headers, then rebuild and reinstall bitnexus-ledger"
     )
-    return Finding("compiled", State.ADVICE, text)
+    return CheckResult("compiled", Severity.ADVICE, text)
 
 
-def _tokens(clients: Iterable[Client]) -> Iterator[Finding]:
+def _tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
     now_s = time.time()
     for client in clients:
         if client.expires is not None and client.is_expired(now_s + EXPIRY_WARNING_S):
@@ -197,17 +197,17 @@ def _tokens(clients: Iterable[Client]) -> Iterator[Finding]:
                 f"the token of {client.name} {verb} at {format_time(client.expires)}: replace it "
                 "with `bitnexus token new` and `bitnexus token remove`"
             )
-            yield Finding("tokens", State.ADVICE, text)
+            yield CheckResult("tokens", Severity.ADVICE, text)
         if Right.RECORD in client.rights_for_users and not client.strict_ids:
             text = (
                 f"{client.name} is scoped to some users but can probe and take the ids behind "
                 f'the keys of other users: add "{STRICT_IDS}" to its users in the access file, '
                 "unless it is used by an importer of version 0.2"
             )
-            yield Finding("tokens", State.ADVICE, text)
+            yield CheckResult("tokens", Severity.ADVICE, text)
 
 
-def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list[Finding]:
+def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list[CheckResult]:
     """Query the node, and check its ports if it does not respond."""
     token = environment_token()
     if token is not None:
@@ -221,11 +221,13 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
             return _readiness(config, has_token=token is not None, timeout_s=timeout_s)
         if status != HTTPStatus.OK:
             detail = msgspec.json.decode(body, type=Problem).detail
-            return [Finding("node", State.TROUBLE, f"it responds with status {status}: {detail}")]
+            return [
+                CheckResult("node", Severity.TROUBLE, f"it responds with status {status}: {detail}")
+            ]
         cluster = msgspec.json.decode(body, type=Cluster)
     except NoResponseError as error:
         text = f"it does not respond: start it, or check the end of its log ({error})"
-        return [Finding("node", State.TROUBLE, text), *_ports(config, bootstrap)]
+        return [CheckResult("node", Severity.TROUBLE, text), *_ports(config, bootstrap)]
     except DECODE_ERRORS:
         other = "a program that is not a ledger node"
     else:
@@ -233,53 +235,53 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
             return [*_answer(cluster), _versions(cluster), *_address(config, cluster)]
         other = f"the node {cluster.node}"
     text = f"HTTP port {config.http_port} is used by {other}: set another http_port in {NODE_FILE}"
-    return [Finding("node", State.TROUBLE, text)]
+    return [CheckResult("node", Severity.TROUBLE, text)]
 
 
-def _readiness(config: NodeConfig, *, has_token: bool, timeout_s: float) -> list[Finding]:
+def _readiness(config: NodeConfig, *, has_token: bool, timeout_s: float) -> list[CheckResult]:
     """Report what a node shows without a valid token."""
     status, body = get(config, "/readyz", timeout_s=timeout_s)
-    ready = Finding("node", State.WELL, "it is running and ready")
+    ready = CheckResult("node", Severity.WELL, "it is running and ready")
     if status != HTTPStatus.OK:
         detail = msgspec.json.decode(body, type=Problem).detail
-        ready = Finding("node", State.TROUBLE, f"it is running but not ready: {detail}")
+        ready = CheckResult("node", Severity.TROUBLE, f"it is running but not ready: {detail}")
     cause = "was refused by the node" if has_token else "is not set"
     text = f"alarms, members and versions were not checked, because {TOKEN_VARIABLE} {cause}"
-    return [ready, Finding("cluster", State.ADVICE, text)]
+    return [ready, CheckResult("cluster", Severity.ADVICE, text)]
 
 
-def _answer(cluster: Cluster) -> Iterator[Finding]:
+def _answer(cluster: Cluster) -> Iterator[CheckResult]:
     """Convert the cluster health that a running node reports to findings."""
     verdict = cluster.verdict
     if verdict is not None:
-        state = State.WELL if verdict.state == "healthy" else State.TROUBLE
-        yield Finding("cluster", state, verdict.text)
+        state = Severity.WELL if verdict.state == "healthy" else Severity.TROUBLE
+        yield CheckResult("cluster", state, verdict.text)
     for alarm in cluster.alarms:
-        yield Finding("alarm", State.TROUBLE, alarm)
+        yield CheckResult("alarm", Severity.TROUBLE, alarm)
     checkpoint = cluster.checkpoint
     if checkpoint is not None and checkpoint.last_error is not None:
-        yield Finding("PostgreSQL", State.TROUBLE, checkpoint.last_error)
+        yield CheckResult("PostgreSQL", Severity.TROUBLE, checkpoint.last_error)
     elif checkpoint is not None:
         lag = checkpoint.lag_blocks
         text = f"the copy is {counted(lag, 'block')} behind" if lag else "the copy is in sync"
-        yield Finding("PostgreSQL", State.WELL, text)
+        yield CheckResult("PostgreSQL", Severity.WELL, text)
 
 
-def _versions(cluster: Cluster) -> Finding:
+def _versions(cluster: Cluster) -> CheckResult:
     """Compare the members' versions with the installed version."""
     versions = {member.name: member.version for member in cluster.members}
     versions[cluster.node] = versions.get(cluster.node) or cluster.version
     if set(versions.values()) == {VERSION}:
-        return Finding("versions", State.WELL, f"all nodes run {VERSION}")
+        return CheckResult("versions", Severity.WELL, f"all nodes run {VERSION}")
     listed = ", ".join(
         f"{name} runs {version}" if version else f"{name} reports no version (0.1, or not running)"
         for name, version in sorted(versions.items())
     )
     text = f"{VERSION} is installed here, but {listed}: restart or upgrade the outdated nodes"
-    return Finding("versions", State.ADVICE, text)
+    return CheckResult("versions", Severity.ADVICE, text)
 
 
-def _address(config: NodeConfig, cluster: Cluster) -> Iterator[Finding]:
+def _address(config: NodeConfig, cluster: Cluster) -> Iterator[CheckResult]:
     """Check the node against the HTTP address to which other members send clients."""
     for member in cluster.members:
         if member.name != config.name:
@@ -291,11 +293,11 @@ def _address(config: NodeConfig, cluster: Cluster) -> Iterator[Finding]:
                 f"{listed}, but it listens on port {config.http_port}. Unless that port is "
                 f"forwarded, change http_port in {NODE_FILE} or run `bitnexus member move`"
             )
-            yield Finding("address", State.ADVICE, text)
+            yield CheckResult("address", Severity.ADVICE, text)
         file = config.tls_certificate
         if file is not None and not is_unspecified(host) and not certifies(file, host):
             text = f"{listed}, but {file} is not valid for {host}: issue a certificate for it"
-            yield Finding("address", State.TROUBLE, text)
+            yield CheckResult("address", Severity.TROUBLE, text)
 
 
 def _peer_address(config: NodeConfig, bootstrap: Bootstrap) -> str | None:
@@ -308,7 +310,7 @@ def _peer_address(config: NodeConfig, bootstrap: Bootstrap) -> str | None:
     return next((one.peer for one in members if one is not None and one.public_key == key), None)
 
 
-def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[Finding]:
+def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[CheckResult]:
     """Check that a stopped node could bind its ports."""
     peer = config.peer_bind or _peer_address(config, bootstrap)
     places = {"HTTP": (config.http_host, config.http_port)}
@@ -322,6 +324,6 @@ def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[Finding]:
                 f"{error}: stop the process that uses the port (it may be this node, hung), "
                 "or choose another port"
             )
-            yield Finding("ports", State.TROUBLE, text)
+            yield CheckResult("ports", Severity.TROUBLE, text)
         else:
-            yield Finding("ports", State.WELL, f"{what} port {port} is free")
+            yield CheckResult("ports", Severity.WELL, f"{what} port {port} is free")

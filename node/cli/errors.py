@@ -117,7 +117,7 @@ _KINDS: Final = {
 _OURS: Final = ("bitnexus.", "builtins")
 """The module prefixes of those classes. typer also has a UsageError."""
 _CODES: Final = {name: code for code, names in _KINDS.items() for name in names.split()}
-_WORDS: Final = {
+_MESSAGES: Final = {
     "AccessError": "{0}; set BITNEXUS_TOKEN to a token with the required right",
     "ChangeRefusedError": "{0.reason}: {0}",
     "LedgerFullError": "{0}; free disk space, and the nodes resume automatically",
@@ -127,7 +127,7 @@ _WORDS: Final = {
 _NOT_TRUSTED: Final = "CERTIFICATE_VERIFY_FAILED"
 """OpenSSL's error code for an untrusted certificate."""
 
-_TWICE_S: Final = 1.0
+_REPEAT_S: Final = 1.0
 """Repeated signals within this time are ignored. A closed terminal may send SIGHUP twice."""
 ENDING: Final = {signal.SIGHUP: ExitCode.HUNG_UP, signal.SIGTERM: ExitCode.TERMINATED}
 
@@ -156,7 +156,7 @@ def _known_code(error: BaseException) -> ExitCode | None:
 
 def error_text(error: BaseException) -> str:
     """Return the error message, with a hint for errors that have a known remedy."""
-    text = _WORDS.get(type(error).__name__, "{0}").format(error)
+    text = _MESSAGES.get(type(error).__name__, "{0}").format(error)
     if _NOT_TRUSTED in text:
         text += "; set SSL_CERT_FILE to the CA certificate to trust"
     return text
@@ -168,15 +168,15 @@ def command_error(error: BaseException) -> CommandError:
 
 
 @contextmanager
-def known_errors(*, is_of_folder: bool = False) -> Iterator[None]:
+def known_errors(*, includes_os_errors: bool = False) -> Iterator[None]:
     """Convert expected errors to CommandError.
 
-    OSError is converted only if `is_of_folder` is set, because elsewhere it may indicate a bug.
+    OSError is converted only with `includes_os_errors`, because it may indicate a bug.
     """
     try:
         yield
     except Exception as error:
-        is_known = is_of_folder or not isinstance(error, OSError)
+        is_known = includes_os_errors or not isinstance(error, OSError)
         if is_known and _known_code(error) is not None:
             raise command_error(error) from error
         raise
@@ -216,13 +216,13 @@ def ended_by(end: Callable[[int, FrameType | None], None]) -> Iterator[None]:
 @contextmanager
 def cleaning_up() -> Iterator[None]:
     """Turn SIGTERM and SIGHUP into SystemExit, so that a command's cleanup code runs."""
-    heard_at = -_TWICE_S
+    received_at = -_REPEAT_S
 
     def end(number: int, _frame: FrameType | None) -> None:
-        nonlocal heard_at
+        nonlocal received_at
         now = time.monotonic()
-        if now - heard_at >= _TWICE_S:
-            heard_at = now
+        if now - received_at >= _REPEAT_S:
+            received_at = now
             sys.exit(ENDING[signal.Signals(number)])
 
     with ended_by(end):

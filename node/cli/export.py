@@ -13,7 +13,7 @@ from bitnexus.consensus.block import InvalidBlockError, check_content
 from bitnexus.node.api.answers import time_text
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, error_text
-from bitnexus.node.cli.output import counted, progress_bar, tell
+from bitnexus.node.cli.output import counted, print_result, progress_bar
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
@@ -46,7 +46,7 @@ _AHEAD: Final = 16
 """The number of blocks that are requested concurrently."""
 
 
-class ToldSource:
+class NodeSource:
     """An export source that reads blocks from a running node over HTTP. Close it after use."""
 
     def __init__(self, url: str, *, timeout_s: float) -> None:
@@ -93,12 +93,12 @@ def _chain_in(data_dir: Path) -> Iterator[ChainStore]:
 
 
 @contextmanager
-def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | ToldSource]:
+def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | NodeSource]:
     if isinstance(where, Path):
         with _chain_in(where) as chain:
             yield StoredSource(chain, committed_index(chain, where))
     else:
-        with closing(ToldSource(where, timeout_s=timeout_s)) as source:
+        with closing(NodeSource(where, timeout_s=timeout_s)) as source:
             yield source
 
 
@@ -121,7 +121,7 @@ def export_chain(
                 may_resume=may_resume,
                 on_block=lambda index: move(index + 1),
                 secret=secret,
-                signed_head=source.signed_head if isinstance(source, ToldSource) else None,
+                signed_head=source.signed_head if isinstance(source, NodeSource) else None,
             )
     except FileExistsError as error:
         there = error.filename or output
@@ -133,7 +133,7 @@ def export_chain(
         raise CommandError(detail, ExitCode.FOLDER_UNWRITABLE) from error
     file, proof = str(output.absolute()), str(proof_path(output.absolute()))
     written = f"{counted(lines, 'line')} written in this run"
-    tell(
+    print_result(
         {"file": file, "through": through, "lines": lines, "proof": proof, "cluster_records": own},
         f"{output} contains all {what} through block {through}; {written}",
         f"including {counted(own, 'internal transaction')} of the user cluster",
@@ -201,7 +201,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     if warning:
         sys.stderr.write(f"warning: {printable(warning)}\n")
     document = {"folder": str(output.absolute()), "manifest": manifest}
-    tell(
+    print_result(
         document | {"last_block_time": sealed, "warning": warning},
         f"{output} contains {manifest.cluster} through block {manifest.through}, {manifest.hash}",
         f"      {held}, every block verified",

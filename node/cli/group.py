@@ -29,7 +29,7 @@ _DASH_MEANS: Final = {("submit", "file"): Path("-"), ("statement", "output"): No
 """The path parameters that accept `-` for a standard stream, and the value the command gets."""
 
 
-def called_alone(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
+def with_single_command(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
     """Return a copy of `app` with only the command that `words` selects, or None if unknown.
 
     typer builds every registered command, which takes longer than most commands run.
@@ -40,7 +40,9 @@ def called_alone(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
     groups = [copy(one) for one in app.registered_groups if words[0] == one.name]
     for group in groups:
         assert group.typer_instance is not None, "a group is registered with its commands"
-        group.typer_instance = called_alone(group.typer_instance, words[1:]) or group.typer_instance
+        group.typer_instance = (
+            with_single_command(group.typer_instance, words[1:]) or group.typer_instance
+        )
     if not commands and not groups:
         return None
     alone = copy(app)
@@ -68,7 +70,7 @@ class IndexCommand(TyperCommand):
             raise
 
 
-class _AsGiven:
+class _LazyConverter:
     """A parameter converter that bypasses typer's own if the value needs no conversion.
 
     typer converts with pydantic, which takes longer to import than most commands run.
@@ -110,15 +112,15 @@ def _check_local_path(text: str, parameter: str) -> None:
     raise CommandError(f"{name}: {detail}", ExitCode.USAGE)
 
 
-def _sparing(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's signature
+def _convert_lazily(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's signature
     """Install `_LazyConverter` on the parameters of a command."""
     for param in () if command is None else command.get_params(ctx):
         converter = getattr(param, "get_runtime_param", None)
         if converter is not None and not isinstance(converter, partial):
-            param.get_runtime_param = partial(_AsGiven, converter)
+            param.get_runtime_param = partial(_LazyConverter, converter)
     if isinstance(command, TyperGroup) and not isinstance(command, OneLineGroup):
         for subcommand in command.commands.values():
-            _sparing(subcommand, ctx)
+            _convert_lazily(subcommand, ctx)
     return command
 
 
@@ -127,11 +129,11 @@ class OneLineGroup(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ANN401 - the base's signature
         """Return a subcommand, with lazy parameter conversion."""
-        return _sparing(super().get_command(ctx, cmd_name), ctx)
+        return _convert_lazily(super().get_command(ctx, cmd_name), ctx)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - the base's signature
         """Parse the arguments that precede the subcommand."""
-        _sparing(self, ctx)
+        _convert_lazily(self, ctx)
         return super().parse_args(ctx, args)
 
     def main(self, *args: Any, **extra: Any) -> NoReturn:  # noqa: ANN401 - the base's signature

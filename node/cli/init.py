@@ -39,10 +39,10 @@ from bitnexus.node.bootstrap import (
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import reading, write_new
 from bitnexus.node.cli.node_options import NodeOptions
-from bitnexus.node.cli.output import say, write_json
+from bitnexus.node.cli.output import print_line, write_json
 from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.config import (
-    CHAIN_FOLDER,
+    CHAIN_DIRECTORY,
     GENESIS_FILE,
     IDENTITY_FILE,
     NODE_FILE,
@@ -70,8 +70,8 @@ COPIES: Final = {"access_file": "access.toml", "tls_certificate": "tls.pem", "tl
 _CONTENTS: Final = frozenset(
     {
         *COPIES.values(),
-        CHAIN_FOLDER,
-        f"{CHAIN_FOLDER}.new",
+        CHAIN_DIRECTORY,
+        f"{CHAIN_DIRECTORY}.new",
         IDENTITY_FILE,
         unused_file(Path(IDENTITY_FILE)).name,
         MEMBER_FILE,
@@ -127,7 +127,7 @@ def init_restored(
             _refuse_content(new.data_dir, may_have_genesis=False)
         # node.toml is written last, because no node can start without it.
         with staged_directory(new.data_dir, contents=_CONTENTS, last=NODE_FILE) as building:
-            cluster = fill(building / CHAIN_FOLDER)
+            cluster = fill(building / CHAIN_DIRECTORY)
             refuse_taken(new, cluster.invitation)
             made = replace(new, data_dir=building)
             return _make_files(made, settings, copies, cluster), cluster
@@ -244,28 +244,28 @@ def _refuse_shared_http(genesis: Genesis, files: Sequence[Path], names: Sequence
             raise CommandError(f"{file}: http: the same address is used in {first}", ExitCode.INPUT)
 
 
-def _refuse_content(folder: Path, *, may_have_genesis: bool) -> None:
+def _refuse_content(directory: Path, *, may_have_genesis: bool) -> None:
     """Raise CommandError unless the directory is missing, empty or contains only the genesis."""
     try:
-        names = names_in(folder)
+        names = names_in(directory)
     except FileNotFoundError:
         return
     except OSError as error:
-        raise _unwritable(folder, error) from error
+        raise _unwritable(directory, error) from error
     if names & {IDENTITY_FILE, NODE_FILE, MEMBER_FILE}:
         raise CommandError(
-            f"{folder} is already a node's data directory and was not changed",
+            f"{directory} is already a node's data directory and was not changed",
             ExitCode.ALREADY_THERE,
         )
     if GENESIS_FILE in names and not may_have_genesis:
         raise CommandError(
-            f"{folder / GENESIS_FILE} already exists. Remove it: a joining node gets the "
+            f"{directory / GENESIS_FILE} already exists. Remove it: a joining node gets the "
             "genesis from the cluster",
             ExitCode.ALREADY_THERE,
         )
     if names - {GENESIS_FILE}:
         raise CommandError(
-            f"{folder} is not empty and is not a data directory: choose another --data-dir",
+            f"{directory} is not empty and is not a data directory: choose another --data-dir",
             ExitCode.FOLDER_FOREIGN,
         )
 
@@ -303,10 +303,10 @@ def make_node(new: NewNode, *, join_url: str | None, cluster_id: str | None, as_
     if join_url is not None:
         cluster = introduce(join_url, cluster_id=cluster_id)
     member = init_node(new, cluster)
-    tell_made(new, member, cluster, join_url=join_url, head=None, as_json=as_json)
+    print_created(new, member, cluster, join_url=join_url, head=None, as_json=as_json)
 
 
-def tell_made(
+def print_created(
     new: NewNode,
     member: Member,
     cluster: Introduction | None,
@@ -331,17 +331,17 @@ def tell_made(
             made if head is None else made | {"through": head.index, "hash": head.hash.hex()}
         )
         return
-    say(f"created {new.data_dir} for {member.name}, public key {member.public_key.hex()}")
+    print_line(f"created {new.data_dir} for {member.name}, public key {member.public_key.hex()}")
     for key, source in new.copied.items():
-        say(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
+        print_line(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
     if head is not None:
-        say(f"restored the chain through block {head.index}, {head.hash.hex()}")
+        print_line(f"restored the chain through block {head.index}, {head.hash.hex()}")
     if cluster is None:
-        say(f"next: run `bitnexus node genesis` with {file} and those of the other nodes,")
-        say(f"      copy the resulting genesis.json into {new.data_dir},")
-        say(f"      then run `bitnexus node run --data-dir {new.data_dir}`")
+        print_line(f"next: run `bitnexus node genesis` with {file} and those of the other nodes,")
+        print_line(f"      copy the resulting genesis.json into {new.data_dir},")
+        print_line(f"      then run `bitnexus node run --data-dir {new.data_dir}`")
         return
-    _say_joining(new.data_dir, file, join_url, cluster)
+    _print_joining(new.data_dir, file, join_url, cluster)
 
 
 def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
@@ -367,8 +367,8 @@ def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
     if as_json:
         write_json(_cluster_document(cluster))
         return
-    say(f"{file} now lists {', '.join(member.name for member in members)}")
-    say("restart the node: it uses this list until its chain has caught up")
+    print_line(f"{file} now lists {', '.join(member.name for member in members)}")
+    print_line("restart the node: it uses this list until its chain has caught up")
 
 
 def _cluster_document(cluster: Introduction) -> dict[str, object]:
@@ -380,20 +380,24 @@ def _cluster_document(cluster: Introduction) -> dict[str, object]:
     }
 
 
-def _say_joining(data_dir: Path, file: Path, join_url: str | None, cluster: Introduction) -> None:
+def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: Introduction) -> None:
     names = ", ".join(member.name for member in cluster.invitation.members)
     if join_url is None:
-        say(f"it belongs to cluster {cluster.genesis.name} (members {names}), with cluster id")
-        say(f"      {cluster_id(cluster.genesis)}")
-        say("      check that this is the expected id. The node is not a member of the cluster")
-        say(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
-        say("      to restore the cluster, see docs/operating.md")
+        print_line(
+            f"it belongs to cluster {cluster.genesis.name} (members {names}), with cluster id"
+        )
+        print_line(f"      {cluster_id(cluster.genesis)}")
+        print_line(
+            "      check that this is the expected id. The node is not a member of the cluster"
+        )
+        print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
+        print_line("      to restore the cluster, see docs/operating.md")
         return
-    say(f"it joins cluster {cluster.genesis.name} (members {names}), with cluster id")
-    say(f"      {cluster_id(cluster.genesis)}")
-    say("      compare this id with `bitnexus status --json` on another node")
-    say(f"next: bitnexus node run --data-dir {data_dir}")
-    say(f"      bitnexus member add --file {file} --node {hide_passwords(join_url)}")
+    print_line(f"it joins cluster {cluster.genesis.name} (members {names}), with cluster id")
+    print_line(f"      {cluster_id(cluster.genesis)}")
+    print_line("      compare this id with `bitnexus status --json` on another node")
+    print_line(f"next: bitnexus node run --data-dir {data_dir}")
+    print_line(f"      bitnexus member add --file {file} --node {hide_passwords(join_url)}")
 
 
 def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> Introduction:

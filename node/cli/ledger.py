@@ -16,20 +16,20 @@ from msgspec import UNSET
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
 from bitnexus.node.cli.errors import NO_INDEX, CommandError, ExitCode
 from bitnexus.node.cli.node_options import (
-    Nodes,
-    Selection,
+    ClientOptions,
+    FilterOptions,
     node_urls,
     with_options,
 )
 from bitnexus.node.cli.output import (
-    Table,
+    TextTable,
     counted,
     one_line,
     print_fields,
+    print_line,
     print_lines,
+    print_result,
     print_table,
-    say,
-    tell,
     write_json,
 )
 from bitnexus.node.cli.submit_options import ImportRequest, file_option
@@ -88,7 +88,7 @@ def submit(
         ),
     ] = None,
     request: ImportRequest,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Record one transaction or import a file, and show the result.
 
@@ -118,7 +118,7 @@ def submit(
         may_be_ports=True,
     )
     text = f"recorded {receipt.id}  {_place_text(receipt)}  {receipt.timestamp}"
-    tell(receipt, text, as_json=nodes.as_json)
+    print_result(receipt, text, as_json=nodes.as_json)
 
 
 @with_options()
@@ -136,18 +136,18 @@ def transactions(
     oldest_first: Annotated[
         bool, typer.Option("--oldest-first", help="Show the oldest transactions first.")
     ] = False,
-    selected: Selection,
+    selected: FilterOptions,
     local: Annotated[
         bool,
         typer.Option(
             "--local", help="Read the node's local state. Needs no leader, but may be stale."
         ),
     ] = False,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Show the transactions of a user, newest first."""
     wanted = None if show_all else limit
-    table = Table(("time", "block", "kind", "id", "payload"), right="block")
+    table = TextTable(("time", "block", "kind", "id", "payload"), right="block")
     items: list[HistoryItem] = []  # --json prints a single document
 
     async def work(ledger: LedgerClient) -> tuple[int, str | None, int]:
@@ -177,9 +177,9 @@ def transactions(
         write_json({"transactions": items, "next": following, "read_index": read_index})
     elif not shown:
         such = "matching " if after else selected.such
-        say(f"{user} has no {such}transactions")
+        print_line(f"{user} has no {such}transactions")
     elif following is not None:
-        say(f"more: --limit, --all or --after {following}")
+        print_line(f"more: --limit, --all or --after {following}")
 
 
 def _history_row(item: HistoryItem) -> tuple[str, ...]:
@@ -195,7 +195,7 @@ def transaction(
     *,
     user: Annotated[str | None, typer.Option(help="The user who recorded it with --key.")] = None,
     key: KeyOption = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Show one committed transaction, by its id or by --user and --key."""
     if (user, key).count(None) != (0 if transaction_id is None else 2):
@@ -221,7 +221,7 @@ def transaction(
 def receipt(
     transaction_id: Annotated[str, typer.Argument(metavar="ID", help="A transaction's id.")],
     *,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Show whether a transaction is committed, and its position in the chain."""
     node_urls(nodes.node, may_be_ports=True)
@@ -230,7 +230,7 @@ def receipt(
     if nodes.as_json:
         write_json(lookup)
     elif lookup.receipt is UNSET:
-        say(f"{identifier} is {lookup.status}")
+        print_line(f"{identifier} is {lookup.status}")
     else:
         receipt = lookup.receipt
         print_fields(
@@ -255,7 +255,7 @@ def block(
         ),
     ],
     *,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Show a committed block: its header, hash, signature and transactions."""
     node_urls(nodes.node)
@@ -264,15 +264,15 @@ def block(
     if nodes.as_json:
         write_json(found)
         return
-    told = {
+    values = {
         **msgspec.structs.asdict(found),
         "time": found.timestamp,
         "size": counted(found.size_bytes, "byte"),
         "transactions": found.transaction_count,
     }
-    print_fields([(name.replace("_", " "), str(told[name])) for name in _SHOWN_OF_BLOCK])
+    print_fields([(name.replace("_", " "), str(values[name])) for name in _SHOWN_OF_BLOCK])
     if found.transactions:
-        say("")
+        print_line("")
         rows = [
             (str(position), one.user_id, one.kind, one.id, one_line(one.payload))
             for position, one in enumerate(found.transactions)

@@ -9,8 +9,8 @@ import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import OneLineGroup
-from bitnexus.node.cli.node_options import Nodes, with_options
-from bitnexus.node.cli.output import tell
+from bitnexus.node.cli.node_options import ClientOptions, with_options
+from bitnexus.node.cli.output import print_result
 
 if TYPE_CHECKING:
     from bitnexus.node.api.shapes import NewMember
@@ -45,7 +45,7 @@ WaitTimeoutOption = Annotated[
 
 @member_app.command("list")
 @with_options()
-def member_list(*, nodes: Nodes) -> None:
+def member_list(*, nodes: ClientOptions) -> None:
     """List the members with their roles and addresses.
 
     The leader also reports the last block that each member has saved. A learner receives blocks but
@@ -79,7 +79,7 @@ def member_add(
     ] = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Add a member as a learner. It is promoted to voter automatically once it has caught up.
 
@@ -97,7 +97,7 @@ def member_add(
 
 @member_app.command("promote")
 @with_options(timeout=30.0)
-def member_promote(name: NameArgument, *, nodes: Nodes) -> None:
+def member_promote(name: NameArgument, *, nodes: ClientOptions) -> None:
     """Promote a caught-up learner to voter, without waiting for the automatic promotion."""
     from bitnexus.node.cli.member_changes import change
 
@@ -107,7 +107,7 @@ def member_promote(name: NameArgument, *, nodes: Nodes) -> None:
 @member_app.command("move")
 @with_options(timeout=30.0)
 def member_move(
-    name: NameArgument, *, peer: PeerOption = None, http: HttpOption = None, nodes: Nodes
+    name: NameArgument, *, peer: PeerOption = None, http: HttpOption = None, nodes: ClientOptions
 ) -> None:
     """Change a member's addresses. An omitted address is left unchanged.
 
@@ -126,7 +126,7 @@ def member_move(
 
 @member_app.command("remove")
 @with_options(timeout=30.0)
-def member_remove(name: NameArgument, *, nodes: Nodes) -> None:
+def member_remove(name: NameArgument, *, nodes: ClientOptions) -> None:
     """Remove a member permanently. Its key can never rejoin. Stop its node afterwards."""
     from bitnexus.node.cli.member_changes import change
 
@@ -141,7 +141,7 @@ def member_replace(
     file: MemberFileOption,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Remove the member OLD, then add the member in FILE as a learner.
 
@@ -165,11 +165,11 @@ def transfer_leadership(
         str | None,
         typer.Option(metavar="NAME", help="The new leader. (default: the most up-to-date voter)"),
     ] = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Transfer leadership to another voter, for example before maintenance."""
     leader = nodes.call(lambda ledger: ledger.transfer_leadership(to))
-    tell({"leader": leader}, f"{leader} is the leader", as_json=nodes.as_json)
+    print_result({"leader": leader}, f"{leader} is the leader", as_json=nodes.as_json)
 
 
 def _check_wait(*, wait: bool, wait_timeout: float | None) -> None:
@@ -177,7 +177,7 @@ def _check_wait(*, wait: bool, wait_timeout: float | None) -> None:
         raise CommandError("--wait-timeout requires --wait", ExitCode.USAGE)
 
 
-def _wait(nodes: Nodes, new: NewMember, wait_timeout_s: float | None) -> None:
+def _wait(nodes: ClientOptions, new: NewMember, wait_timeout_s: float | None) -> None:
     from bitnexus.node.cli.member_changes import wait_promoted
 
     wait_promoted(

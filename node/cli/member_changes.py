@@ -15,7 +15,7 @@ from bitnexus.node.api.shapes import MembersChanged, NewMember
 from bitnexus.node.cli.calls import call, open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, error_text, exit_code_of
 from bitnexus.node.cli.files import reading
-from bitnexus.node.cli.output import print_table, progress_bar, say, tell, write_json
+from bitnexus.node.cli.output import print_line, print_result, print_table, progress_bar, write_json
 from bitnexus.node.client.errors import (
     ChangeRefusedError,
     LedgerClientError,
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.node.api.shapes import Cluster, MemberList, MemberState
-    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.node_options import ClientOptions
 
 POLL_S: Final = 0.2
-LOOK_TIMEOUT_S: Final = 1.0
+LEADER_POLL_TIMEOUT_S: Final = 1.0
 """The timeout for requesting a learner's progress from the leader."""
 
 _HEADERS: Final = ("name", "role", "peer", "http", "saved", "public key")
@@ -47,7 +47,7 @@ def read_member(file: Path) -> NewMember:
         return msgspec.json.decode(read_text(file), type=NewMember)
 
 
-def show_members(nodes: Nodes) -> None:
+def show_members(nodes: ClientOptions) -> None:
     """Print the members as the responding node reports them."""
     listed = nodes.call(lambda ledger: ledger.members())
     if nodes.as_json:
@@ -57,18 +57,18 @@ def show_members(nodes: Nodes) -> None:
 
 
 def change(
-    nodes: Nodes, make: Callable[[LedgerClient], Awaitable[MembersChanged]], what: str
+    nodes: ClientOptions, make: Callable[[LedgerClient], Awaitable[MembersChanged]], what: str
 ) -> None:
     """Run the membership change `make`, then print the message `what` and the members."""
     made = nodes.call(make)
     if nodes.as_json:
         write_json(made)
         return
-    say(f"{what} in block {made.index}")
+    print_line(f"{what} in block {made.index}")
     _print_members(made.members)
 
 
-def replace(nodes: Nodes, old: str, new: NewMember) -> None:
+def replace(nodes: ClientOptions, old: str, new: NewMember) -> None:
     """Replace a member. The new member is validated before the old member is removed."""
 
     async def work(ledger: LedgerClient) -> MembersChanged:
@@ -96,7 +96,7 @@ def wait_promoted(
     except TimeoutError as error:
         message = f"{name} is still a learner after {wait_timeout_s:g} s and continues to catch up"
         raise CommandError(message, ExitCode.NOT_PROMOTED) from error
-    tell(member, f"{name} has caught up and is now a voter", as_json=as_json)
+    print_result(member, f"{name} has caught up and is now a voter", as_json=as_json)
 
 
 async def _until_promoted(ledger: LedgerClient, name: str, *, url: str) -> MemberState:
@@ -125,7 +125,9 @@ async def _leaders_view(ledger: LedgerClient, url: str) -> Cluster:
     if leader is None or leader.name == seen.node:
         return seen
     try:
-        async with open_client([url_of(leader.http, beside=url)], timeout_s=LOOK_TIMEOUT_S) as own:
+        async with open_client(
+            [url_of(leader.http, scheme_from=url)], timeout_s=LEADER_POLL_TIMEOUT_S
+        ) as own:
             return await own.cluster()
     except LedgerClientError:
         return seen

@@ -91,8 +91,8 @@ def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callabl
         @wraps(command)
         def run(**given: Any) -> Value:  # noqa: ANN401 - typer's parsed values
             for name, group in groups.items():
-                said = {field.name: given.pop(field.name) for field in fields(group)}
-                given[name] = group(**said)
+                values = {field.name: given.pop(field.name) for field in fields(group)}
+                given[name] = group(**values)
             return command(**given)
 
         run.__signature__ = own.replace(parameters=parameters)  # type: ignore[attr-defined] # for inspect
@@ -102,7 +102,7 @@ def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callabl
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FolderOptions:
+class DataDirOptions:
     """The options of every command that creates a data directory."""
 
     data_dir: Annotated[
@@ -143,7 +143,7 @@ class FolderOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeOptions(FolderOptions):
+class NodeOptions(DataDirOptions):
     """The options of `bitnexus node init`."""
 
     postgres_dsn: Annotated[
@@ -181,7 +181,7 @@ class NodeOptions(FolderOptions):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Nodes:
+class ClientOptions:
     """The options of every command that contacts a cluster: node URLs, timeout and `--json`."""
 
     node: NodeOption = None
@@ -204,7 +204,7 @@ class Nodes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Selection:
+class FilterOptions:
     """The options that filter a user's transactions by time and kind."""
 
     first: Annotated[

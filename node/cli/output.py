@@ -36,24 +36,24 @@ def write_json(document: object) -> None:
     sys.stdout.buffer.flush()
 
 
-def say(line: str) -> None:
+def print_line(line: str) -> None:
     """Print one line on stdout, with control characters escaped."""
     sys.stdout.write(f"{printable(line)}\n")
     sys.stdout.flush()
 
 
-def tell(document: object, *lines: str, as_json: bool) -> None:
+def print_result(document: object, *lines: str, as_json: bool) -> None:
     """Print `document` as JSON if `as_json` is set, and otherwise `lines`."""
     if as_json:
         write_json(document)
         return
     for line in lines:
-        say(line)
+        print_line(line)
 
 
 def print_table(headers: Sequence[str], rows: Iterable[Sequence[str]], *, right: str = "") -> None:
     """Print a table. The columns named in `right` are right-aligned."""
-    print_lines(Table(headers, right=right).lines(rows))
+    print_lines(TextTable(headers, right=right).lines(rows))
 
 
 def print_lines(lines: Iterable[str]) -> None:
@@ -67,7 +67,7 @@ def print_fields(fields: Iterable[tuple[str, str]]) -> None:
     pairs = list(fields)
     width = max(len(name) for name, _ in pairs)
     for name, value in pairs:
-        say(f"{name:{width}}  {value}")
+        print_line(f"{name:{width}}  {value}")
 
 
 def counted(count: int, noun: str) -> str:
@@ -122,7 +122,7 @@ def progress_bar(what: str, *, total: int | None) -> Iterator[Callable[[int], No
         yield move
 
 
-class Table:
+class TextTable:
     """Formats rows as aligned columns. The columns named in `right` are right-aligned."""
 
     def __init__(self, headers: Sequence[str], *, right: str = "") -> None:

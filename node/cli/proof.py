@@ -14,8 +14,8 @@ import typer
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import naming, read_genesis, reading, write_new
 from bitnexus.node.cli.group import OneLineGroup
-from bitnexus.node.cli.node_options import JsonOption, Nodes, with_options
-from bitnexus.node.cli.output import counted, one_line, print_fields, say, write_json
+from bitnexus.node.cli.node_options import ClientOptions, JsonOption, with_options
+from bitnexus.node.cli.output import counted, one_line, print_fields, print_line, write_json
 from bitnexus.node.files.text import decode_text
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def get(
     ] = None,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Fetch and verify the proof that a transaction is in the chain.
 
@@ -78,7 +78,7 @@ def get(
     if out is not None:
         keep_file(out, proved.document)
     if nodes.as_json:
-        say(proved.document.decode())
+        print_line(proved.document.decode())
     else:
         _show(proved, is_known=known is not None)
 
@@ -197,10 +197,12 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
         for name, value in _facts(proved)
     ]
     print_fields(rows)
-    say("")
-    say("The proof is valid: the transaction is in this cluster's chain.")
+    print_line("")
+    print_line("The proof is valid: the transaction is in this cluster's chain.")
     if not is_known:
-        say("Check that the cluster id is the expected one, or pass --cluster-id or --genesis.")
+        print_line(
+            "Check that the cluster id is the expected one, or pass --cluster-id or --genesis."
+        )
 
 
 @head_app.command("get")
@@ -213,7 +215,7 @@ def head_get(
     ] = None,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Fetch the signed head of the chain, and verify that a member signed it.
 
@@ -230,10 +232,10 @@ def head_get(
         write_json(proved.facts)
     elif out is None:
         for line in proved.note.removesuffix("\n").split("\n"):
-            say(line)
+            print_line(line)
     else:
         blocks = counted(proved.head.size, "block")
-        say(f"{out} is the head of {blocks}, signed by {proved.signer.name}")
+        print_line(f"{out} is the head of {blocks}, signed by {proved.signer.name}")
 
 
 @head_app.command("verify")
@@ -243,7 +245,7 @@ def head_verify(
     *,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Verify that the current chain extends a saved head.
 
@@ -263,8 +265,8 @@ def head_verify(
         write_json({"ok": True, "kept": kept.facts, "latest": latest.facts})
         return
     grown = counted(latest.head.size - kept.head.size, "block")
-    say(f"The chain has only grown: {grown} after the {kept.head.size:,} in {file}.")
-    say(
+    print_line(f"The chain has only grown: {grown} after the {kept.head.size:,} in {file}.")
+    print_line(
         f"The saved head was signed by {kept.signer.name}, and the current head by "
         f"{latest.signer.name}."
     )

@@ -14,7 +14,7 @@ from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.answers import time_text
 from bitnexus.node.bootstrap import load_bootstrap, remembers
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
-from bitnexus.node.cli.output import counted, progress_bar, say, write_json
+from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.restore import (
     open_backup,
     refuse_other_cluster,
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class RecoveryResult:
     """The plan and result of a recovery. `alive` lists the members that still respond."""
 
     recovery: RecoveryPlan
@@ -69,53 +69,53 @@ class Result:
 def recover_node(
     data_dir: Path,
     *,
-    is_meant: bool,
-    is_insisted: bool,
+    is_confirmed: bool,
+    ignores_responding: bool,
     backup: Path | None,
     as_json: bool,
     ignores_postgres: bool = False,
 ) -> None:
-    """Print the recovery plan for a stopped node, and execute it if `is_meant` is set.
+    """Print the recovery plan for a stopped node, and execute it if `is_confirmed` is set.
 
-    The recovery is refused while another member responds, unless `is_insisted` is set. A `backup`
-    replaces the node's lost chain. Newer blocks in the configured PostgreSQL are appended first,
-    unless `ignores_postgres` is set.
+    The recovery is refused while another member responds, unless `ignores_responding` is set. A
+    `backup` replaces the node's lost chain. Newer blocks in the configured PostgreSQL are appended
+    first, unless `ignores_postgres` is set.
     """
     config = load_config(data_dir)
     with DirectoryLock(config.data_dir / LOCK_FILE):
         bootstrap = load_bootstrap(config)
         if backup is None:
-            opened = _own_chain(config, bootstrap.genesis, is_meant=is_meant)
+            opened = _own_chain(config, bootstrap.genesis, is_confirmed=is_confirmed)
         else:
-            opened = _restored_chain(backup, config, bootstrap.genesis, is_meant=is_meant)
+            opened = _restored_chain(backup, config, bootstrap.genesis, is_confirmed=is_confirmed)
         dsn = None if ignores_postgres else config.postgres_dsn
         with opened as chain, tempfile.TemporaryFile(dir=config.data_dir) as spool:
-            is_restored = is_meant and backup is not None  # a restore audits every block
+            is_restored = is_confirmed and backup is not None  # a restore audits every block
             tail = _verify(chain, bootstrap.genesis, dsn, spool, is_audited=is_restored)
             alive, recovery = _plan(chain, bootstrap, tail)
             block = None
-            if is_meant:
-                _refuse_if_answering(() if is_insisted else alive)
+            if is_confirmed:
+                _refuse_if_answering(() if ignores_responding else alive)
                 append_tail(chain, spool)
                 block = _begin_incarnation(chain, bootstrap, recovery)
-        if is_meant:
+        if is_confirmed:
             mark_used(config.identity_file)
             # Disk ids recorded in the old incarnation no longer apply.
             (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
-    result = Result(recovery, alive, block, tail)
+    result = RecoveryResult(recovery, alive, block, tail)
     if as_json:
         write_json(_document(result))
     else:
-        _say_all(result, data_dir, backup, ignores_postgres=ignores_postgres)
+        _print_plan(result, data_dir, backup, ignores_postgres=ignores_postgres)
 
 
 @contextmanager
-def _own_chain(config: NodeConfig, genesis: Genesis, *, is_meant: bool) -> Iterator[ChainStore]:
+def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> Iterator[ChainStore]:
     try:
         chain = ChainStore.open(
             config.chain_dir,
             genesis=genesis_block(genesis),
-            readonly=not is_meant,
+            readonly=not is_confirmed,
             may_create=False,
         )
     except StoreMissingError as error:
@@ -127,9 +127,9 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_meant: bool) -> Itera
 
 @contextmanager
 def _restored_chain(
-    backup: Path, config: NodeConfig, genesis: Genesis, *, is_meant: bool
+    backup: Path, config: NodeConfig, genesis: Genesis, *, is_confirmed: bool
 ) -> Iterator[ChainStore]:
-    """Yield a backup's chain. With `is_meant`, install it as the node's chain on exit.
+    """Yield a backup's chain. With `is_confirmed`, install it as the node's chain on exit.
 
     The chain is installed atomically with its recovery block. The key therefore never runs in the
     old incarnation, whose votes it has lost.
@@ -138,7 +138,7 @@ def _restored_chain(
     refuse_other_cluster(source, genesis_block(genesis).hash.hex())
     with restore_errors(source):
         require_empty_directory(config.chain_dir)
-        if not is_meant:
+        if not is_confirmed:
             with source.open() as chain:
                 yield chain
             return
@@ -239,7 +239,7 @@ def _names(members: Sequence[Member]) -> str:
     return ", ".join(member.name for member in members)
 
 
-def _document(result: Result) -> dict[str, object]:
+def _document(result: RecoveryResult) -> dict[str, object]:
     recovery, block = result.recovery, result.block
     return {
         "done": block is not None,
@@ -275,47 +275,57 @@ def _postgres_summary(tail: PostgresTail | None, *, is_ignored: bool) -> str:
     return f"adds {newer}, verified and included below"
 
 
-def _say_all(
-    result: Result, data_dir: Path, backup: Path | None, *, ignores_postgres: bool
+def _print_plan(
+    result: RecoveryResult, data_dir: Path, backup: Path | None, *, ignores_postgres: bool
 ) -> None:
     """Print the recovery plan, its consequences and the next step."""
     recovery, block = result.recovery, result.block
     name, last = recovery.member.name, recovery.last_index
     given_up = _names(recovery.given_up)
     tail = last - recovery.commit_index
-    say(f"{name} becomes the only member, without the consent of {given_up or 'any other node'}.")
-    say(f"  PostgreSQL      {_postgres_summary(result.tail, is_ignored=ignores_postgres)}")
+    print_line(
+        f"{name} becomes the only member, without the consent of {given_up or 'any other node'}."
+    )
+    print_line(f"  PostgreSQL      {_postgres_summary(result.tail, is_ignored=ignores_postgres)}")
     for number, (index, block_hash) in enumerate(recovery.incarnations):
-        say(f"  {'' if number else 'incarnations':15} block {index}, {block_hash.hex()}")
-    say(f"  last block      of term {recovery.last_term}, block {last}")
-    say(f"                  {time_text(recovery.last_timestamp_us)}")
-    say(f"                  {recovery.last_hash.hex()}")
-    say(f"  committed       through block {recovery.commit_index}, according to {name}")
+        print_line(f"  {'' if number else 'incarnations':15} block {index}, {block_hash.hex()}")
+    print_line(f"  last block      of term {recovery.last_term}, block {last}")
+    print_line(f"                  {time_text(recovery.last_timestamp_us)}")
+    print_line(f"                  {recovery.last_hash.hex()}")
+    print_line(f"  committed       through block {recovery.commit_index}, according to {name}")
     if tail:
         blocks = f"blocks {recovery.commit_index + 1} to {last}" if tail > 1 else f"block {last}"
-        say(f"  force-committed {blocks}, even if never replicated to a majority")
+        print_line(f"  force-committed {blocks}, even if never replicated to a majority")
     losers = "any node" if backup is not None else given_up
-    say(f"  lost            anything that {losers} recorded after block {last},")
-    say("                  even if a client has a receipt for it")
+    print_line(f"  lost            anything that {losers} recorded after block {last},")
+    print_line("                  even if a client has a receipt for it")
     if given_up:
-        say(f"  removed         {given_up}: their keys and data directories can never rejoin.")
-        say("                  Keep the directories: they may have the only copy of lost")
-        say("                  blocks. Add new nodes with `bitnexus node init --join`")
-    say(f"  new incarnation starts at block {last + 1}; the old members cannot connect to it.")
-    say("                  If a majority of them runs again, the result is split brain")
+        print_line(
+            f"  removed         {given_up}: their keys and data directories can never rejoin."
+        )
+        print_line("                  Keep the directories: they may have the only copy of lost")
+        print_line("                  blocks. Add new nodes with `bitnexus node init --join`")
+    print_line(
+        f"  new incarnation starts at block {last + 1}; the old members cannot connect to it."
+    )
+    print_line("                  If a majority of them runs again, the result is split brain")
     if result.alive:
-        say(f"  RESPONDING      {_names(result.alive)}")
+        print_line(f"  RESPONDING      {_names(result.alive)}")
     if block is None:
         if backup is None:
-            say("Compare this plan on all surviving nodes that list the newest incarnation.")
-            say("Choose the node whose last block has the highest term, and break a tie by the")
-            say("longest chain. Any other node may lack acknowledged transactions.")
+            print_line("Compare this plan on all surviving nodes that list the newest incarnation.")
+            print_line(
+                "Choose the node whose last block has the highest term, and break a tie by the"
+            )
+            print_line("longest chain. Any other node may lack acknowledged transactions.")
         else:
-            say("If a node still has its chain, or a newer backup exists, use that to lose less.")
-        say("Nothing was changed. If the other members are permanently lost, run:")
+            print_line(
+                "If a node still has its chain, or a newer backup exists, use that to lose less."
+            )
+        print_line("Nothing was changed. If the other members are permanently lost, run:")
         source = "" if backup is None else f" --from-backup {backup}"
         source += " --ignore-postgres" if ignores_postgres else ""
-        say(f"  bitnexus node recover --unsafe --yes --data-dir {data_dir}{source}")
+        print_line(f"  bitnexus node recover --unsafe --yes --data-dir {data_dir}{source}")
         return
-    say(f"Done: block {block.index}, {block.hash.hex()}")
-    say(f"next: bitnexus node run --data-dir {data_dir}")
+    print_line(f"Done: block {block.index}, {block.hash.hex()}")
+    print_line(f"next: bitnexus node run --data-dir {data_dir}")

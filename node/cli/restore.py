@@ -26,9 +26,9 @@ from bitnexus.node.cli.init import (
     Introduction,
     init_restored,
     introduce,
+    print_created,
     refuse_other_chain,
     refuse_taken,
-    tell_made,
 )
 from bitnexus.node.cli.output import counted, progress_bar
 from bitnexus.node.offline.backup import (
@@ -59,13 +59,13 @@ _SHOWN_CHANGES: Final = 10
 class BackupSource:
     """A backup whose files match its manifest."""
 
-    folder: Path
+    directory: Path
     manifest: BackupManifest
 
     @property
     def where(self) -> str:
         """The source's name in messages."""
-        return str(self.folder)
+        return str(self.directory)
 
     @property
     def head(self) -> ChainEnd:
@@ -75,7 +75,7 @@ class BackupSource:
     @contextmanager
     def open(self) -> Iterator[ChainStore]:
         """Open the backup's chain. Raises ChainRefusedError if it differs from the manifest."""
-        with closing(open_to_read(self.folder)) as chain:
+        with closing(open_to_read(self.directory)) as chain:
             last = chain.last_index
             if head_at(chain, last) != self.head:
                 raise ChainRefusedError(last, MANIFEST_MISMATCH)
@@ -160,10 +160,10 @@ def _warn(changes: Sequence[Difference], count: int) -> None:
         sys.stderr.write(f"warning: {printable(line)}\n")
 
 
-def open_backup(folder: Path) -> BackupSource:
+def open_backup(directory: Path) -> BackupSource:
     """Check a backup's files against its manifest, and return it as a restore source."""
-    with naming(folder):
-        return BackupSource(folder, check_backup(folder))
+    with naming(directory):
+        return BackupSource(directory, check_backup(directory))
 
 
 def open_postgres(dsn: str) -> PostgresSource:
@@ -201,7 +201,7 @@ def make_restored_node(
         cluster = introduce(join_url, cluster_id=source.head.cluster_id.hex())
         refuse_other_chain(join_url, source.head)
     member, cluster = make_restored(new, source, cluster)
-    tell_made(new, member, cluster, join_url=join_url, head=source.head, as_json=as_json)
+    print_created(new, member, cluster, join_url=join_url, head=source.head, as_json=as_json)
 
 
 def make_restored(

@@ -59,7 +59,7 @@ REPAIRS_WITHIN_S: Final = 3600.0
 _log = structlog.get_logger("node")
 
 
-@known_errors(is_of_folder=True)
+@known_errors(includes_os_errors=True)
 def run_node(data_dir: Path) -> None:
     """Run a node until SIGTERM or SIGINT. A second signal kills the process immediately."""
     if not __debug__:

@@ -20,11 +20,11 @@ import typer
 from bitnexus.node.amounts import amount_of
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.node_options import (
-    Nodes,
-    Selection,
+    ClientOptions,
+    FilterOptions,
     with_options,
 )
-from bitnexus.node.cli.output import counted, one_line, print_table, say, write_json
+from bitnexus.node.cli.output import counted, one_line, print_line, print_table, write_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -44,12 +44,12 @@ _FORMULA: Final = re.compile(r"(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uf
 def statement(
     user: Annotated[str, typer.Argument(help="The user id.")],
     *,
-    selected: Selection,
+    selected: FilterOptions,
     output: Annotated[
         Path | None,
         typer.Option("--output", "-o", help="A new file to write. (default: standard output)"),
     ] = None,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """Write a user's transactions as CSV for a spreadsheet, oldest first.
 
@@ -84,15 +84,15 @@ def statement(
 
     count = nodes.call(work)
     if output is not None and not nodes.as_json:
-        say(f"wrote {counted(count, 'transaction')} of {user} to {output}")
+        print_line(f"wrote {counted(count, 'transaction')} of {user} to {output}")
 
 
 @with_options(timeout=30.0)
 def totals(
     user: Annotated[str, typer.Argument(help="The user id.")],
     *,
-    selected: Selection,
-    nodes: Nodes,
+    selected: FilterOptions,
+    nodes: ClientOptions,
 ) -> None:
     """Show the exact totals of a user's amounts by kind and currency."""
     found = nodes.call(
@@ -104,7 +104,7 @@ def totals(
         write_json(found)
         return
     if not (found.totals or found.without_amount):
-        say(f"{user} has no {selected.such}transactions")
+        print_line(f"{user} has no {selected.such}transactions")
         return
     if found.totals:
         rows = [
@@ -124,14 +124,14 @@ def totals(
         rest = (
             f"not included: {counted(found.without_amount, 'transaction')} without an exact amount"
         )
-    say(f"{rest}, through block {found.read_index}")
+    print_line(f"{rest}, through block {found.read_index}")
 
 
 @with_options(timeout=30.0)
 def users(
     prefix: Annotated[str, typer.Argument(help="List only user ids with this prefix.")] = "",
     *,
-    nodes: Nodes,
+    nodes: ClientOptions,
 ) -> None:
     """List the user ids, one per line. --json prints one object per line."""
 
@@ -140,7 +140,7 @@ def users(
             if nodes.as_json:
                 write_json({"user_id": name})
             else:
-                say(name)
+                print_line(name)
 
     nodes.call(work)
 

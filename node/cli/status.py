@@ -21,7 +21,7 @@ from bitnexus.node.cli.errors import (
     error_text,
     print_error,
 )
-from bitnexus.node.cli.output import Table, print_table, say, write_json
+from bitnexus.node.cli.output import TextTable, print_line, print_table, write_json
 from bitnexus.node.client.errors import AccessError, LedgerClientError, UnavailableError
 from bitnexus.node.client.http import RequestError
 from bitnexus.node.client.retrying import HttpNodes, Request
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from bitnexus.node.api.shapes import Checkpoint, Cluster, MemberState
-    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.node_options import ClientOptions
 
 WATCH_S: Final = 1.0
 ROUNDS: Final = 3
@@ -43,7 +43,7 @@ _HEADERS: Final = (
     *("checkpoint", "http", "alarms"),
 )
 _NUMBERS: Final = "term last commit applied"
-_TOLD_OF_NODE: Final = (
+_NODE_FIELDS: Final = (
     *("term", "last_index", "commit_index", "applied_index", "catching_up_to"),
     *("alarms", "checkpoint"),
 )
@@ -58,7 +58,7 @@ class CertificateError(UnavailableError):
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class StatusSnapshot:
     """Each node's own status by name, and the most authoritative status as `best`."""
 
     best: Cluster
@@ -101,8 +101,8 @@ class Snapshot:
             error = str(self._error(member.http))
             return {"name": name, "reachable": False, "http": member.http, "error": error}
         document = {"name": name, "reachable": True, "http": member.http}
-        told = {one: getattr(view, one) for one in _TOLD_OF_NODE}
-        return document | {"role": _role(member, view)} | told
+        fields = {one: getattr(view, one) for one in _NODE_FIELDS}
+        return document | {"role": _role(member, view)} | fields
 
     def _row(self, member: MemberState) -> tuple[str, ...]:
         name, http, view = member.name, member.http, self.own.get(member.name)
@@ -146,7 +146,7 @@ def _lag_text(checkpoint: Checkpoint | None) -> str:
     return f"{checkpoint.lag_blocks} behind" if checkpoint.lag_blocks else "in sync"
 
 
-def show_status(nodes: Nodes, *, watch: bool) -> ExitCode:
+def show_status(nodes: ClientOptions, *, watch: bool) -> ExitCode:
     """Print the cluster status and return the exit code. With `watch`, repeat until Ctrl-C."""
     if watch:
         asyncio.run(_watch(nodes))
@@ -155,7 +155,7 @@ def show_status(nodes: Nodes, *, watch: bool) -> ExitCode:
     return ExitCode.OK if snapshot.best.leader is not None else ExitCode.NO_LEADER
 
 
-async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> Snapshot:
+async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnapshot:
     """Query the given nodes, then the members that the most authoritative response lists.
 
     This takes several rounds, because a lagging node may list old addresses or removed members.
@@ -171,7 +171,9 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> Snapshot:
     own = {view.node: view for view in views}
     best, asked = max(own.values(), key=_knowledge), set(urls)
     for _ in range(ROUNDS):
-        there = {url_of(one.http, beside=urls[0]) for one in best.members if one.name not in own}
+        there = {
+            url_of(one.http, scheme_from=urls[0]) for one in best.members if one.name not in own
+        }
         others = sorted(there - asked)
         if not others:
             break
@@ -180,7 +182,7 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> Snapshot:
             if view.cluster_id == best.cluster_id:
                 own[view.node] = view
         best = max(own.values(), key=_knowledge)
-    return Snapshot(best, own, errors)
+    return StatusSnapshot(best, own, errors)
 
 
 def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> CommandError:
@@ -254,7 +256,7 @@ async def _check_certificate(url: str, *, timeout_s: float) -> None:
         await node.close()
 
 
-async def _watch(nodes: Nodes) -> NoReturn:
+async def _watch(nodes: ClientOptions) -> NoReturn:
     """Show the status repeatedly until interrupted, even while no node responds."""
     urls = nodes.urls
     with _display(as_json=nodes.as_json) as show:
@@ -267,7 +269,7 @@ async def _watch(nodes: Nodes) -> NoReturn:
 
 
 @contextmanager
-def _display(*, as_json: bool) -> Iterator[Callable[[Snapshot | CommandError], None]]:
+def _display(*, as_json: bool) -> Iterator[Callable[[StatusSnapshot | CommandError], None]]:
     """Yield a function that shows a status as JSON, as text, or in place on a terminal."""
     if as_json or not sys.stdout.isatty():
         yield partial(_show_below, as_json=as_json)
@@ -277,21 +279,21 @@ def _display(*, as_json: bool) -> Iterator[Callable[[Snapshot | CommandError], N
 
     with Live(auto_refresh=False) as live:
 
-        def show_in_place(seen: Snapshot | CommandError) -> None:
+        def show_in_place(seen: StatusSnapshot | CommandError) -> None:
             if isinstance(seen, CommandError):
                 live.update(Text(str(seen), style="red"), refresh=True)
             else:
-                table = Table(_HEADERS, right=_NUMBERS).lines(seen.rows())
+                table = TextTable(_HEADERS, right=_NUMBERS).lines(seen.rows())
                 live.update(Text.from_ansi("\n".join([seen.headline(), *table])), refresh=True)
 
         yield show_in_place
 
 
-def _show_below(seen: Snapshot | CommandError, *, as_json: bool) -> None:
+def _show_below(seen: StatusSnapshot | CommandError, *, as_json: bool) -> None:
     if isinstance(seen, CommandError):
         print_error(str(seen))
     elif as_json:
         write_json(seen.document())
     else:
-        say(seen.headline())
+        print_line(seen.headline())
         print_table(_HEADERS, seen.rows(), right=_NUMBERS)

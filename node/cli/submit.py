@@ -37,11 +37,11 @@ from bitnexus.node.cli.errors import (
 from bitnexus.node.cli.files import open_scratch_file
 from bitnexus.node.cli.lines import LineError, Pipe, open_input, piped_batches
 from bitnexus.node.cli.node_options import node_urls
-from bitnexus.node.cli.output import counted, progress_bar, say, write_json
+from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.submit_report import (
     PROBE_TIMEOUT_S,
     SHOWN_FAULTS,
-    Report,
+    ImportReport,
     reading,
     try_ledger,
     unchecked,
@@ -74,7 +74,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from types import FrameType
 
-    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.node_options import ClientOptions
     from bitnexus.node.cli.submit_options import ImportRequest
     from bitnexus.node.cli.submit_table import TableImport
     from bitnexus.node.imports.json_texts import Text
@@ -183,7 +183,7 @@ class Contents:
 
 
 def submit_file(
-    nodes: Nodes, file: Path, request: ImportRequest, *, user: str | None, kind: str | None
+    nodes: ClientOptions, file: Path, request: ImportRequest, *, user: str | None, kind: str | None
 ) -> None:
     """Record the transactions of a file and print the results, or preview them."""
     flags = {name: getattr(request, name, None) for name in FileOptions.__struct_fields__}
@@ -202,7 +202,7 @@ def submit_file(
             opened = open_file(stream, file.name, options)
         is_table = not callable(opened)
         unit = "row" if is_table else "line"
-        report = Report(file, unit, as_json=nodes.as_json)
+        report = ImportReport(file, unit, as_json=nodes.as_json)
         run = Run(nodes, request.in_flight or (1 if is_table else _JSON_IN_FLIGHT), unit)
         advice = f"to resume: {_command(request)}"
         try:
@@ -225,7 +225,9 @@ def submit_file(
             run.end(advice)
 
 
-def _submit_table(table: TableImport, nodes: Nodes, request: ImportRequest, run: Run) -> None:
+def _submit_table(
+    table: TableImport, nodes: ClientOptions, request: ImportRequest, run: Run
+) -> None:
     if request.dry_run:
         table.preview(nodes)
         return
@@ -239,7 +241,7 @@ def _submit_table(table: TableImport, nodes: Nodes, request: ImportRequest, run:
 
 
 def _submit_json(
-    contents: Contents, nodes: Nodes, request: ImportRequest, run: Run, report: Report
+    contents: Contents, nodes: ClientOptions, request: ImportRequest, run: Run, report: ImportReport
 ) -> None:
     if request.dry_run:
         _preview_json(contents, nodes, request, report)
@@ -281,7 +283,7 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
         raise
 
 
-def _read(contents: Contents, report: Report) -> Contents:
+def _read(contents: Contents, report: ImportReport) -> Contents:
     """Validate a whole JSON file and fill in `contents`. Raises CommandError for any fault."""
     faults: list[Fault] = []
     repeats = RepeatedIds(allow_equal=True)
@@ -306,7 +308,9 @@ def _read(contents: Contents, report: Report) -> Contents:
     return contents
 
 
-def _preview_json(contents: Contents, nodes: Nodes, request: ImportRequest, report: Report) -> None:
+def _preview_json(
+    contents: Contents, nodes: ClientOptions, request: ImportRequest, report: ImportReport
+) -> None:
     """Show what a JSON import would record. Raises the error that the import would end with."""
     from bitnexus.node.imports.matching import match_entries
 
@@ -343,7 +347,7 @@ def _preview_json(contents: Contents, nodes: Nodes, request: ImportRequest, repo
     if error is not None:
         raise error
     if not nodes.as_json:
-        say("dry run: nothing was recorded")
+        print_line("dry run: nothing was recorded")
 
 
 async def _decide(
@@ -446,7 +450,7 @@ def _typed(word: str) -> str:
 class Run:
     """Sends batches through a bounded queue and a pool of workers."""
 
-    def __init__(self, nodes: Nodes, in_flight: int, unit: str) -> None:
+    def __init__(self, nodes: ClientOptions, in_flight: int, unit: str) -> None:
         self.summary = Summary()
         self.total: int | None = None
         """How many transactions are to be sent, once sending has started."""
@@ -482,7 +486,7 @@ class Run:
     def end(self, advice: str) -> None:
         """Print the summary. Raises CommandError if a transaction has no receipt."""
         if not self._as_json:
-            say(str(self.summary))
+            print_line(str(self.summary))
         if self.summary.codes:
             if self.summary.codes <= _LASTING:
                 advice = f"first correct the lines that are refused, or leave them out; {advice}"
@@ -598,4 +602,4 @@ class Run:
             document = {"line": entry.line, "id": identifier, "error": error, "exit_code": code}
             write_json(document)
         elif self.summary.refused <= SHOWN_FAULTS:
-            say(f"{self._unit} {entry.line}: {outcome}")
+            print_line(f"{self._unit} {entry.line}: {outcome}")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from bitnexus.node.cli.calls import call
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.node_options import node_urls
-from bitnexus.node.cli.output import counted, say, write_json
+from bitnexus.node.cli.output import counted, print_line, write_json
 from bitnexus.node.files.text import TextFileError
 from bitnexus.node.imports.entries import Fault
 from bitnexus.node.imports.errors import TableError
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
     from pathlib import Path
 
-    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.node_options import ClientOptions
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.imports.entries import Entry
     from bitnexus.node.imports.lookups import Rights
@@ -41,7 +41,7 @@ def reading(file: Path) -> Iterator[None]:
         raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
 
 
-class Report:
+class ImportReport:
     """The output of one import. With --json, text for people goes to stderr."""
 
     def __init__(self, file: Path, unit: str, *, as_json: bool) -> None:
@@ -55,7 +55,7 @@ class Report:
         if self._as_json:
             sys.stderr.write(f"{printable(text)}\n")
         else:
-            say(text)
+            print_line(text)
 
     def note_rows(self, notes: list[tuple[int, str]], verb: str) -> None:
         """Print what happens to some rows, up to a limit."""
@@ -71,7 +71,7 @@ class Report:
             if self._as_json:
                 write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})
             elif len(faults) > 1:
-                say(f"{self._unit} {fault.line}: {fault.detail}")
+                print_line(f"{self._unit} {fault.line}: {fault.detail}")
         parts = [f"{self.file}: {self._unit} {shown[0].line}: {shown[0].detail}"]
         if len(faults) > 1:
             count = f"more than {len(shown)}" if len(faults) > len(shown) else len(faults)
@@ -94,11 +94,11 @@ class Report:
     def show_preview(self, preview: Preview, counts: str) -> None:
         """Print the sample, the counts, the period and the sums."""
         for line in preview.sample():
-            say(line)
-        say(f"{self._unit}s: {counts}")
+            print_line(line)
+        print_line(f"{self._unit}s: {counts}")
         for name, value in (("period", preview.period()), ("sum", preview.sums())):
             if value is not None:
-                say(f"{name}: {value}")
+                print_line(f"{name}: {value}")
 
 
 def warn(text: str) -> None:
@@ -107,7 +107,7 @@ def warn(text: str) -> None:
 
 
 def try_ledger(
-    nodes: Nodes, work: Callable[[LedgerClient], Awaitable[None]]
+    nodes: ClientOptions, work: Callable[[LedgerClient], Awaitable[None]]
 ) -> tuple[bool, CommandError | None]:
     """Run the ledger checks of a dry run.
 

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.output import counted, print_fields, progress_bar, say, write_json
+from bitnexus.node.cli.output import counted, print_fields, print_line, progress_bar, write_json
 from bitnexus.node.cli.submit_report import SHOWN_FAULTS, reading, try_ledger, unchecked, warn
 from bitnexus.node.imports.entries import Fault, batches
 from bitnexus.node.imports.lookups import committed, read_rights
@@ -17,9 +17,9 @@ from bitnexus.node.imports.staging import Staging
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
-    from bitnexus.node.cli.node_options import Nodes
+    from bitnexus.node.cli.node_options import ClientOptions
     from bitnexus.node.cli.submit_options import ImportRequest
-    from bitnexus.node.cli.submit_report import Report
+    from bitnexus.node.cli.submit_report import ImportReport
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.imports.entries import Entry
     from bitnexus.node.imports.tables import Record, Skipped, Table
@@ -29,7 +29,7 @@ class TableImport:
     """A table that was read completely and has no invalid row."""
 
     def __init__(
-        self, table: Table, scratch: BinaryIO, request: ImportRequest, report: Report
+        self, table: Table, scratch: BinaryIO, request: ImportRequest, report: ImportReport
     ) -> None:
         """Read and stage all rows. Raises CommandError if a row is invalid or ambiguous."""
         self.staging = Staging(scratch, table.options.source)
@@ -67,7 +67,7 @@ class TableImport:
                 "A row that was edited after an earlier import counts as new."
             )
 
-    def preview(self, nodes: Nodes) -> None:
+    def preview(self, nodes: ClientOptions) -> None:
         """Show what the import would record. Raises the error that the import would end with."""
         is_reachable, error = try_ledger(nodes, self.compare)
         if nodes.as_json:
@@ -84,7 +84,7 @@ class TableImport:
         if error is not None:
             raise error
         if not nodes.as_json:
-            say("dry run: nothing was recorded")
+            print_line("dry run: nothing was recorded")
 
     def refuse_if_recorded(self) -> None:
         """Raise CommandError if no row is new, unless the options expect that."""

@@ -13,7 +13,7 @@ import typer
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import naming, write_new
 from bitnexus.node.cli.node_options import CLIENT_KEY_VARIABLE, TOKEN_VARIABLE, JsonOption
-from bitnexus.node.cli.output import print_table, tell, write_json
+from bitnexus.node.cli.output import print_result, print_table, write_json
 from bitnexus.node.client_keys import key_text
 from bitnexus.node.rights import Right
 
@@ -199,7 +199,9 @@ def _copy_and_report(
     document = document | {"file": str(file.absolute())}
     if targets:
         document |= {"copied": copied, "not_copied": errors}
-    tell(document, *lines, *(f"Copied {file} to {target}" for target in copied), as_json=as_json)
+    print_result(
+        document, *lines, *(f"Copied {file} to {target}" for target in copied), as_json=as_json
+    )
     if errors:
         failed = ", ".join(f"{target} ({error})" for target, error in errors.items())
         detail = (
@@ -225,7 +227,7 @@ def new_key(
     public = key_text(bytes(secret.public_key))
     with naming(file, code=ExitCode.CONFIG):
         write_new(file, key_text(bytes(secret)) + "\n", mode=0o600)
-    tell(
+    print_result(
         {"public_key": public, "secret_key_file": str(file.absolute())},
         f"Saved the secret key to {file}. Set {CLIENT_KEY_VARIABLE} to this path.",
         f"The public key, for client_keys in node.toml: {public}",

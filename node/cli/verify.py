@@ -16,12 +16,18 @@ from bitnexus.node.api.answers import time_text
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.files import read_genesis
-from bitnexus.node.cli.output import counted, print_table, progress_bar, say, write_json
+from bitnexus.node.cli.output import counted, print_line, print_table, progress_bar, write_json
 from bitnexus.node.cli.restore import open_backup
 from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
 from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.config import CHAIN_FOLDER, GENESIS_FILE, INDEX_FOLDER, NODE_FILE, load_config
+from bitnexus.node.config import (
+    CHAIN_DIRECTORY,
+    GENESIS_FILE,
+    INDEX_DIRECTORY,
+    NODE_FILE,
+    load_config,
+)
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.offline.audit import (
     AuditFailure,
@@ -59,7 +65,7 @@ _NUMBERS: Final = "blocks transactions"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class VerifyResult:
     """The result of verifying one subject. Blocks 0 to `through` are valid."""
 
     subject: str
@@ -83,18 +89,18 @@ def verify_all(
     postgres_dsn: str | None,
     genesis_file: Path | None,
     timeout_s: float,
-) -> list[Verdict]:
+) -> list[VerifyResult]:
     """Verify the data directory and then the nodes, stopping at the first failure."""
-    verdicts: list[Verdict] = []
+    verdicts: list[VerifyResult] = []
     if data_dir is not None:
-        verdicts += verify_folder(data_dir, genesis_file=genesis_file, postgres_dsn=postgres_dsn)
+        verdicts += verify_directory(data_dir, genesis_file=genesis_file, postgres_dsn=postgres_dsn)
     if urls and not any(verdict.finding for verdict in verdicts):
         genesis = None if genesis_file is None else read_genesis(genesis_file)
         verdicts += asyncio.run(verify_nodes(urls, genesis=genesis, timeout_s=timeout_s))
     return verdicts
 
 
-def show_verdicts(verdicts: Sequence[Verdict], *, as_json: bool) -> None:
+def show_verdicts(verdicts: Sequence[VerifyResult], *, as_json: bool) -> None:
     """Print the results. Raises CommandError if a verification failed."""
     bad = next((verdict for verdict in verdicts if verdict.finding is not None), None)
     if as_json:
@@ -106,13 +112,13 @@ def show_verdicts(verdicts: Sequence[Verdict], *, as_json: bool) -> None:
             if verdict.cluster_records:
                 of_users = verdict.transactions - verdict.cluster_records
                 own = f"{verdict.cluster_records:,} internal"
-                say(f"{verdict.where}: {counted(of_users, 'user transaction')}, {own}")
-            _say_changes(verdict)
+                print_line(f"{verdict.where}: {counted(of_users, 'user transaction')}, {own}")
+            _print_changes(verdict)
     if bad is not None:
         raise CommandError(f"{bad.where}: {bad.finding}", ExitCode.VERIFY_FAILED)
 
 
-def _row(verdict: Verdict) -> tuple[str, ...]:
+def _row(verdict: VerifyResult) -> tuple[str, ...]:
     words = "valid" if verdict.finding is None else f"invalid at block {verdict.finding.index}"
     if verdict.through < 0 and verdict.finding is None:
         words = verdict.note or "empty"
@@ -122,26 +128,26 @@ def _row(verdict: Verdict) -> tuple[str, ...]:
     return verdict.subject, verdict.where, blocks, transactions, words
 
 
-def _say_changes(verdict: Verdict) -> None:
+def _print_changes(verdict: VerifyResult) -> None:
     """Print the membership changes, with a warning for each forced recovery."""
     if not verdict.changes:
         return
     members = ", ".join(verdict.changes[-1].members)
     blocks = ", ".join(f"{one.index} ({one.kind} {one.member})" for one in verdict.changes)
     noun = "block" if len(verdict.changes) == 1 else "blocks"
-    say(f"members: {members}; changed in {noun} {blocks} of {verdict.where}")
+    print_line(f"members: {members}; changed in {noun} {blocks} of {verdict.where}")
     for one in verdict.changes:
         if one.kind is ChangeKind.RECOVER:
-            say(
+            print_line(
                 f"BREAK AT BLOCK {one.index} of {verdict.where}: at "
                 f"{time_text(one.timestamp_us)} {one.member} forced a recovery without the "
                 "other members; transactions that only they stored are not in this chain"
             )
 
 
-def verify_folder(
+def verify_directory(
     data_dir: Path, *, genesis_file: Path | None = None, postgres_dsn: str | None = None
-) -> list[Verdict]:
+) -> list[VerifyResult]:
     """Verify the chain in a data directory, then check its index and PostgreSQL against it.
 
     The node may be running. `genesis_file` defaults to the directory's own genesis. A backup's
@@ -151,7 +157,7 @@ def verify_folder(
     if genesis_file is None and (data_dir / NODE_FILE).exists():
         genesis_file = load_config(data_dir).genesis_file
     genesis = read_genesis(genesis_file or data_dir / GENESIS_FILE)
-    where = str(data_dir / CHAIN_FOLDER)
+    where = str(data_dir / CHAIN_DIRECTORY)
     try:
         chain = open_to_read(data_dir)
     except StoreMissingError as error:
@@ -161,10 +167,12 @@ def verify_folder(
         raise CommandError(detail, ExitCode.CONFIG) from error
     except DamagedBlockError as error:
         return [
-            Verdict(subject="chain", where=where, finding=AuditFailure(error.index, error.what))
+            VerifyResult(
+                subject="chain", where=where, finding=AuditFailure(error.index, error.what)
+            )
         ]
     except DamagedStoreError as error:
-        return [Verdict(subject="chain", where=where, finding=AuditFailure(0, error.what))]
+        return [VerifyResult(subject="chain", where=where, finding=AuditFailure(0, error.what))]
     except StorageError as error:
         raise CommandError(str(error), ExitCode.DISK_FAILED) from error
     with closing(chain):
@@ -178,7 +186,7 @@ def verify_folder(
 
 def _verify_chain(
     chain: ChainStore, where: str, genesis: Genesis, head: ChainEnd | None
-) -> Verdict:
+) -> VerifyResult:
     """Verify every block. If `head` is given, the chain must end with that block."""
     steps = audit_store(chain, genesis=genesis)
     verdict = _walk("chain", where, steps, total=chain.last_index + 1)
@@ -188,8 +196,8 @@ def _verify_chain(
     return verdict
 
 
-def _verify_index(chain: ChainStore, data_dir: Path) -> Verdict:
-    nothing = Verdict(subject="index", where=str(data_dir / INDEX_FOLDER))
+def _verify_index(chain: ChainStore, data_dir: Path) -> VerifyResult:
+    nothing = VerifyResult(subject="index", where=str(data_dir / INDEX_DIRECTORY))
     try:
         index = open_index(data_dir, cluster_id=chain.cluster_id)
     except (StoreMissingError, IndexUnusableError):  # the index is derived data
@@ -204,7 +212,7 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> Verdict:
             raise CommandError(str(error), ExitCode.VERIFY_FAILED) from error
 
 
-def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Verdict:
+def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> VerifyResult:
     through, transactions, finding = -1, 0, None
     changes: list[MemberChange] = []
     with progress_bar(f"verify {subject}", total=total) as move:
@@ -215,7 +223,7 @@ def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Ver
                 transactions += step.transactions
                 changes += [] if step.change is None else [step.change]
                 move(step.index + 1)
-    return Verdict(
+    return VerifyResult(
         subject=subject,
         where=where,
         through=through,
@@ -226,7 +234,7 @@ def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Ver
     )
 
 
-async def _verify_postgres(chain: ChainStore, dsn: str) -> Verdict:
+async def _verify_postgres(chain: ChainStore, dsn: str) -> VerifyResult:
     from bitnexus.storage.postgres.checkpoint import CheckpointStore
     from bitnexus.storage.postgres.compare import SavedBlocks, compare
 
@@ -248,7 +256,7 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> Verdict:
             what += " (this block is not committed on this node: try another node)"
         finding = AuditFailure(found.difference.index, what)
     behind = chain.hard_state.commit_index - found.checkpointed_index
-    return Verdict(
+    return VerifyResult(
         subject="postgres",
         where="PostgreSQL",
         through=found.through,
@@ -259,7 +267,7 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> Verdict:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ExportVerdict(Verdict):
+class ExportResult(VerifyResult):
     """The result of verifying an export. Hashes are in hex."""
 
     cluster_id: str = ""
@@ -275,7 +283,7 @@ class ExportVerdict(Verdict):
 
 
 @cleaning_up()
-def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportVerdict:
+def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportResult:
     """Verify an export. A verification failure is returned, not raised."""
     try:
         with progress_bar(f"verify {file.name}", total=file.stat().st_size) as move:
@@ -295,12 +303,12 @@ def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportVerdict:
     return _verdict(file, proved, is_known=cluster_id is not None)
 
 
-def _refused(file: Path, finding: AuditFailure) -> ExportVerdict:
+def _refused(file: Path, finding: AuditFailure) -> ExportResult:
     through = finding.index - 1
-    return ExportVerdict(subject="export", where=str(file), through=through, finding=finding)
+    return ExportResult(subject="export", where=str(file), through=through, finding=finding)
 
 
-def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportVerdict:
+def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportResult:
     last, cluster_id = proved.chain.last, proved.chain.cluster_id.hex()
     note = "its last block is the genesis"
     if proved.signer is not None:
@@ -309,7 +317,7 @@ def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportVerdi
         note = f"its last block signed by {proved.sealer.name}"
     if not is_known:
         note += f"; check the cluster id: {cluster_id}"
-    return ExportVerdict(
+    return ExportResult(
         subject="export",
         where=str(file),
         through=last.index,
@@ -327,9 +335,9 @@ def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportVerdi
 
 async def verify_nodes(
     urls: Sequence[str], *, genesis: Genesis | None, timeout_s: float
-) -> list[Verdict]:
+) -> list[VerifyResult]:
     """Verify the chain that each node serves, and check that the chains agree."""
-    verdicts: list[Verdict] = []
+    verdicts: list[VerifyResult] = []
     longest: list[str] = []
     for url in urls:
         auditor = ChainAuditor(genesis)
@@ -339,7 +347,7 @@ async def verify_nodes(
             with progress_bar(f"verify {hide_passwords(url)}", total=last_index + 1) as move:
                 finding = await _walk_node(ledger, last_index, auditor, hashes, longest, move)
         verdicts.append(
-            Verdict(
+            VerifyResult(
                 subject="node",
                 where=hide_passwords(url),
                 through=auditor.next_index - 1,
@@ -365,16 +373,16 @@ async def _walk_node(
 ) -> AuditFailure | None:
     """Verify a node's blocks and return the first failure. `others` are another node's hashes."""
     try:
-        async for told in _told_blocks(ledger, last_index):
-            finding = check_served_block(auditor, told)
+        async for served in _served_blocks(ledger, last_index):
+            finding = check_served_block(auditor, served)
             if finding is not None:
                 return finding
-            hashes.append(told.hash)
-            known = others[told.index] if told.index < len(others) else told.hash
-            if known != told.hash:
-                detail = f"fork: the hash is {told.hash} here, but {known} on another node"
-                return AuditFailure(told.index, detail)
-            move(told.index + 1)
+            hashes.append(served.hash)
+            known = others[served.index] if served.index < len(others) else served.hash
+            if known != served.hash:
+                detail = f"fork: the hash is {served.hash} here, but {known} on another node"
+                return AuditFailure(served.index, detail)
+            move(served.index + 1)
     except AccessError:
         raise  # an access error is not a fault of the chain
     except NotFoundError:
@@ -386,7 +394,7 @@ async def _walk_node(
     return None
 
 
-async def _told_blocks(ledger: LedgerClient, last_index: int) -> AsyncIterator[BlockDetail]:
+async def _served_blocks(ledger: LedgerClient, last_index: int) -> AsyncIterator[BlockDetail]:
     """Yield blocks 0 to `last_index` in order, fetching several concurrently."""
     for first in range(0, last_index + 1, _AHEAD):
         indexes = range(first, min(first + _AHEAD, last_index + 1))

@@ -105,10 +105,10 @@ class _LoopThread:
         # Callers have already received their errors. Silence asyncio's warnings about the async
         # generators that end with the loop.
         self._loop.set_exception_handler(lambda _loop, _context: None)
-        under_way = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in under_way:
+        pending = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in pending:
             task.cancel()
-        await asyncio.gather(*under_way, return_exceptions=True)
+        await asyncio.gather(*pending, return_exceptions=True)
 
 
 async def _closed(resource: LedgerClient | _Source[Any]) -> None:
@@ -154,21 +154,21 @@ class _Process:
 
 
 _process = _Process()
-_left_to_the_parent: Final[list[object]] = []
+_inherited: Final[list[object]] = []
 """Objects inherited through fork. Closing them would break the parent's connections."""
 
 
-def _begin_anew() -> None:
+def _reset_after_fork() -> None:
     """Reset the shared state after a fork, because the loop thread does not exist in the child."""
     global _process  # noqa: PLW0603 - one for each process
     if _process.thread is not None:
         atexit.unregister(_process.thread.stop)
-    _left_to_the_parent.append(_process)
+    _inherited.append(_process)
     _process = _Process()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_anew)
+    os.register_at_fork(after_in_child=_reset_after_fork)
 
 
 def _blocking(
@@ -259,7 +259,7 @@ class Ledger:
             thread = _process.loop_thread()
             if self._thread is not thread:
                 if self._thread is not None:
-                    _left_to_the_parent.append(parent := self._client)
+                    _inherited.append(parent := self._client)
                     self._client = self._make()
                     self._client._pin.cluster_id = parent._pin.cluster_id  # noqa: SLF001 - our own
                 self._thread = thread

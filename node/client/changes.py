@@ -20,7 +20,7 @@ from bitnexus.node.client.retrying import RETRIED, Failure, OutOfTimeError, Requ
 if TYPE_CHECKING:
     from bitnexus.node.api.shapes import Problem
     from bitnexus.node.client.http import Response
-    from bitnexus.node.client.retrying import Attempts, Nodes
+    from bitnexus.node.client.retrying import Attempts, HttpNodes
 
 MAX_MOVES: Final = 3
 """The maximum number of redirects to follow in one attempt."""
@@ -37,11 +37,11 @@ _ALIVE: Final = "/livez"
 """Every node serves this path immediately and without authentication."""
 
 
-class _AbsentError(Exception):
+class _LivenessError(Exception):
     """A node failed the liveness check, so the change was not sent to it."""
 
 
-async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Response:
+async def make_change(nodes: HttpNodes, request: Request, attempts: Attempts) -> Response:
     """Send the change and return the leader's response, which may be a refusal.
 
     Raises:
@@ -54,13 +54,13 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
         response: Response | None = None
         try:
             response = await _follow(nodes, url, request, attempts, answer_s=answer_s)
-        except _AbsentError as error:
+        except _LivenessError as error:
             failure = Failure(str(error), may_be_recorded=False, is_unreachable=True)
             answer_s *= 2  # the link may be slow
         except ConnectError as error:
-            failure = Failure(_words(error), may_be_recorded=False, is_unreachable=True)
+            failure = Failure(_describe(error), may_be_recorded=False, is_unreachable=True)
         except RequestError as error:
-            detail = f"the change may have been applied: {_words(error)}"
+            detail = f"the change may have been applied: {_describe(error)}"
             raise UnknownChangeFateError(detail) from error
         else:
             problem = None if response.status_code in _OK else problem_of(response)
@@ -76,7 +76,7 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
             pause_s = _PAUSE_S if problem.status == _REFUSED else None
             failure = Failure(detail, may_be_recorded=False, retry_after_s=pause_s)
         try:
-            await attempts.go_on(failure)
+            await attempts.prepare_retry(failure)
         except OutOfTimeError:
             if response is not None and response.status_code == _REFUSED:
                 return response
@@ -84,7 +84,7 @@ async def make_change(nodes: Nodes, request: Request, attempts: Attempts) -> Res
 
 
 async def _follow(
-    nodes: Nodes, url: str, request: Request, attempts: Attempts, *, answer_s: float
+    nodes: HttpNodes, url: str, request: Request, attempts: Attempts, *, answer_s: float
 ) -> Response:
     """Send the request and follow redirects. Raises RequestError or _LivenessError."""
     if nodes.count > 1:
@@ -99,18 +99,18 @@ async def _follow(
     return response
 
 
-async def _check_alive(nodes: Nodes, url: str, answer_s: float) -> None:
+async def _check_alive(nodes: HttpNodes, url: str, answer_s: float) -> None:
     """Raise _LivenessError unless the node responds in time, with any status."""
     try:
         async with nodes.waits.within(answer_s):
             await nodes.attempt(url, Request("GET", _ALIVE), answer_s)
     except TimeoutError:
-        raise _AbsentError(f"{url}: no response within {answer_s:g} s") from None
+        raise _LivenessError(f"{url}: no response within {answer_s:g} s") from None
     except RequestError as error:
-        raise _AbsentError(_words(error)) from error
+        raise _LivenessError(_describe(error)) from error
 
 
-def _words(error: RequestError) -> str:
+def _describe(error: RequestError) -> str:
     """Format an error with its URL, which may be the target of a redirect."""
     return f"{error.url}: {type(error).__name__} {error}".rstrip()
 

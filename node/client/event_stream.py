@@ -31,7 +31,7 @@ from bitnexus.node.client.retrying import (
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 
-    from bitnexus.node.client.retrying import Nodes
+    from bitnexus.node.client.retrying import HttpNodes
 
 EventShape = TypeVar("EventShape", bound=BlockSummary | FilteredBlock)
 
@@ -117,7 +117,7 @@ def _text(value: bytes) -> str:
         raise StreamError("the event stream is not valid UTF-8") from error
 
 
-class _ElsewhereError(Exception):
+class _FailoverError(Exception):
     """The current node cannot continue the stream, so the client must fail over."""
 
     def __init__(self, failure: Failure) -> None:
@@ -125,12 +125,12 @@ class _ElsewhereError(Exception):
         self.failure = failure
 
 
-class Follower(Generic[EventShape]):
+class BlockStream(Generic[EventShape]):
     """A stream of committed blocks that fails over between nodes."""
 
     def __init__(
         self,
-        nodes: Nodes,
+        nodes: HttpNodes,
         first: int | None,
         timeout_s: float,
         shape: type[EventShape],
@@ -178,7 +178,7 @@ class Follower(Generic[EventShape]):
                 self._head_s = min(self._head_s * 1.5, self._nodes.attempt_timeout_s)
             except StreamError as error:
                 failure = Failure(f"{url}: {error}", may_be_recorded=False)
-            except _ElsewhereError as error:
+            except _FailoverError as error:
                 failure = error.failure
             has_worked = self._last_hash != before or clock.time() - began > _STEADY_S
             if has_worked:
@@ -187,7 +187,7 @@ class Follower(Generic[EventShape]):
                 # The timeout limits the search for a node. A node needs seconds to detect that it
                 # is cut off, which must not use up the time for the other nodes.
                 attempts = Attempts(self._nodes, self._timeout_s)
-            await attempts.go_on(failure)
+            await attempts.prepare_retry(failure)
 
     @asynccontextmanager
     async def _connection(self, url: str, head_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
@@ -206,14 +206,14 @@ class Follower(Generic[EventShape]):
             parts,
         ):
             if response.status_code != _OK:
-                content = b"".join([part async for part in _heard(url, parts)])
+                content = b"".join([part async for part in _with_idle_timeout(url, parts)])
                 problem = problem_of(replace(response, content=content))
                 if problem.type == _POSITION_LOST:
                     raise PositionError(problem.detail)
                 if response.status_code not in RETRIED:
                     raise refusal(problem)
-                raise _ElsewhereError(failure_of(problem))
-            yield _heard(url, parts)
+                raise _FailoverError(failure_of(problem))
+            yield _with_idle_timeout(url, parts)
 
     def _read(self, event: StreamEvent) -> EventShape | None:
         """Decode an event and check that its block is the next one. Raises _FailoverError."""
@@ -226,12 +226,12 @@ class Follower(Generic[EventShape]):
         try:
             block = msgspec.json.decode(event.data, type=self._shape)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise _elsewhere(f"an event is not a valid block: {error}") from error
+            raise _failover(f"an event is not a valid block: {error}") from error
         expected = block.index if self._next is None else self._next
         if self._is_filtered:
             expected = max(expected, block.index)
         if (event.id, block.index) != (str(expected), expected):
-            raise _elsewhere(f"received block {block.index}, but expected block {expected}")
+            raise _failover(f"received block {block.index}, but expected block {expected}")
         if isinstance(block, BlockSummary) and self._last_hash not in {None, block.previous_hash}:
             raise PositionError(
                 f"block {block.index} does not continue the subscriber's chain: its previous "
@@ -242,7 +242,7 @@ class Follower(Generic[EventShape]):
         return block
 
 
-async def _heard(url: str, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _with_idle_timeout(url: str, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Yield the chunks of a body. Raises ReadError after `_SILENCE_S` without data."""
     while True:
         try:
@@ -255,15 +255,15 @@ async def _heard(url: str, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         yield part
 
 
-def _end_error(event: StreamEvent) -> PositionError | _ElsewhereError:
+def _end_error(event: StreamEvent) -> PositionError | _FailoverError:
     """Return the error for the event with which a node ends its stream."""
     try:
         reason = msgspec.json.decode(event.data or b"", type=_Reason)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return _elsewhere(f"the stream ended with {event.kind[:40]!r}")
+        return _failover(f"the stream ended with {event.kind[:40]!r}")
     if reason.type == _POSITION_LOST:
         return PositionError(reason.detail)
-    return _elsewhere(reason.detail)
+    return _failover(reason.detail)
 
 
 class _Reason(msgspec.Struct):
@@ -271,5 +271,5 @@ class _Reason(msgspec.Struct):
     type: str = ""
 
 
-def _elsewhere(detail: str) -> _ElsewhereError:
-    return _ElsewhereError(Failure(detail, may_be_recorded=False))
+def _failover(detail: str) -> _FailoverError:
+    return _FailoverError(Failure(detail, may_be_recorded=False))

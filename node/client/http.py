@@ -29,7 +29,7 @@ _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _MAX_HEAD_BYTES: Final = 1 << 16
 _PART_BYTES: Final = 1 << 16
 _NO_BODY: Final = frozenset({204, 304})
-_FIRST_ANSWER: Final = 200
+_FIRST_FINAL_STATUS: Final = 200
 """Lower status codes are interim responses."""
 _NEXT_ADDRESS_S: Final = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
@@ -151,7 +151,7 @@ class _Connection:
     async def send(self, head: str, body: bytes) -> tuple[int, dict[str, str]]:
         """Send a request, and return the response's status and headers. Raises ReadError."""
         self._is_idle = False
-        with self._told_where():
+        with self._as_read_error():
             # Do not drain, because a server may reject a request without reading its body.
             self._writer.write(head.encode("latin-1") + body)
             while True:
@@ -160,19 +160,21 @@ class _Connection:
                 if not version.startswith("HTTP/1.") or not rest[:3].isdigit():
                     raise ValueError(f"the response is not HTTP/1.1: {status_line[:40]!r}")
                 status = int(rest[:3])
-                if status >= _FIRST_ANSWER:
+                if status >= _FIRST_FINAL_STATUS:
                     break
         headers: dict[str, str] = {}
         for line in lines:
             name, _, value = line.partition(":")
             headers[name.strip().lower()] = value.strip()
-        wish = headers.get("connection", "").lower()
-        self._may_stay = "close" not in wish and (version != "HTTP/1.0" or "keep-alive" in wish)
+        options = headers.get("connection", "").lower()
+        self._may_stay = "close" not in options and (
+            version != "HTTP/1.0" or "keep-alive" in options
+        )
         return status, headers
 
     async def parts(self, status: int, headers: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
         """Yield the chunks of the response body as they arrive. Raises ReadError."""
-        with self._told_where():
+        with self._as_read_error():
             if status in _NO_BODY:
                 pass
             elif "chunked" in headers.get("transfer-encoding", "").lower():
@@ -204,12 +206,12 @@ class _Connection:
             yield part
 
     @contextmanager
-    def _told_where(self) -> Iterator[None]:
+    def _as_read_error(self) -> Iterator[None]:
         broken = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
         try:
             yield
         except broken as error:
-            raise ReadError(self._url, _words(error) or "the connection broke") from error
+            raise ReadError(self._url, _describe(error) or "the connection broke") from error
 
 
 class HttpClient:
@@ -326,11 +328,11 @@ class HttpClient:
         except TimeoutError as error:
             raise ConnectError(url, f"no connection within {connect_s:g} s") from error
         except (OSError, ValueError) as error:
-            raise ConnectError(url, _words(error)) from error
+            raise ConnectError(url, _describe(error)) from error
         return _Connection(url, reader, writer)
 
 
-def _words(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     """Describe a connection error, with a hint if the URL's scheme seems wrong."""
     if getattr(error, "partial", b"").startswith(_TLS_ALERT):
         return "the node uses TLS: use an https:// URL"

@@ -8,10 +8,10 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["LateModule", "asyncio", "random", "ssl", "urllib_parse"]
+__all__ = ["LazyModule", "asyncio", "random", "ssl", "urllib_parse"]
 
 
-class LateModule:
+class LazyModule:
     """A proxy that imports its module on the first attribute access."""
 
     def __init__(self, name: str) -> None:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     import ssl
     from urllib import parse as urllib_parse
 else:
-    asyncio = LateModule("asyncio")
-    random = LateModule("random")
-    ssl = LateModule("ssl")
-    urllib_parse = LateModule("urllib.parse")
+    asyncio = LazyModule("asyncio")
+    random = LazyModule("random")
+    ssl = LazyModule("ssl")
+    urllib_parse = LazyModule("urllib.parse")

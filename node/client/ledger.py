@@ -74,7 +74,7 @@ from bitnexus.node.client.http import origin_of
 from bitnexus.node.client.lazy_imports import urllib_parse
 from bitnexus.node.client.outcomes import (
     FINAL_ERRORS,
-    Batch,
+    PendingBatch,
     as_recorded,
     canonical_bytes,
     check_known,
@@ -88,8 +88,8 @@ from bitnexus.node.client.outcomes import (
 from bitnexus.node.client.retrying import (
     RETRIED,
     Attempts,
+    HttpNodes,
     NodePicker,
-    Nodes,
     OutOfTimeError,
     Request,
     check_token,
@@ -193,7 +193,7 @@ class LedgerClient:
         self._coalescer = Coalescer(self._attempts, self._record_one, self._try_many)
         self._sends_keys = False
         self._ports: Ports | None = None
-        self._http: Nodes | None = None
+        self._http: HttpNodes | None = None
         self._pin = ClusterPin(
             None if cluster_id is None else as_hash("cluster_id", cluster_id).hex()
         )
@@ -236,7 +236,7 @@ class LedgerClient:
                 port_urls, attempt_timeout_s=attempt_timeout_s, client_key=client_key, pin=self._pin
             )
         if http_urls:
-            self._http = Nodes(
+            self._http = HttpNodes(
                 http_urls,
                 attempt_timeout_s=attempt_timeout_s,
                 token=token,
@@ -312,7 +312,7 @@ class LedgerClient:
         self, news: Sequence[NewTransaction], attempts: Attempts
     ) -> Sequence[Receipt | LedgerClientError | None]:
         """Send one batch request. The outcome is None for a transaction that needs a retry."""
-        batch = Batch(news)
+        batch = PendingBatch(news)
         try:
             await attempts.resume()
             if (failure := await self._send_open(batch, attempts)) is not None:
@@ -336,24 +336,24 @@ class LedgerClient:
             RejectedError: the ledger rejected the whole batch. Nothing was recorded.
             BatchError: some transactions have no receipt. The error lists every outcome.
         """
-        batch = Batch(transactions)
+        batch = PendingBatch(transactions)
         attempts = self._attempts(timeout_s, self._ports)
         send = self._send_open if self._ports is None else self._ports.send_open
         while batch.open:
             try:
                 if (failure := await send(batch, attempts)) is not None:
-                    await attempts.go_on(failure)
+                    await attempts.prepare_retry(failure)
             except OutOfTimeError as error:
                 batch.give_up(error)
             except FINAL_ERRORS as error:
                 batch.refuse(error, attempts)
         return batch.receipts()
 
-    async def _send_open(self, batch: Batch, attempts: Attempts) -> Failure | None:
+    async def _send_open(self, batch: PendingBatch, attempts: Attempts) -> Failure | None:
         """Send a batch's pending transactions. Return the failure if any remain pending."""
         response = await self._submit(list(batch.open.values()), attempts, is_batch=True)
-        told = _decode_as(response, BatchAnswer).receipts
-        return batch.settle([_read_outcome(one) for one in told])
+        outcomes = _decode_as(response, BatchAnswer).receipts
+        return batch.settle([_read_outcome(one) for one in outcomes])
 
     async def _submit(
         self, news: list[NewTransaction], attempts: Attempts, *, is_batch: bool
@@ -601,10 +601,10 @@ class LedgerClient:
         shape: type[EventShape],
         filters: Mapping[str, str] | None = None,
     ) -> AsyncGenerator[EventShape, None]:
-        from bitnexus.node.client.event_stream import Follower
+        from bitnexus.node.client.event_stream import BlockStream
 
         known = None if previous_hash is None else as_hash("previous_hash", previous_hash).hex()
-        return Follower(
+        return BlockStream(
             self._nodes, from_index, self._timeout_s, shape, previous_hash=known, filters=filters
         ).blocks()
 
@@ -808,7 +808,7 @@ class LedgerClient:
         return response
 
     @property
-    def _nodes(self) -> Nodes:
+    def _nodes(self) -> HttpNodes:
         if self._http is None:
             raise NoHttpError(
                 "this call needs a node's HTTP URL, but the client has only tcp:// URLs"

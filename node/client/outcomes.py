@@ -162,7 +162,7 @@ class _MaybeOutcomes(msgspec.Struct):
     receipts: list[msgspec.Raw] | None = None
 
 
-class Batch:
+class PendingBatch:
     """A batch in progress: the transactions still to send, and the outcomes of the others."""
 
     def __init__(self, transactions: Iterable[NewTransaction]) -> None:

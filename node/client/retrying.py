@@ -51,8 +51,8 @@ TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 _KEEP_ALIVE_S: Final = 60.0
 """Shorter than the server's idle timeout, so that no request races with a close."""
 _CONNECT_TIMEOUT_S: Final = 2.0
-_WAY_SHARE: Final = 0.1
-_LONGEST_WAY_S: Final = 0.5
+_ROUND_TRIP_SHARE: Final = 0.1
+_MAX_ROUND_TRIP_S: Final = 0.5
 """The maximum part of an attempt's timeout that is reserved for the network round trip."""
 _SHORTEST_ATTEMPT_S: Final = 0.001
 _SHORTEST_RETRY_S: Final = 0.05
@@ -160,7 +160,7 @@ class NodePicker:
         """
         return self.silence_s + 2 * self._usual_s + size_bytes / _SLOWEST_BYTES_PER_S
 
-    def heard(self, node: int, silent: Collection[int], *, took_s: float = 0.0) -> None:
+    def record_response(self, node: int, silent: Collection[int], *, took_s: float = 0.0) -> None:
         """Record that `node` responded and the `silent` nodes did not, and prefer `node`."""
         self._usual_s = max(min(took_s, _LONGEST_USUAL_S), self._usual_s / 2)
         self._silent.update(silent)
@@ -174,7 +174,7 @@ class NodePicker:
             self.current = [*self.order(node), node][1]
 
 
-class Nodes(NodePicker):
+class HttpNodes(NodePicker):
     """The HTTP transport: the URLs of a cluster's nodes and the connections to them."""
 
     def __init__(
@@ -281,7 +281,7 @@ class Nodes(NodePicker):
                 headers=self._pin_header(),
                 body=request.body,
                 # Shorter than the attempt, so that a connect timeout is reported as "not sent".
-                connect_s=min(_CONNECT_TIMEOUT_S, _without_way(attempt_s)),
+                connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
             )
         mismatch = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
         if response.status_code == _MISDIRECTED and problem_of(response).type == mismatch:
@@ -340,7 +340,7 @@ class Attempts:
                 outcome = await self._ask_several(ask, self._nodes.hedge_s(size_bytes))
             if not isinstance(outcome, Failure):
                 return outcome
-            await self.go_on(outcome)
+            await self.prepare_retry(outcome)
 
     async def _ask_several(
         self, ask: Callable[[int], Awaitable[Answer | Failure]], hedge_s: float
@@ -374,9 +374,11 @@ class Attempts:
                     self.may_be_recorded |= bool(silent)
                     outcome = call.result()
                     if not isinstance(outcome, Failure):
-                        self._nodes.heard(self._node, silent, took_s=self._loop.time() - began)
+                        self._nodes.record_response(
+                            self._node, silent, took_s=self._loop.time() - began
+                        )
                         return outcome
-                    self._nodes.heard(self._node, silent)
+                    self._nodes.record_response(self._node, silent)
                     has_response |= not outcome.is_unreachable
                     if silent and not has_response:
                         unreachable.append(self._node)
@@ -406,7 +408,9 @@ class Attempts:
     def _update_reason(self, failure: Failure) -> None:
         """Keep the most informative failure for the final error."""
         # The connect timeout and the node's timeout expire shortly before the deadline.
-        is_cut_short = self._loop.time() - self._began >= _without_way(self._deadline - self._began)
+        is_cut_short = self._loop.time() - self._began >= _minus_round_trip(
+            self._deadline - self._began
+        )
         if failure.is_unreachable:
             is_better = not is_cut_short and self._why_node in {None, self._node}
         else:
@@ -418,9 +422,9 @@ class Attempts:
     async def resume(self) -> None:
         """Back off if the previous attempt recorded a failure. Raises OutOfTimeError."""
         if self._noted is not None:
-            await self.go_on(self._noted)
+            await self.prepare_retry(self._noted)
 
-    async def go_on(self, failure: Failure) -> None:
+    async def prepare_retry(self, failure: Failure) -> None:
         """Prepare the next attempt: another node, or a pause. Raises OutOfTimeError."""
         self.note(failure)
         self._noted = None
@@ -450,11 +454,11 @@ class Attempts:
 
 def node_timeout_ms(attempt_s: float) -> int:
     """Return the timeout to send to a node: the attempt's timeout minus the round trip."""
-    return min(MAX_TIMEOUT_MS, max(1, int(_without_way(attempt_s) * 1000)))
+    return min(MAX_TIMEOUT_MS, max(1, int(_minus_round_trip(attempt_s) * 1000)))
 
 
-def _without_way(attempt_s: float) -> float:
-    return attempt_s - min(_LONGEST_WAY_S, attempt_s * _WAY_SHARE)
+def _minus_round_trip(attempt_s: float) -> float:
+    return attempt_s - min(_MAX_ROUND_TRIP_S, attempt_s * _ROUND_TRIP_SHARE)
 
 
 def check_token(token: str, *, source: str = "token") -> None:
@@ -531,7 +535,7 @@ class Waits:
 
     def __init__(self) -> None:
         self.is_closed = False
-        self._under_way: set[asyncio.Timeout] = set()
+        self._active: set[asyncio.Timeout] = set()
 
     @asynccontextmanager
     async def within(self, seconds: float | None) -> AsyncIterator[None]:
@@ -539,15 +543,15 @@ class Waits:
         if self.is_closed:
             raise TimeoutError
         async with asyncio.timeout(seconds) as wait:
-            self._under_way.add(wait)
+            self._active.add(wait)
             try:
                 yield
             finally:
-                self._under_way.discard(wait)
+                self._active.discard(wait)
 
     def close(self) -> None:
         """Expire all active timeouts now."""
         self.is_closed = True
-        for wait in self._under_way:
+        for wait in self._active:
             if not wait.expired():
                 wait.reschedule(0.0)

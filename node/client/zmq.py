@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from bitnexus.node.client.cluster_pin import ClusterPin
-    from bitnexus.node.client.outcomes import Batch
+    from bitnexus.node.client.outcomes import PendingBatch
     from bitnexus.node.client.retrying import Attempts
     from bitnexus.node.zmq_port.messages import PortOutcome
 
@@ -86,7 +86,7 @@ class Ports(NodePicker):
             raise
         raise refusal(outcome)  # only a conflict reaches this line
 
-    async def send_open(self, batch: Batch, attempts: Attempts) -> Failure | None:
+    async def send_open(self, batch: PendingBatch, attempts: Attempts) -> Failure | None:
         """Send a batch's pending transactions. Return the failure if any remain pending."""
         raws = tuple(batch.raw.values())
         try:
@@ -108,7 +108,7 @@ class Ports(NodePicker):
             (outcome,) = _exactly(1, await self._ask(make, attempts))
             if not isinstance(outcome, ProblemResult):
                 return _lookup(outcome)
-            await attempts.go_on(_failure(_problem(outcome)))
+            await attempts.prepare_retry(_failure(_problem(outcome)))
 
     async def _submit(
         self, raws: tuple[bytes, ...], attempts: Attempts
@@ -127,7 +127,7 @@ class Ports(NodePicker):
                 and first.problem != ProblemKind.CONFLICT
             ):
                 # The problem applies to the whole request, or to its only transaction.
-                await attempts.go_on(_failure(_problem(first)))
+                await attempts.prepare_retry(_failure(_problem(first)))
                 continue
             return [_outcome(one) for one in _exactly(len(raws), answer)]
 

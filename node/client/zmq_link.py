@@ -56,7 +56,7 @@ _FAILED: Final = (
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
     | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
 )
-_WORDS: Final[dict[int, str]] = {
+_EVENT_MESSAGES: Final[dict[int, str]] = {
     zmq.EVENT_CLOSED: "is unreachable",
     zmq.EVENT_HANDSHAKE_FAILED_AUTH: "rejected this client's key",
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: "aborted the handshake: check the node's key in the URL",
@@ -209,7 +209,7 @@ class PortLink:
             self._open_next()
             self.send()
             return
-        self._break(_WORDS.get(event, "closed the connection"))
+        self._break(_EVENT_MESSAGES.get(event, "closed the connection"))
 
     def failed(self, error: BaseException) -> None:
         """Close the connection after an internal error, and fail the calls in flight."""

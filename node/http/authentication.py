@@ -20,7 +20,7 @@ from bitnexus.node.config import is_loopback
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from bitnexus.node.access import Client
+    from bitnexus.node.access import ApiClient
     from bitnexus.node.api.reply import Reply
     from bitnexus.node.http.parser import HeaderFields, RequestLine
     from bitnexus.node.rights import Right
@@ -44,7 +44,7 @@ class Authentication:
         *,
         allowed_hosts: Iterable[str] = (),
         realm: str = "",
-        clients: Callable[[], Mapping[bytes, Client] | None] = lambda: None,
+        clients: Callable[[], Mapping[bytes, ApiClient] | None] = lambda: None,
     ) -> None:
         """`listening_on` is the bind address, and `allowed_hosts` are the server's other names.
 
@@ -55,7 +55,7 @@ class Authentication:
         self._clients = clients
         self._realm = realm
 
-    def client_of(self, fields: HeaderFields) -> Client:
+    def client_of(self, fields: HeaderFields) -> ApiClient:
         """Return the client that a request's token identifies."""
         clients = self._clients()
         if clients is None:
@@ -76,7 +76,7 @@ class Authentication:
             hosts = [line.authority]
         return None if all(map(self._is_own, hosts)) else _MISDIRECTED
 
-    def rejection(self, client: Client, fields: HeaderFields, needs: frozenset[Right]) -> Reply:
+    def rejection(self, client: ApiClient, fields: HeaderFields, needs: frozenset[Right]) -> Reply:
         """Return the 401 or 403 response for a client that lacks the rights for a route."""
         if client is not UNKNOWN_CLIENT:
             detail = f"{client.name} needs the right to {' or '.join(sorted(needs))}"

@@ -14,7 +14,7 @@ import structlog
 
 from bitnexus.node.access import changes_between, clients_digest, load_clients
 from bitnexus.node.config import ConfigError
-from bitnexus.node.file_modes import open_files, refuse_written_by_all
+from bitnexus.node.file_modes import open_files, refuse_world_writable
 from bitnexus.node.http.tls import tls_context
 from bitnexus.node.printable import printable
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from bitnexus.node.access import Client
+    from bitnexus.node.access import ApiClient
     from bitnexus.node.config import NodeConfig
 
 _log: Final = structlog.get_logger("node")
@@ -130,9 +130,9 @@ class _WatchedFiles(Generic[_Value]):
         return [_stamp(file) for file in self._files]
 
 
-def read_clients(file: Path) -> Mapping[bytes, Client]:
+def read_clients(file: Path) -> Mapping[bytes, ApiClient]:
     """Load the clients of an access file, by token digest. Raises ConfigError."""
-    refuse_written_by_all(file)
+    refuse_world_writable(file)
     return load_clients(file)
 
 

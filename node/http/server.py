@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Iterable, Mapping
 
-    from bitnexus.node.access import Client
+    from bitnexus.node.access import ApiClient
     from bitnexus.node.http.credentials import Credentials
     from bitnexus.node.http.service import ServedConnection
     from bitnexus.node.runtime.node import Node
@@ -195,7 +195,7 @@ class HttpServer:
             raise fault
         self._on_failure(fault)
 
-    def _clients(self) -> Mapping[bytes, Client] | None:
+    def _clients(self) -> Mapping[bytes, ApiClient] | None:
         return None if self._credentials is None else self._credentials.clients
 
     def _tls(self) -> ssl.SSLContext | None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 import structlog
 
-from bitnexus.node.access import ANYBODY, Client
+from bitnexus.node.access import ANYBODY, ApiClient
 from bitnexus.node.api.authorization import UNKNOWN_CLIENT, require_user
 from bitnexus.node.api.context import ApiContext, ApiRequest
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
@@ -97,7 +97,7 @@ class RequestContext(msgspec.Struct, frozen=True):
     """A request's parsed header fields, and the client and settings that they determine."""
 
     fields: HeaderFields
-    client: Client
+    client: ApiClient
     rejection: Reply | None
     """The error response if the Host header is invalid or names another server."""
     name: str | None

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.allocator import keep_freed_memory
-from bitnexus.node.config import CHAIN_FOLDER, INDEX_FOLDER
+from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from bitnexus.node.index.batches import (
     ChecksummedChain,
     UserListBuilder,
@@ -77,10 +77,10 @@ def main(
     """Run the index process and return its exit code."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
-    index_dir = data_dir / INDEX_FOLDER
+    index_dir = data_dir / INDEX_DIRECTORY
     try:
         secret = _read_secret() if has_secret else None
-        _serve(data_dir / CHAIN_FOLDER, index_dir, reserve_bytes, pace, secret)
+        _serve(data_dir / CHAIN_DIRECTORY, index_dir, reserve_bytes, pace, secret)
     except BrokenPipeError:
         return 0  # the node has exited
     except StorageError as error:

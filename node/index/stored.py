@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.node.config import IDENTITY_FILE, INDEX_FOLDER, NODE_FILE, ConfigError, load_config
+from bitnexus.node.config import IDENTITY_FILE, INDEX_DIRECTORY, NODE_FILE, ConfigError, load_config
 from bitnexus.node.identity import IdentityError, load_identity
 from bitnexus.storage.index.store import IndexStore
 
@@ -19,7 +19,7 @@ def open_index(data_dir: Path, *, cluster_id: bytes, readonly: bool = True) -> I
     the chain, but it serves no lookups.
     """
     return IndexStore.open(
-        data_dir / INDEX_FOLDER,
+        data_dir / INDEX_DIRECTORY,
         cluster_id=cluster_id,
         secret=_read_secret(data_dir),
         readonly=readonly,

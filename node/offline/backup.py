@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
-from bitnexus.node.config import CHAIN_FOLDER, GENESIS_FILE, NODE_FILE
+from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, NODE_FILE
 from bitnexus.node.files.staged import staged_directory, write_atomically
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
@@ -34,12 +34,14 @@ if TYPE_CHECKING:
 
 MANIFEST_FILE: Final = "manifest.json"
 FORMAT: Final = 1
-_DATA_FILE: Final = f"{CHAIN_FOLDER}/data.mdb"
+_DATA_FILE: Final = f"{CHAIN_DIRECTORY}/data.mdb"
 _LOCK_FILE: Final = "lock.mdb"
 _FILES: Final = (_DATA_FILE, GENESIS_FILE)
-_CONTENTS: Final = frozenset({CHAIN_FOLDER, f"{CHAIN_FOLDER}.new", GENESIS_FILE, MANIFEST_FILE})
+_CONTENTS: Final = frozenset(
+    {CHAIN_DIRECTORY, f"{CHAIN_DIRECTORY}.new", GENESIS_FILE, MANIFEST_FILE}
+)
 MANIFEST_MISMATCH: Final = "the last block of the backup does not match its manifest"
-LAST_PART: Final = CHAIN_FOLDER
+LAST_PART: Final = CHAIN_DIRECTORY
 """Moved into place last. Without it, `verify` and restore do not accept the directory."""
 _READ_BLOCKS: Final = 1_000
 _READ_BYTES: Final = 4 << 20
@@ -87,7 +89,9 @@ def open_to_read(directory: Path) -> ChainStore:
 
     A backup is opened without a lock file, because it has no writers and may be write-protected.
     """
-    return ChainStore.open(directory / CHAIN_FOLDER, readonly=True, locked=not is_backup(directory))
+    return ChainStore.open(
+        directory / CHAIN_DIRECTORY, readonly=True, locked=not is_backup(directory)
+    )
 
 
 def head_at(chain: ChainStore, index: int) -> ChainEnd:
@@ -153,13 +157,13 @@ def make_backup(
         OSError: the directory cannot be written.
     """
     with staged_directory(output, contents=_CONTENTS, last=LAST_PART) as building:
-        with closing(ChainBuilder(building / CHAIN_FOLDER, head)) as builder:
+        with closing(ChainBuilder(building / CHAIN_DIRECTORY, head)) as builder:
             for block in _read_through(chain, 0, head.index):
                 builder.add(block)
                 on_block(block.index)
             builder.finish()
-        (building / CHAIN_FOLDER / _LOCK_FILE).unlink()
-        made = ChainStore.open(building / CHAIN_FOLDER, readonly=True, locked=False)
+        (building / CHAIN_DIRECTORY / _LOCK_FILE).unlink()
+        made = ChainStore.open(building / CHAIN_DIRECTORY, readonly=True, locked=False)
         with closing(made):
             genesis, incarnation = genesis_of(made.block(0)), roster_of(made).incarnation
         write_atomically(building / GENESIS_FILE, dump_genesis(genesis))

@@ -19,7 +19,7 @@ import structlog
 
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.member.channel import Channel
-from bitnexus.node.outcomes import MemberHealth, MemberState, Verdict, VerdictState
+from bitnexus.node.outcomes import HealthSummary, MemberHealth, MemberState, VerdictState
 from bitnexus.node.peers.report import decode_report, encode_report
 from bitnexus.node.runtime.histogram import Histogram
 
@@ -256,26 +256,26 @@ class MemberMonitor:
         """Return the number of members in `state`."""
         return sum(one.state is state for one in self.health().values())
 
-    def verdict(self) -> Verdict:
+    def verdict(self) -> HealthSummary:
         """Summarize the cluster's health in one line, reporting the most severe problem."""
         health = self.health()
         named = [(member.name, health[member.public_key]) for member in self._members]
         if self._replica.halt_reason is not None:
-            return Verdict(
+            return HealthSummary(
                 VerdictState.DOWN, f"This node is out of service. {self._replica.halt_reason}"
             )
         if self._raft.leader is None:
             if self._no_majority():
-                return Verdict(VerdictState.DOWN, "No majority: nothing can be recorded")
-            return Verdict(VerdictState.DOWN, f"No leader for {self.leaderless_s} s")
+                return HealthSummary(VerdictState.DOWN, "No majority: nothing can be recorded")
+            return HealthSummary(VerdictState.DOWN, f"No leader for {self.leaderless_s} s")
         if self._leader_no_space_reason():
-            return Verdict(VerdictState.DOWN, "Disks are full: nothing can be recorded")
+            return HealthSummary(VerdictState.DOWN, "Disks are full: nothing can be recorded")
         fault = _worst(named)
         if fault is not None:
-            return Verdict(VerdictState.DEGRADED, fault)
+            return HealthSummary(VerdictState.DEGRADED, fault)
         if len(named) == 1:
-            return Verdict(VerdictState.HEALTHY, "Healthy (single node)")
-        return Verdict(VerdictState.HEALTHY, f"All {len(named)} nodes in sync")
+            return HealthSummary(VerdictState.HEALTHY, "Healthy (single node)")
+        return HealthSummary(VerdictState.HEALTHY, f"All {len(named)} nodes in sync")
 
     @property
     def _members(self) -> tuple[Member, ...]:

@@ -33,4 +33,4 @@ def test_an_auditor_can_check_what_a_real_node_exports(tmp_path):
             changed = run("export", "--output", file, "--resume", *source)
             assert (ExitCode.REFUSED, True) == (changed.code, "line 2 " in changed.error)
         grown = run("head", "verify", head, *known, *at)
-        assert (0, True) == (grown.code, "has only grown since" in grown.stdout)
+        assert (0, True) == (grown.code, "has only grown:" in grown.stdout)

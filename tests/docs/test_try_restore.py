@@ -40,7 +40,7 @@ def try_restore(node, work):
 def test_a_sound_node_can_be_restored(node, tmp_path):
     done = try_restore(node, tmp_path / "work")
     assert 0 == done.returncode, done.stderr
-    assert "holds" in done.stdout
+    assert "valid" in done.stdout
 
 
 def test_a_damaged_one_is_told(node, tmp_path):

@@ -14,7 +14,7 @@ import pytest
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.cli.verify import verify_folder
+from bitnexus.node.cli.verify import verify_directory
 from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
@@ -187,7 +187,9 @@ async def test_nothing_acknowledged_is_lost_and_nothing_is_recorded_twice(tmp_pa
         await wait_for_checkpoint(cluster.postgres_dsn, cluster_id, last)
         # One of them: the others have the same chain, and have shown what their indexes hold.
         folder = cluster.data_dirs["node1"]
-        verdicts = await asyncio.to_thread(verify_folder, folder, postgres_dsn=cluster.postgres_dsn)
+        verdicts = await asyncio.to_thread(
+            verify_directory, folder, postgres_dsn=cluster.postgres_dsn
+        )
         assert [None] * 3 == [verdict.finding for verdict in verdicts]
         # An election since then has added an empty block.
         assert last <= min(verdict.through for verdict in verdicts)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bitnexus.node.client.retrying import Nodes
+from bitnexus.node.client.retrying import HttpNodes
 from tests.node.scripted_node import SCRIPTED_URLS
 from tests.postgres_fixture import chain, database, postgres
 
@@ -18,10 +18,10 @@ def long_timeout(monkeypatch):
 @pytest.fixture(autouse=True)
 def no_cluster_check_of_scripted_nodes(monkeypatch):
     """Skip the cluster check of scripted nodes, because it would race their short timeouts."""
-    check = Nodes._check_cluster
+    check = HttpNodes._check_cluster
 
     async def check_other_nodes(nodes, url, attempt_s):
         if url not in SCRIPTED_URLS:
             await check(nodes, url, attempt_s)
 
-    monkeypatch.setattr(Nodes, "_check_cluster", check_other_nodes)
+    monkeypatch.setattr(HttpNodes, "_check_cluster", check_other_nodes)

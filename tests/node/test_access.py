@@ -9,7 +9,7 @@ import pytest
 
 from bitnexus.node import access
 from bitnexus.node.access import (
-    Client,
+    ApiClient,
     add_client,
     changes_between,
     clients_digest,
@@ -33,8 +33,8 @@ def test_a_client_is_known_by_its_token(tmp_path):
     file.chmod(0o640)
     second = add_client(file, "b", frozenset({Right.READ}))
     clients = load_clients(file)
-    assert Client("a", ALL_RIGHTS) == clients[digest_of(first.encode())]
-    assert Client("b", frozenset({Right.READ})) == clients[digest_of(second.encode())]
+    assert ApiClient("a", ALL_RIGHTS) == clients[digest_of(first.encode())]
+    assert ApiClient("b", frozenset({Right.READ})) == clients[digest_of(second.encode())]
     assert first not in file.read_text()
     assert 0o640 == file.stat().st_mode & 0o777, "the node can still read it"
 
@@ -46,26 +46,26 @@ def test_a_client_is_known_by_its_token(tmp_path):
         ("['a b']", "a b", "letters, digits, _ and -"),
         (ENTRY.replace('["record"]', "[]"), "shop.may", "must have one of record, read, admin"),
         (ENTRY.replace('["record"]', '["write"]'), "shop.may[0]", "invalid enum value 'write'"),
-        (ENTRY.replace("may", "can"), "shop.can", "is no key of a client"),
-        (ENTRY.replace("sha256:", ""), "shop.token", "is no digest of a token"),
+        (ENTRY.replace("may", "can"), "shop.can", "is not a known client setting"),
+        (ENTRY.replace("sha256:", ""), "shop.token", "must be a token digest"),
         (ENTRY.replace("token =", "#"), "shop.token", "is missing"),
-        (ENTRY + ENTRY.replace("shop", "bank"), "bank.token", "is that of shop"),
-        (ENTRY + ENTRY, "", "is not TOML"),
+        (ENTRY + ENTRY.replace("shop", "bank"), "bank.token", "is the same as the token of shop"),
+        (ENTRY + ENTRY, "", "is not valid TOML"),
         (ENTRY + 'users = "a"', "shop.users", "expected array, got str"),
-        (ENTRY + "users = []", "shop.users", "names nobody"),
-        (ENTRY + 'users = ["a", "*"]', "shop.users[1]", "is everybody"),
-        (ENTRY + 'users = ["*a"]', "shop.users[0]", "has a * that is not its end"),
-        (ENTRY + 'users = ["a**"]', "shop.users[0]", "has a * that is not its end"),
+        (ENTRY + "users = []", "shop.users", "is empty"),
+        (ENTRY + 'users = ["a", "*"]', "shop.users[1]", "matches everything"),
+        (ENTRY + 'users = ["*a"]', "shop.users[0]", "may have a * only at its end"),
+        (ENTRY + 'users = ["a**"]', "shop.users[0]", "may have a * only at its end"),
         (ENTRY + 'users = [""]', "shop.users[0]", "must not be empty"),
         (ENTRY + 'users = ["a\\u0000*"]', "shop.users[0]", "must not contain a NUL"),
         (ENTRY + f'users = ["{"é" * 129}"]', "shop.users[0]", "has more than 256 bytes"),
         (
             ENTRY.replace('["record"]', '["read", "administer"]') + 'users = ["a"]',
             "shop.users",
-            "cannot go with the right to administer",
+            "cannot be combined with the administer right",
         ),
-        pytest.param("a = " + "[" * 10_000, "", "is not TOML", id="deep"),
-        pytest.param("a = " + "9" * 5_000, "", "is not TOML", id="long"),
+        pytest.param("a = " + "[" * 10_000, "", "is not valid TOML", id="deep"),
+        pytest.param("a = " + "9" * 5_000, "", "is not valid TOML", id="long"),
     ],
 )
 def test_a_mistake_is_named(tmp_path, text, key, detail):
@@ -91,7 +91,7 @@ def test_the_command_adds_one_client_after_the_other(tmp_path):
 
     before = file.read_bytes()
     taken = run("token", "new", "shop", "--may", "read", "--file", file)
-    assert "shop: is there already" in taken.error
+    assert "shop: already exists" in taken.error
     for wrong in (("a b", "--may", "read"), ("a", "--may", "write"), ("a",)):
         refused = run("token", "new", *wrong, "--file", file)
         assert refused.code in {ExitCode.USAGE, ExitCode.CONFIG}
@@ -199,7 +199,7 @@ def test_a_client_whose_lines_cannot_be_told_stays(tmp_path):
     file.write_text(text)
     result = run("token", "remove", "shop", "--file", file)
     assert ExitCode.CONFIG == result.code
-    assert "only a person can take off" in result.error
+    assert "edit the file by hand" in result.error
     assert text == file.read_text()
 
 
@@ -257,7 +257,7 @@ def test_a_file_that_cannot_be_replaced_stays_as_it_is(tmp_path, monkeypatch, fa
     for command in (("new", "ops", "--may", "read"), ("remove", "shop")):
         result = run("token", *command, "--file", file)
         assert ExitCode.CONFIG == result.code
-        assert ("is mounted by itself" in result.error) == (fault == errno.EBUSY)
+        assert ("is a bind mount" in result.error) == (fault == errno.EBUSY)
     assert ENTRY == file.read_text()
     assert {"access.toml", "access.toml.lock"} == {one.name for one in tmp_path.iterdir()}
 
@@ -281,7 +281,7 @@ def test_clients_are_listed_and_removed(tmp_path):
     } == run("token", "list", "--file", file, "--json").document
     assert "ops is off" in run("token", "remove", "ops", "--file", file).stdout
     gone = run("token", "remove", "ops", "--file", file)
-    assert (ExitCode.NOT_FOUND, True) == (gone.code, "ops: is not there" in gone.error)
+    assert (ExitCode.NOT_FOUND, True) == (gone.code, "ops: no such client" in gone.error)
     removed = run("token", "remove", "shop", "--file", file, "--json").document
     assert {"client": "shop", "file": str(file)} == removed
     assert {} == load_clients(file)

@@ -88,7 +88,9 @@ def test_a_kept_key_put_over_an_unused_one_is_refused(tmp_path):
     renew_key(config)
     config.identity_file.write_bytes(kept)
     for _ in range(2):
-        with pytest.raises(LostChainError, match=r"identity\.key\.unused does not name this key"):
+        with pytest.raises(
+            LostChainError, match=r"identity\.key\.unused does not contain this key"
+        ):
             open_chain(config, make_genesis())
     assert not config.chain_dir.exists()
 
@@ -98,7 +100,7 @@ def test_a_key_of_which_an_earlier_version_said_that_it_is_unused_is_refused(tmp
     config = cluster_folders(tmp_path, 1)[0]
     earlier = b"No node has run under this key yet. The first one to run removes this file.\n"
     unused_file(config.identity_file).write_bytes(earlier)
-    with pytest.raises(LostChainError, match="an earlier version named none"):
+    with pytest.raises(LostChainError, match="older versions did not record it"):
         open_chain(config, make_genesis())
     renew_key(config)
     open_chain(config, make_genesis()).close()

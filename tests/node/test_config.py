@@ -139,9 +139,9 @@ def test_a_relative_folder_becomes_absolute(tmp_path, monkeypatch):
     [
         ("http_port = 8001", "name", "is missing"),
         ('name = "node1"', "http_port", "is missing"),
-        (GOOD + "htpp_host = 1", "htpp_host", "is no key of a node"),
-        (GOOD + 'data_dir = "/x"', "data_dir", "is no key: it is the folder"),
-        (GOOD + "[node]", "node", "is no key of a node"),
+        (GOOD + "htpp_host = 1", "htpp_host", "is not a known node setting"),
+        (GOOD + 'data_dir = "/x"', "data_dir", "cannot be set: it is always the directory"),
+        (GOOD + "[node]", "node", "is not a known node setting"),
         ('name = "node1"\nhttp_port = "8001"', "http_port", "expected int, got str"),
         ("name = 1\nhttp_port = 8001", "name", "expected str, got int"),
         (GOOD + "insecure_http = 1", "insecure_http", "expected bool, got int"),
@@ -149,8 +149,8 @@ def test_a_relative_folder_becomes_absolute(tmp_path, monkeypatch):
         (GOOD + "heartbeat_ms = true", "heartbeat_ms", "expected int, got bool"),
         (GOOD + "genesis_file = 3", "genesis_file", "expected a path"),
         (GOOD + 'genesis_file = ""', "genesis_file", "expected a path"),
-        ('name = "Node 1"\nhttp_port = 8001', "name", "1 to 63 of a-z"),
-        (f'name = "{"n" * 64}"\nhttp_port = 8001', "name", "1 to 63 of a-z"),
+        ('name = "Node 1"\nhttp_port = 8001', "name", "1 to 63 characters from a-z"),
+        (f'name = "{"n" * 64}"\nhttp_port = 8001', "name", "1 to 63 characters from a-z"),
         ('name = "node1"\nhttp_port = -1', "http_port", "0 to 65535"),
         ('name = "node1"\nhttp_port = 65536', "http_port", "0 to 65535"),
         (GOOD + 'http_host = ""', "http_host", "is empty"),
@@ -158,15 +158,23 @@ def test_a_relative_folder_becomes_absolute(tmp_path, monkeypatch):
         (GOOD + 'http_host = "ledger.example"', "http_host", "or insecure_http = true"),
         (GOOD + SEEN_BY_ALL + 'access_file = "a"', "http_host", "needs access_file and tls_"),
         (GOOD + SEEN_BY_ALL + 'tls_certificate = "c"', "http_host", "needs access_file and tls_"),
-        (GOOD + 'tls_key = "k"', "tls_key", "of no use without tls_certificate"),
+        (GOOD + 'tls_key = "k"', "tls_key", "requires tls_certificate"),
         (GOOD + 'peer_bind = "7001"', "peer_bind", "is not host:port"),
         (GOOD + 'peer_bind = "127.0.0.1:0"', "peer_bind", "1 to 65535"),
         (GOOD + 'peer_bind = "::1:7001"', "peer_bind", "brackets"),
         (GOOD + 'client_bind = "9001"', "client_bind", "is not host:port"),
-        (GOOD + 'client_bind = "192.0.2.1:9001"', "client_bind", "needs client_keys, or insecure_"),
-        (GOOD + 'client_bind = "example:1"\nclient_keys = []', "client_bind", "needs client_keys"),
+        (
+            GOOD + 'client_bind = "192.0.2.1:9001"',
+            "client_bind",
+            "requires client_keys, or insecure_",
+        ),
+        (
+            GOOD + 'client_bind = "example:1"\nclient_keys = []',
+            "client_bind",
+            "requires client_keys",
+        ),
         (GOOD + 'allowed_hosts = ["a.example:80"]', "allowed_hosts", "'a.example:80' is no name"),
-        (GOOD + 'client_keys = ["abc"]', "client_keys", "'abc' is no key"),
+        (GOOD + 'client_keys = ["abc"]', "client_keys", "'abc' is not a key"),
         (GOOD + 'client_keys = "abc"', "client_keys", "expected array, got str"),
         (GOOD + "heartbeat_ms = 4", "heartbeat_ms", "at least 5"),
         (GOOD + "heartbeat_ms = 101", "election_timeout_min_ms", "3 heartbeats of 101 ms"),
@@ -195,7 +203,7 @@ def test_a_mistake_is_named_by_file_and_key(tmp_path, text, key, detail):
 
 @pytest.mark.parametrize(
     ("content", "detail"),
-    [(b"name = ", "is not TOML"), (b'name = "\xff"', "is not UTF-8 text")],
+    [(b"name = ", "is not valid TOML"), (b'name = "\xff"', "is not UTF-8 text")],
 )
 def test_a_file_that_is_no_toml_is_named(tmp_path, content, detail):
     """What cannot be parsed at all names the file."""
@@ -208,7 +216,7 @@ def test_a_file_that_is_no_toml_is_named(tmp_path, content, detail):
 
 def test_an_absent_file_is_named(tmp_path):
     """A folder without `node.toml` is no node's folder."""
-    with pytest.raises(ConfigError, match="there is no such file") as caught:
+    with pytest.raises(ConfigError, match="no such file") as caught:
         load_config(tmp_path / "node.toml")
     assert caught.value.file == tmp_path / "node.toml"
 

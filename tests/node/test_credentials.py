@@ -51,8 +51,8 @@ async def certificate_of(server, trusted, *, source="127.0.0.1"):
         ({"tls_certificate": "weak.pem"}, "cannot be used: EE_KEY_TOO_SMALL"),
         ({"tls_certificate": "localhost.pem", "tls_key": "renewed.pem"}, "does not match the"),
         ({"tls_certificate": "localhost.pem", "tls_key": "absent.pem"}, "tls_key: No such file"),
-        ({"access_file": "absent.toml"}, "there is no such file"),
-        ({"access_file": "localhost.pem"}, "is not TOML"),
+        ({"access_file": "absent.toml"}, "no such file"),
+        ({"access_file": "localhost.pem"}, "is not valid TOML"),
     ],
 )
 def test_unusable_credentials_prevent_the_start(tmp_path, files, detail):
@@ -76,7 +76,7 @@ def test_a_file_that_turns_bad_leaves_what_was_there(tmp_path):
     assert not credentials.refresh()
     file.unlink()
     assert not credentials.refresh()
-    assert "there is no such file" in credentials.alarm
+    assert "no such file" in credentials.alarm
     write_clients(file, {"new": frozenset({Right.READ})})
     assert credentials.refresh()
     assert credentials.alarm is None
@@ -123,8 +123,10 @@ def test_an_access_file_that_everybody_can_write_is_not_used(tmp_path):
     write_clients(file, {"mallory": frozenset({Right.ADMINISTER})})
     file.chmod(0o646)
     assert (False, known) == (credentials.refresh(), credentials.clients)
-    assert "let themselves in: chmod o-w it; the previous contents" in (credentials.alarm or "")
-    with pytest.raises(ConfigError, match="everybody on this machine can write it"):
+    assert "grant themselves access: run chmod o-w on it; the previous contents" in (
+        credentials.alarm or ""
+    )
+    with pytest.raises(ConfigError, match="is world-writable"):
         Credentials(config_for(tmp_path, access_file=file))
     file.chmod(0o644)  # anybody may read digests
     assert (True, None) == (credentials.refresh(), credentials.alarm)
@@ -142,9 +144,9 @@ def test_secrets_that_others_can_read_are_told_and_used(tmp_path):
     credentials = Credentials(config_for(tmp_path, **settings))
     assert credentials.tls is not None
     for words in (
-        f"{key}: others can read the key in it: chmod 600",
-        f"{string}: others can read the connection string in it: chmod 600",
-        f"{node_file}: others can write it",
+        f"{key}: other users can read the key in it: run chmod 600",
+        f"{string}: other users can read the connection string in it: run chmod 600",
+        f"{node_file}: other users can change",
     ):
         assert words in (credentials.alarm or "")
     for file in (key, string, node_file):
@@ -168,7 +170,7 @@ def test_a_configuration_that_others_can_read_is_told_with_a_password_alone(tmp_
     (tmp_path / "node.toml").touch()
     (tmp_path / "node.toml").chmod(0o644)
     alarm = Credentials(config_for(tmp_path, postgres_dsn=dsn)).alarm or ""
-    assert is_told == ("node.toml: others can read the password in it" in alarm)
+    assert is_told == ("node.toml: other users can read the password in it" in alarm)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
@@ -185,7 +187,7 @@ def test_a_group_that_was_chosen_for_a_file_may_read_it(tmp_path):
     os.chown(file, 1234, 100)
     file.chmod(0o664)
     credentials = Credentials(config_for(tmp_path, access_file=file))
-    assert "its group can write it, and so let itself in: chmod g-w" in (credentials.alarm or "")
+    assert "its group can grant itself access: run chmod g-w" in (credentials.alarm or "")
 
 
 def test_a_file_that_keeps_its_size_and_time_is_read_again(tmp_path):

@@ -75,7 +75,7 @@ def test_only_the_owner_may_read_the_file(path, umask):
 def test_an_identity_is_never_overwritten(path):
     """A second creation is refused, and the first key is still there."""
     identity = create_identity(path)
-    with pytest.raises(IdentityError, match="there is an identity already"):
+    with pytest.raises(IdentityError, match="an identity already exists"):
         create_identity(path)
     assert identity == load_identity(path)
 
@@ -118,7 +118,7 @@ def test_a_missing_file_is_one_clear_error(path):
 def test_a_file_open_to_others_is_refused(path, mode):
     """A key that others can read or replace is no identity."""
     write(path, SEED.hex().encode() + b"\n", mode)
-    with pytest.raises(IdentityError, match=f"mode {mode:04o} lets others at the key"):
+    with pytest.raises(IdentityError, match=f"mode {mode:04o} exposes the key to other users"):
         load_identity(path)
 
 
@@ -128,7 +128,7 @@ def test_a_group_that_the_folder_gives_to_its_files_may_read_the_key(path):
     path.parent.chmod(0o2770)
     load_identity(path)
     path.chmod(0o664)
-    with pytest.raises(IdentityError, match="mode 0664 lets others at the key"):
+    with pytest.raises(IdentityError, match="mode 0664 exposes the key to other users"):
         load_identity(path)
 
 

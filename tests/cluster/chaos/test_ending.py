@@ -33,7 +33,7 @@ from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
 from bitnexus.cluster.chaos.site import Site, SiteOptions
 from bitnexus.cluster.errors import ClusterError
-from bitnexus.node.config import CHAIN_FOLDER
+from bitnexus.node.config import CHAIN_DIRECTORY
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store
 
@@ -186,9 +186,9 @@ def test_a_node_with_damaged_transactions_has_not_the_same_chain(tmp_path):
     for name in ("node1", "node2"):
         folder = tmp_path / name
         run.site.nodes[name] = SimpleNamespace(data_dir=folder)
-        with closing(open_store(folder / CHAIN_FOLDER, genesis=author.genesis)) as store:
+        with closing(open_store(folder / CHAIN_DIRECTORY, genesis=author.genesis)) as store:
             append(store, *blocks)
-    edit(tmp_path / "node2" / CHAIN_FOLDER, "bodies", key_of(2), flip(-1))
+    edit(tmp_path / "node2" / CHAIN_DIRECTORY, "bodies", key_of(2), flip(-1))
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)
         context = FaultContext(run.site, Ticking(), journal)

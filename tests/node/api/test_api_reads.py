@@ -21,13 +21,13 @@ from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.api.shapes import BatchAnswer
 from bitnexus.node.outcomes import (
     CheckpointStatus,
+    HealthSummary,
     HistoryPart,
     HistoryRow,
     MemberHealth,
     MemberState,
     NodeFailedError,
     Receipt,
-    Verdict,
     VerdictState,
 )
 from bitnexus.node.runtime import queries as reading
@@ -247,7 +247,7 @@ async def test_the_cluster_is_shown(stage):
     stage.node.alarms = ("NOSPACE",)
     stage.node.checkpoint = CheckpointStatus(-1, 1, 0, "connection refused")
     stage.node.catching_up_to = 70
-    stage.node.verdict = Verdict(VerdictState.DEGRADED, "node1 has 1 alarm")
+    stage.node.verdict = HealthSummary(VerdictState.DEGRADED, "node1 has 1 alarm")
     stage.node.health = MemberHealth(MemberState.IN_STEP, 0, 0, 0, 5, 9, ("NOSPACE",), VERSION)
     stage.node.transactions_per_second = (12.5, 0.0)
     member = {

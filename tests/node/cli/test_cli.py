@@ -100,12 +100,12 @@ def test_submit_makes_an_id_of_version_7(stage):
         ({"--user": ""}, ExitCode.REFUSED, "user_id: must not be empty"),
         ({"--kind": "k" * 65}, ExitCode.REFUSED, "kind: has more than 64 bytes"),
         ({"--kind": "genesis"}, ExitCode.REFUSED, "$.kind: genesis is reserved for the cluster"),
-        ({"--id": "7"}, ExitCode.USAGE, "--id: '7' is no UUID"),
+        ({"--id": "7"}, ExitCode.USAGE, "--id: '7' is not a UUID"),
         ({"--timeout": "0"}, ExitCode.USAGE, "--timeout"),
-        ({"--node": "127.0.0.1:8001"}, ExitCode.USAGE, "is no node's address"),
-        ({"--node": "http://"}, ExitCode.USAGE, "is no node's address"),
-        ({"--node": "http://a:b"}, ExitCode.USAGE, "is no node's address"),
-        ({"--node": "http://h/?q=1"}, ExitCode.USAGE, "is no node's address"),
+        ({"--node": "127.0.0.1:8001"}, ExitCode.USAGE, "is not a node URL"),
+        ({"--node": "http://"}, ExitCode.USAGE, "is not a node URL"),
+        ({"--node": "http://a:b"}, ExitCode.USAGE, "is not a node URL"),
+        ({"--node": "http://h/?q=1"}, ExitCode.USAGE, "is not a node URL"),
         ({"--nodes": "3"}, ExitCode.USAGE, "--nodes"),
     ],
 )
@@ -278,7 +278,7 @@ def test_a_receipt_tells_committed_pending_and_unknown_apart(stage):
 
 
 def test_a_receipt_needs_an_id(stage):
-    """What is no UUID is a usage error."""
+    """What is not a UUID is a usage error."""
     assert stage.run("receipt", "alice").code == ExitCode.USAGE
 
 
@@ -320,7 +320,7 @@ def test_a_block_that_is_not_there(stage, index, code):
 @pytest.mark.parametrize("index", ["-1", "-15"])
 def test_a_negative_index_is_no_unknown_option(stage, index):
     """It says what an index is; what really is no option is still said to be none."""
-    words = f"'{index}' is neither a block's index, counted from 0, nor its hash in hex, nor latest"
+    words = f"'{index}' is not a block index (0 or more), a block hash in hex, or latest"
     for arguments in ((index,), (index, "--json"), ("--", index)):
         result = (
             stage.run("block", *arguments) if "--" not in arguments else run("block", *arguments)
@@ -531,7 +531,7 @@ def test_output_onto_a_full_disk_ends_in_one_line():
             text=True,
             check=False,
         )
-    assert (1, "error: the output cannot be written: its disk is full\n") == (
+    assert (1, "error: cannot write the output: the disk is full\n") == (
         done.returncode,
         done.stderr,
     )

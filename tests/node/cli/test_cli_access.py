@@ -98,8 +98,8 @@ def test_tls_failure_names_its_cause(tmp_path):
         untrusted = run_as("x", *status, url, SSL_CERT_FILE="")
         absent = run_as("x", *status, url, SSL_CERT_FILE="absent.pem")
     assert "use an https:// URL" in plain.error
-    assert "SSL_CERT_FILE names the certificates to trust" in untrusted.error
-    assert "ask it by http://" in other.error
+    assert "set SSL_CERT_FILE to the CA certificate to trust" in untrusted.error
+    assert "try an http:// URL" in other.error
     assert ExitCode.UNREACHABLE == plain.code == untrusted.code == other.code
     assert (ExitCode.USAGE, "SSL_CERT_FILE: absent.pem: No such file or directory") == (
         absent.code,

@@ -43,7 +43,7 @@ def test_prepare_makes_the_tables_and_may_be_run_again(database):
     with psycopg.connect(database) as connection:
         assert (0,) == connection.execute("SELECT count(*) FROM bitnexus.blocks").fetchone()
     again = run("checkpoint", "prepare", "--postgres", database)
-    assert f"the tables are of version {SCHEMA_VERSION}" in again.stdout + again.stderr
+    assert f"the tables are at schema version {SCHEMA_VERSION}" in again.stdout + again.stderr
     refused = run("checkpoint", "prepare", "--postgres", database, "--role", "postgres")
     assert ExitCode.POSTGRES == refused.code
     assert refused.error.startswith("PostgreSQL: the role 'postgres' owns the tables")

@@ -14,7 +14,13 @@ from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config
 from bitnexus.node.http.credentials import Credentials
 from bitnexus.node.http.listener import listen
-from bitnexus.node.outcomes import MemberHealth, MemberState, MemberStatus, Verdict, VerdictState
+from bitnexus.node.outcomes import (
+    HealthSummary,
+    MemberHealth,
+    MemberState,
+    MemberStatus,
+    VerdictState,
+)
 from bitnexus.node.rights import Right
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run, serving
@@ -45,7 +51,7 @@ def findings(folder, code):
 
 def healthy_node():
     node = FakeNode()
-    node.verdict = Verdict(VerdictState.HEALTHY, "The only node is well")
+    node.verdict = HealthSummary(VerdictState.HEALTHY, "The only node is well")
     node.health = MemberHealth(MemberState.IN_STEP, version=VERSION)
     return node
 
@@ -56,13 +62,13 @@ def test_a_node_that_is_well_exits_with_0(folder):
         found = findings(folder, ExitCode.OK)
         text = run("doctor", folder).stdout
     assert "The only node is well" == found["cluster"]["text"]
-    assert f"all run {VERSION}" == found["versions"]["text"]
+    assert f"all nodes run {VERSION}" == found["versions"]["text"]
     assert "well     cluster: The only node is well\n" in text
 
 
 def test_doctor_shows_the_problems_a_node_reports(folder):
     node = healthy_node()
-    node.verdict = Verdict(VerdictState.DEGRADED, "node2 silent for 40 s")
+    node.verdict = HealthSummary(VerdictState.DEGRADED, "node2 silent for 40 s")
     node.alarms = ("SILENT: node2",)
     node.health = MemberHealth(MemberState.IN_STEP, version="0.1.0")
     with serving(node) as [url]:
@@ -78,14 +84,14 @@ def test_doctor_shows_the_problems_a_node_reports(folder):
 
 def test_a_node_that_does_not_run_could_or_could_not(folder):
     found = findings(folder, ExitCode.FAILED)
-    assert "does not answer: start it" in found["node"]["text"]
+    assert "does not respond: start it" in found["node"]["text"]
     assert "well" == found["ports"]["state"]
     (port,) = free_ports(1)
     configure(folder, http_port=port, peer_bind=f"127.0.0.1:{port}")
     with listen("other", "127.0.0.1", port):
         found = findings(folder, ExitCode.FAILED)
     assert f"port {port} is in use by another process" in found["ports"]["text"]
-    assert "this node itself, if it hangs" in found["ports"]["text"]
+    assert "it may be this node, hung" in found["ports"]["text"]
 
 
 @pytest.mark.parametrize(("library", "state"), [(object(), "well"), (None, "advice")])
@@ -99,7 +105,9 @@ def test_doctor_reports_the_compiled_part_even_without_a_node(
 def test_a_directory_without_a_node_is_a_configuration_problem(tmp_path, folder):
     found = findings(tmp_path, ExitCode.FAILED)
     assert ["configuration", "compiled"] == list(found)
-    assert found["configuration"]["text"].endswith(f"name the folder of a node, such as {folder}")
+    assert found["configuration"]["text"].endswith(
+        f"specify a node's data directory, such as {folder}"
+    )
     (folder / "identity.key").unlink()
     assert "identity.key" in findings(folder, ExitCode.FAILED)["configuration"]["text"]
 
@@ -112,7 +120,7 @@ def test_files_certificate_and_disk_are_looked_at(folder, monkeypatch):
     found = findings(folder, ExitCode.FAILED)
     assert "chmod 600" in found["files"]["text"]
     assert "valid for 799 more days" == found["certificate"]["text"]
-    assert "free or add space" in found["disk"]["text"]
+    assert "free or add disk space" in found["disk"]["text"]
     assert ("advice", True) == (found["fsync"]["state"], "80.0 ms" in found["fsync"]["text"])
 
 
@@ -167,7 +175,10 @@ def test_token_is_not_sent_to_a_server_with_another_certificate(secured, monkeyp
     sign_in(folder, monkeypatch)
     (folder / "other.pem").write_text(Authority.create("test").certify("node1", "127.0.0.1"))
     configure(folder, http_port=load_config(folder).http_port, tls_certificate="other.pem")
-    assert "presents a certificate other than" in findings(folder, ExitCode.FAILED)["node"]["text"]
+    assert (
+        "certificate differs from the configured one"
+        in findings(folder, ExitCode.FAILED)["node"]["text"]
+    )
 
 
 def test_members_that_report_no_version_are_named(folder):

@@ -251,4 +251,4 @@ def test_an_argument_that_is_no_text_is_named():
     """Such as bytes of another encoding, which a shell hands over as they are."""
     with serving(FakeNode()) as (url,):
         result = run("transactions", "caf\udce9", "--node", url)
-    assert (ExitCode.USAGE, "'caf\\udce9' is no text in utf-8") == (result.code, result.error)
+    assert (ExitCode.USAGE, "'caf\\udce9' is not valid utf-8") == (result.code, result.error)

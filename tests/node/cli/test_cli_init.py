@@ -86,7 +86,7 @@ def test_init_opens_a_client_port_where_it_is_asked_to(tmp_path):
     reachable = {"clients": "192.0.2.1:9001"}
     refused = init(tmp_path / "n2", **reachable)
     assert ExitCode.INSECURE_CLIENTS == refused.code
-    assert "needs client_keys" in refused.error
+    assert "requires client_keys" in refused.error
     assert not (tmp_path / "n2").exists()
     assert 0 == init(tmp_path / "n2", **reachable, **{"client-key": key}).code
     assert (key,) == load_config(tmp_path / "n2").client_keys
@@ -171,7 +171,7 @@ def test_init_in_a_place_that_cannot_be_written(tmp_path):
         ("name", "N 1", ExitCode.USAGE, "name: must be 1 to 63"),
         ("peer", "7001", ExitCode.USAGE, "'7001' is not host:port"),
         ("peer", "a b:7001", ExitCode.USAGE, "--peer: must be host:port"),
-        ("http", "127.0.0.1:0", ExitCode.USAGE, "the port is not 1 to 65535"),
+        ("http", "127.0.0.1:0", ExitCode.USAGE, "the port must be 1 to 65535"),
         ("http", "10.0.0.1:8001", ExitCode.INSECURE_HTTP, "--access and --tls-certificate"),
         ("postgres", " ", ExitCode.USAGE, "postgres_dsn: is empty"),
     ],
@@ -222,7 +222,7 @@ def test_genesis_overwrites_nothing(tmp_path):
         ({"public_key": "02" + "00" * 31}, "public_key: is not an Ed25519 public key"),
         ({"name": "n1"}, "name: duplicates the name of"),
         ({"peer": "127.0.0.1:7001"}, "peer: duplicates the peer of"),
-        ({"http": "127.0.0.1:8001"}, "http: is also that of"),
+        ({"http": "127.0.0.1:8001"}, "http: the same address is used in"),
         ({"peer": "x"}, "peer: must be host:port"),
         ({"extra": 1}, "Object contains unknown field"),
         ({"http": 1}, "http: Expected `str`"),
@@ -243,7 +243,7 @@ def test_genesis_names_the_member_file_at_fault(tmp_path, change, words):
 
 @pytest.mark.parametrize(
     ("text", "words"),
-    [("{", "is not JSON"), ("[]", "is no member file"), (None, "No such file")],
+    [("{", "is not JSON"), ("[]", "is not a member file"), (None, "No such file")],
 )
 def test_genesis_names_a_file_that_is_no_member(tmp_path, text, words):
     """What cannot be read at all is named, too."""
@@ -278,7 +278,7 @@ def test_run_needs_a_configuration(tmp_path):
     """The file that is missing is named; machines are told the same."""
     result = run("node", "run", "--data-dir", tmp_path, "--json")
     assert result.code == ExitCode.CONFIG
-    assert result.error == f"{tmp_path / 'node.toml'}: there is no such file"
+    assert result.error == f"{tmp_path / 'node.toml'}: no such file"
     assert result.document == {"exit_code": 3, "error": result.error}
 
 

@@ -89,16 +89,16 @@ def test_a_node_that_tells_another_genesis_is_refused(tmp_path, node, url):
     node.blocks[0] = make_genesis(name="other")
     result = join(tmp_path / "n4", url)
     assert ExitCode.VERIFY_FAILED == result.code
-    assert f"its block 0 makes {node.blocks[0].hash.hex()}" in result.error
+    assert f"its block 0 hashes to {node.blocks[0].hash.hex()}" in result.error
     assert not (tmp_path / "n4").exists()
 
 
 @pytest.mark.parametrize(
     ("key", "value", "words"),
     [
-        ("name", "node1", "--name: node1 is a member already"),
-        ("peer", "127.0.0.1:7001", "--peer: 127.0.0.1:7001 is that of a member"),
-        ("http", "127.0.0.1:8001", "--http: 127.0.0.1:8001 is that of a member"),
+        ("name", "node1", "--name: node1 is already a member"),
+        ("peer", "127.0.0.1:7001", "--peer: a member already uses 127.0.0.1:7001"),
+        ("http", "127.0.0.1:8001", "--http: a member already uses 127.0.0.1:8001"),
     ],
 )
 def test_join_refuses_values_a_member_already_uses(tmp_path, url, key, value, words):
@@ -143,7 +143,7 @@ def test_a_node_that_is_no_member_is_not_told(tmp_path, url):
     before = (tmp_path / "n1" / "join.json").read_bytes()
     result = run("node", "rejoin", "--data-dir", tmp_path / "n1", "--node", url)
     assert ExitCode.REFUSED == result.code
-    assert "is of no member of this cluster" in result.stderr
+    assert "is not a member of this cluster" in result.stderr
     assert before == (tmp_path / "n1" / "join.json").read_bytes()
 
 

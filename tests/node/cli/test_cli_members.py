@@ -43,7 +43,7 @@ class Stage(NamedTuple):
 def stage(tmp_path, monkeypatch):
     """Two members, of which the one that answers leads."""
     monkeypatch.setattr(cli_members, "POLL_S", 0.0)
-    monkeypatch.setattr(cli_members, "LOOK_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(cli_members, "LEADER_POLL_TIMEOUT_S", 0.05)
     file = tmp_path / "member.json"
     file.write_text(json.dumps(NODE4))
     node = FakeNode()
@@ -87,7 +87,7 @@ def test_a_member_is_added(stage, *, by_file):
     arguments = ("--file", stage.file) if by_file else ("node4", *OPTIONS)
     result = stage.run("member", "add", *arguments)
     assert (0, "") == (result.code, result.stderr)
-    assert "node4 is added and learns, by block 1" == result.stdout.splitlines()[0]
+    assert "added node4 as a learner in block 1" == result.stdout.splitlines()[0]
     assert ["node4", "learner"] == table(result)[2][:2]
     added = stage.node.membership.named("node4")
     assert NODE4 == {
@@ -109,14 +109,14 @@ def test_a_member_is_promoted_moved_and_removed(stage):
     """Each says what was done, and by which block."""
     stage.run("member", "add", "--file", stage.file)
     promoted = stage.run("member", "promote", "node4")
-    assert "node4 votes, by block 2" == promoted.stdout.splitlines()[0]
+    assert "promoted node4 to voter in block 2" == promoted.stdout.splitlines()[0]
     moved = stage.run("member", "move", "node4", "--peer", "h:1")
-    assert "node4 has moved, by block 3" == moved.stdout.splitlines()[0]
+    assert "changed the address of node4 in block 3" == moved.stdout.splitlines()[0]
     assert ["h:1", NODE4["http"]] == table(moved)[2][2:4]
     moved = stage.run("member", "move", "node4", "--http", "h:2")
     assert ["h:1", "h:2"] == table(moved)[2][2:4]
     removed = stage.run("member", "remove", "node4")
-    assert "node4 is removed, by block 5" == removed.stdout.splitlines()[0]
+    assert "removed node4 in block 5" == removed.stdout.splitlines()[0]
     assert ["node1", "node2"] == [row[0] for row in table(removed)]
     assert {0} == {promoted.code, moved.code, removed.code}
 
@@ -152,7 +152,7 @@ def test_a_wait_ends_when_the_member_votes(stage, command):
     old = ["node2"] if command == "replace" else []
     result = stage.run("member", command, *old, "--file", stage.file, "--wait")
     assert (0, "") == (result.code, result.stderr)
-    assert "node4 has caught up and votes" == result.stdout.splitlines()[-1]
+    assert "node4 has caught up and is now a voter" == result.stdout.splitlines()[-1]
     assert frozenset() == stage.node.membership.learners
 
 
@@ -168,7 +168,7 @@ def test_machines_are_told_of_the_change_and_then_of_the_vote(stage):
 def test_a_wait_asks_the_leader_how_far_the_member_is(monkeypatch, *, is_away):
     """A follower lags; where the leader does not answer, the follower's word has to do."""
     monkeypatch.setattr(cli_members, "POLL_S", 0.0)
-    monkeypatch.setattr(cli_members, "LOOK_TIMEOUT_S", 0.05 if is_away else 5.0)
+    monkeypatch.setattr(cli_members, "LEADER_POLL_TIMEOUT_S", 0.05 if is_away else 5.0)
     leader, follower = FakeNode(), FakeNode()
     with serving(leader, follower) as (at_leader, at_follower):
         address = NOWHERE if is_away else at_leader.removeprefix("http://")
@@ -188,7 +188,7 @@ def test_a_wait_has_an_end(stage):
     """Its own exit code: the member was added, and goes on learning."""
     result = stage.run("member", "add", "--file", stage.file, "--wait", "--wait-timeout", 0.1)
     assert ExitCode.NOT_PROMOTED == result.code
-    assert "node4 does not vote after 0.1 s; it goes on learning" == result.error
+    assert "node4 is still a learner after 0.1 s and continues to catch up" == result.error
     assert "node4" in [one.name for one in stage.node.membership.members]
 
 
@@ -201,7 +201,7 @@ def test_a_wait_ends_when_the_member_is_removed(stage):
 
     stage.node.administration.on_look = remove
     result = stage.run("member", "add", "--file", stage.file, "--wait")
-    assert (ExitCode.NOT_FOUND, "node4 is no member any more") == (result.code, result.error)
+    assert (ExitCode.NOT_FOUND, "node4 is no longer a member") == (result.code, result.error)
 
 
 def test_a_member_is_replaced(stage):
@@ -209,7 +209,7 @@ def test_a_member_is_replaced(stage):
     result = stage.run("member", "replace", "node2", "--file", stage.file)
     assert (0, "") == (result.code, result.stderr)
     assert ["remove node2", "add node4"] == stage.calls
-    assert "node2 is removed; node4 is added and learns, by block 2" in result.stdout
+    assert "removed node2 and added node4 as a learner in block 2" in result.stdout
     assert ["node1", "node4"] == [row[0] for row in table(result)]
 
 
@@ -224,10 +224,25 @@ def test_a_new_node_may_take_the_name_and_the_place_of_the_old_one(stage):
 @pytest.mark.parametrize(
     ("old", "changes", "code", "words"),
     [
-        ("node9", {}, ExitCode.NOT_FOUND, "node9 is not a member; to add one alone"),
-        ("node2", {"name": "node1"}, ExitCode.CHANGE_REFUSED, "node1 has the name or"),
-        ("node2", {"peer": "127.0.0.1:7001"}, ExitCode.CHANGE_REFUSED, "node1 has the name or"),
-        ("node2", {"http": "127.0.0.1:8001"}, ExitCode.CHANGE_REFUSED, "node1 has the HTTP"),
+        ("node9", {}, ExitCode.NOT_FOUND, "node9 is not a member. To add a member"),
+        (
+            "node2",
+            {"name": "node1"},
+            ExitCode.CHANGE_REFUSED,
+            "node1 already uses the new member's name or",
+        ),
+        (
+            "node2",
+            {"peer": "127.0.0.1:7001"},
+            ExitCode.CHANGE_REFUSED,
+            "node1 already uses the new member's name or",
+        ),
+        (
+            "node2",
+            {"http": "127.0.0.1:8001"},
+            ExitCode.CHANGE_REFUSED,
+            "node1 already uses the new member's HTTP",
+        ),
         ("node2", {"peer": "nowhere"}, ExitCode.INPUT, "node4 cannot be added: peer: must be"),
         ("node2", {"http": "h:0"}, ExitCode.INPUT, "node4 cannot be added: http: must have"),
         ("node2", {"public_key": "02" + "00" * 31}, ExitCode.INPUT, "not an Ed25519 public key"),
@@ -235,7 +250,7 @@ def test_a_new_node_may_take_the_name_and_the_place_of_the_old_one(stage):
             "node2",
             {"public_key": NODE2.public_key.hex()},
             ExitCode.CHANGE_REFUSED,
-            "the key of node4 is that of node2",
+            "node4 has the same key as node2",
         ),
     ],
 )
@@ -261,7 +276,7 @@ def test_nothing_is_removed_for_one_that_cannot_be_added(stage, old, changes, co
             ExitCode.CHANGE_REFUSED,
             "node4 was not added (no-quorum: too few); once that is mended, `bitnexus member add",
         ),
-        (UnknownChangeError("late"), ExitCode.UNKNOWN_FATE, "node4 is not known to be added (the"),
+        (UnknownChangeError("late"), ExitCode.UNKNOWN_FATE, "node4 may not have been added (the"),
     ],
 )
 def test_half_a_replacement_says_how_to_go_on(stage, monkeypatch, fault, code, words):
@@ -275,7 +290,7 @@ def test_half_a_replacement_says_how_to_go_on(stage, monkeypatch, fault, code, w
     monkeypatch.setattr(administration, "add", add)
     result = stage.run("member", "replace", "node2", "--file", stage.file)
     assert code == result.code
-    assert f"node2 is removed, and {words}" in result.error
+    assert f"node2 was removed, but {words}" in result.error
     assert ["remove node2", "add within True"] == stage.calls
 
 

@@ -28,7 +28,7 @@ def kept(tmp_path):
         result = run("proof", ID, "--node", url, "--out", out)
         assert (0, "") == (result.code, result.stderr)
         assert "alice" in result.stdout
-        assert "Compare the cluster id" in result.stdout
+        assert "Check that the cluster id" in result.stdout
         assert ExitCode.ALREADY_THERE == run("proof", ID, "--node", url, "--out", out).code
         full = run("proof", "get", ID, "--node", url, "--json")
         assert json.loads(out.read_bytes()) == full.document
@@ -131,7 +131,7 @@ def test_a_chain_that_has_only_grown(kept_head, tmp_path):
         for known in ((), ("--genesis", genesis), ("--cluster-id", node.cluster_id.hex())):
             result = run("head", "verify", kept_head, "--node", url, *known)
             assert (0, "") == (result.code, result.stderr)
-            assert "has only grown since: 2 blocks after the 4 of" in result.stdout
+            assert "has only grown: 2 blocks after the 4 of" in result.stdout
         document = run("head", "verify", kept_head, "--node", url, "--json").document
         assert (True, 4, 6) == (
             document["ok"],
@@ -143,9 +143,9 @@ def test_a_chain_that_has_only_grown(kept_head, tmp_path):
 @pytest.mark.parametrize(
     ("node", "words"),
     [
-        (make_node(1, 2, 4, 5, 6), "not the first ones of today's chain"),
-        (make_node(1, 2, 4), "not the first ones of today's chain"),
-        (make_node(1, 2), "covers 4 blocks, and the chain has 3 today: it was cut"),
+        (make_node(1, 2, 4, 5, 6), "not a prefix of the current chain"),
+        (make_node(1, 2, 4), "not a prefix of the current chain"),
+        (make_node(1, 2), "covers 4 blocks, but the chain has only 3: the chain was truncated"),
         (make_node(1, 2, 3, cluster="other"), "and the nodes have bitnexus-ledger/"),
     ],
     ids=["cut-and-grown-anew", "last-block-changed", "cut", "other-ledger"],

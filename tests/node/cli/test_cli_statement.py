@@ -8,7 +8,7 @@ import pytest
 
 from bitnexus import Ledger
 from bitnexus.node.api.shapes import HistoryItem
-from bitnexus.node.cli.output import Table, cut, width_of
+from bitnexus.node.cli.output import TextTable, cut, width_of
 from bitnexus.node.cli.statement import as_text, cells_of
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -48,7 +48,7 @@ def test_a_statement_holds_numbers_and_text(url, tmp_path):
         row["details"] for row in rows[:3]
     ]
     again = run("statement", "ada", "--node", url, "--output", file)
-    assert (21, f"{file} is there already") == (again.code, again.error)
+    assert (21, f"{file} already exists") == (again.code, again.error)
 
 
 @pytest.mark.parametrize("sign", ["=", "+", "-", "@", "\t", "\r", "\uff1d", "\uff0b"])
@@ -107,7 +107,7 @@ def test_one_is_counted_as_one(tmp_path):
         )
         shown = run("totals", "eve", "--node", url).stdout.splitlines()
     assert ["k", '""', "1", "1"] == shown[1].split(), "an empty currency is not a missing one"
-    assert "in no sum: 1 transaction without an exact amount, through block 2" == shown[-1]
+    assert "not included: 1 transaction without an exact amount, through block 2" == shown[-1]
 
 
 def test_users_are_listed(url):
@@ -123,7 +123,7 @@ def test_totals_are_shown(url):
     result = run("totals", "ada", "--node", url)
     assert 0 == result.code
     assert (
-        "in no sum: 2 transactions without an exact amount, through block 5"
+        "not included: 2 transactions without an exact amount, through block 5"
         == result.stdout.splitlines()[-1]
     )
     assert ["payment", "EUR", "-19.99", "1"] in [
@@ -131,7 +131,7 @@ def test_totals_are_shown(url):
     ]
     assert ["payment", "-", "5", "1"] in [line.split() for line in result.stdout.splitlines()]
     refunds = run("totals", "ada", "--node", url, "--kind", "@refund").stdout
-    assert "all transactions are in a sum, through block 5" == refunds.splitlines()[-1]
+    assert "all transactions are included, through block 5" == refunds.splitlines()[-1]
     document = run("totals", "ada", "--node", url, "--kind", "@refund", "--json").document
     assert ["2.50"] == [one["amount"] for one in document["totals"]]
 
@@ -159,20 +159,20 @@ def test_an_amount_beside_the_one_that_counts_is_in_the_details(payload, shown):
 
 
 def test_columns_widen_and_the_header_stands_once():
-    table = Table(("n", "text"), right="n")
+    table = TextTable(("n", "text"), right="n")
     assert ["n  text", "1  a"] == table.lines([("1", "a")])
     assert ["100  b", "  2  c"] == table.lines([("100", "b"), ("2", "c")])
 
 
 def test_wide_and_combining_characters_keep_columns_in_line():
     assert [4, 1, 2] == [width_of(text) for text in ("茶葉", "e\u0301", "ab")]
-    assert ["who   x", "茶葉  1", "ab    2"] == Table(("who", "x")).lines(
+    assert ["who   x", "茶葉  1", "ab    2"] == TextTable(("who", "x")).lines(
         [("茶葉", "1"), ("ab", "2")]
     )
 
 
 def test_table_escapes_control_characters():
-    assert "\\x1b[2J" == Table(("a",)).lines([("\x1b[2J",)])[1]
+    assert "\\x1b[2J" == TextTable(("a",)).lines([("\x1b[2J",)])[1]
 
 
 @pytest.mark.parametrize(
@@ -190,6 +190,6 @@ def test_a_terminal_shows_the_header_bold(monkeypatch):
     monkeypatch.setattr(sys, "stdout", Terminal())
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "5")
-    assert ["\x1b[1ma\x1b[0m", "1234…"] == Table(("a",)).lines([("1234567",)])
+    assert ["\x1b[1ma\x1b[0m", "1234…"] == TextTable(("a",)).lines([("1234567",)])
     monkeypatch.setenv("TERM", "dumb")
-    assert "a" == Table(("a",)).lines([])[0]
+    assert "a" == TextTable(("a",)).lines([])[0]

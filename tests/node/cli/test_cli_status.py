@@ -13,7 +13,7 @@ from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.status import take_snapshot
 from bitnexus.node.http.server import HttpServer
-from bitnexus.node.outcomes import Verdict, VerdictState
+from bitnexus.node.outcomes import HealthSummary, VerdictState
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
@@ -24,7 +24,7 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
     """It lacks the newest access file, as all do one after the other when there is a new one."""
     monkeypatch.delenv("BITNEXUS_TOKEN", raising=False)
     node = FakeNode()
-    node.verdict = Verdict(VerdictState.HEALTHY, "All 2 nodes in step")
+    node.verdict = HealthSummary(VerdictState.HEALTHY, "All 2 nodes in step")
     async with guarded(tmp_path) as (refusing, _):
         there = f"0.0.0.0:{refusing.port}"  # every address: it is asked at one of them
         other = msgspec.structs.replace(
@@ -37,8 +37,8 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
             seen = await take_snapshot([server.url], timeout_s=1)
         finally:
             await server.stop()
-        assert [("node1", "leader"), ("node2", "refuses us")] == [row[:2] for row in seen.rows()]
-        assert seen.headline().endswith(". No answer from node2")
+        assert [("node1", "leader"), ("node2", "access denied")] == [row[:2] for row in seen.rows()]
+        assert seen.headline().endswith(". No response from node2")
         with pytest.raises(CommandError, match="a token is required") as caught:
             await take_snapshot([refusing.url], timeout_s=1)
     assert ExitCode.NOT_ALLOWED == caught.value.exit_code
@@ -48,9 +48,9 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
 async def test_silence_has_a_reason(tmp_path):
     """Nobody vouches for the certificate, or it is asked without TLS."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
-        with pytest.raises(CommandError, match=r"no node answers at https.*VERIFY_FAILED"):
+        with pytest.raises(CommandError, match=r"no node responds at https.*VERIFY_FAILED"):
             await take_snapshot([server.url], timeout_s=0.5)
-        with pytest.raises(CommandError, match=r"no node answers at http:.*use an https"):
+        with pytest.raises(CommandError, match=r"no node responds at http:.*use an https"):
             await take_snapshot([server.url.replace("https", "http")], timeout_s=0.5)
 
 

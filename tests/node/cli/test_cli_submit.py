@@ -227,7 +227,7 @@ def test_full_disks_have_an_exit_code_of_their_own():
     with serving(node) as (url,):
         result = run("submit", *fields, "--timeout", "0.3", "--node", url)
     assert result.code == ExitCode.LEDGER_FULL
-    assert "NOSPACE: no room; make room on the disks" in result.error
+    assert "NOSPACE: no room; free disk space" in result.error
 
 
 def test_many_refusals_are_not_all_shown(node, submit, tmp_path):

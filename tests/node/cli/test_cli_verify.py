@@ -75,9 +75,9 @@ def test_a_folder_that_holds_is_told_so(stage):
     rows = [line.split() for line in result.stdout.splitlines()]
     assert rows == [
         ["what", "where", "blocks", "transactions", "verdict"],
-        ["chain", str(stage.folder / "chain"), "5", "9", "holds"],
-        ["index", str(stage.folder / "index"), "5", "9", "holds"],
-        f"{stage.folder / 'chain'}: 8 transactions of users, 1 of the cluster's own".split(),
+        ["chain", str(stage.folder / "chain"), "5", "9", "valid"],
+        ["index", str(stage.folder / "index"), "5", "9", "valid"],
+        f"{stage.folder / 'chain'}: 8 user transactions, 1 internal".split(),
     ]
 
 
@@ -115,7 +115,7 @@ def test_a_block_that_breaks_a_rule_is_named(stage):
     result = stage.verify()
     assert result.code == ExitCode.VERIFY_FAILED
     assert f"{stage.folder / 'chain'}: block 5: transaction 1: id: " in result.error
-    assert "does not hold at 5" in result.stdout
+    assert "invalid at block 5" in result.stdout
     document = stage.verify("--json").document
     assert document["ok"] is False
     assert [verdict["subject"] for verdict in document["verdicts"]] == ["chain"]
@@ -163,7 +163,7 @@ def test_an_index_that_is_absent_is_only_noted(stage):
     shutil.rmtree(stage.folder / "index")
     result = stage.verify()
     assert result.code == 0
-    assert "its node rebuilds it" in result.stdout
+    assert "the node will rebuild it" in result.stdout
 
 
 def test_the_genesis_given_is_trusted_before_the_folders(stage, tmp_path):
@@ -192,8 +192,8 @@ def test_the_genesis_of_the_configuration_is_found(stage):
     [
         ("absent", "genesis.json: No such file"),
         ("text", "genesis.json: $: is not JSON"),
-        ("chain", "holds no chain: its node has never run"),
-        ("cluster", "is the folder of a whole cluster: name one node's"),
+        ("chain", "contains no chain: its node has never run"),
+        ("cluster", "contains a whole cluster: specify a node"),
     ],
 )
 def test_a_folder_that_cannot_be_verified_is_named(stage, spoil, words):
@@ -216,7 +216,7 @@ def test_postgres_is_compared_with_a_folder(stage):
     alone = run("verify", "--postgres", "host=/nowhere")
     assert (alone.code, alone.error) == (
         ExitCode.USAGE,
-        "--postgres needs --data-dir to compare with",
+        "--postgres requires --data-dir",
     )
     away = stage.verify("--postgres", f"host={stage.folder}")
     assert away.code == ExitCode.POSTGRES
@@ -241,8 +241,8 @@ def test_the_chain_a_node_tells_is_walked():
         result = run("verify", "--node", one, "--node", two)
     assert (result.code, result.stderr) == (0, "")
     rows = [line.split() for line in result.stdout.splitlines()[1:3]]
-    assert f"{two}: 20 transactions of users, 1 of the cluster's own" in result.stdout
-    assert rows == [["node", one, "41", "41", "holds"], ["node", two, "21", "21", "holds"]]
+    assert f"{two}: 20 user transactions, 1 internal" in result.stdout
+    assert rows == [["node", one, "41", "41", "valid"], ["node", two, "21", "21", "valid"]]
 
 
 def test_a_node_that_tells_a_false_block_is_named():
@@ -261,7 +261,7 @@ def test_a_fork_between_nodes_is_named():
     with serving(told_node("alice", "bob"), told_node("alice", "eve")) as (one, two):
         result = run("verify", "--node", one, "--node", two)
     assert result.code == ExitCode.VERIFY_FAILED
-    assert result.error.startswith(f"{two}: block 2: fork: another node tells ")
+    assert result.error.startswith(f"{two}: block 2: fork: the hash is ")
 
 
 def test_a_block_a_node_does_not_tell_is_named():
@@ -305,6 +305,6 @@ def test_an_error_of_the_system_is_known_where_a_folder_is_at_work():
     """Elsewhere it may be a fault of the program's own, and must be seen as one."""
     with pytest.raises(ConnectionResetError), known_errors():
         raise ConnectionResetError
-    with pytest.raises(CommandError) as caught, known_errors(is_of_folder=True):
+    with pytest.raises(CommandError) as caught, known_errors(includes_os_errors=True):
         raise PermissionError(13, "denied", "chain")
     assert ExitCode.FOLDER_UNWRITABLE == caught.value.exit_code

@@ -176,7 +176,7 @@ def test_history_of_a_period_and_kind(ledger):
 def test_invalid_date_is_named(ledger):
     with pytest.raises(UsageError, match="time zone"):
         list(ledger.transactions("ada", since=datetime(2023, 11, 14)))  # noqa: DTZ001 - the fault
-    with pytest.raises(UsageError, match="no date"):
+    with pytest.raises(UsageError, match="not a date"):
         ledger.totals("ada", until=20231114)
     with pytest.raises(RejectedError, match=r"query\.from"):
         ledger.totals("ada", since="yesterday")
@@ -186,9 +186,9 @@ def test_invalid_date_is_named(ledger):
 
 def test_filter_that_is_not_a_string_is_refused(ledger):
     """`None` as text would be the beginning of no name, and a wrong answer."""
-    with pytest.raises(UsageError, match="None is no beginning of a name"):
+    with pytest.raises(UsageError, match="prefix must be a string, not None"):
         list(ledger.users(None))
-    with pytest.raises(UsageError, match="3 is no kind"):
+    with pytest.raises(UsageError, match="kind must be a string, not 3"):
         ledger.totals("ada", kind=3)
 
 

@@ -125,7 +125,7 @@ async def test_two_chains_are_told_apart():
     nodes[0].damaged = {2}
     nodes[1].cluster_id = nodes[0].cluster_id  # as after a recovery, which keeps the id
     async with http_apis(*nodes) as servers, client_of(servers) as ledger:
-        with pytest.raises(ProtocolError, match="block 2 is not of the chain"):
+        with pytest.raises(ProtocolError, match="block 2 does not continue"):
             async for _ in ledger.events(0):
                 pass
 
@@ -319,9 +319,9 @@ async def test_another_size_than_was_asked_for_is_refused(stage, monkeypatch):
     monkeypatch.setattr(proving, "consistency", lambda old_size, _size: compare(old_size, 2))
     async with LedgerClient([stage.server.url]) as ledger:
         old = (await ledger.head(2)).head
-        with pytest.raises(ProtocolError, match="gave the head of 2 blocks"):
+        with pytest.raises(ProtocolError, match="returned the head of 2 blocks"):
             await ledger.proof(ID, size=4)
-        with pytest.raises(ProtocolError, match="gave the head of 2 blocks"):
+        with pytest.raises(ProtocolError, match="returned the head of 2 blocks"):
             await ledger.consistency(old, 4)
 
 
@@ -337,7 +337,7 @@ async def test_a_proof_of_something_else_is_none(stage, monkeypatch):
 
     monkeypatch.setattr(stage.node, "receipt_status", another)
     async with LedgerClient([stage.server.url]) as ledger:
-        with pytest.raises(ProtocolError, match="another transaction"):
+        with pytest.raises(ProtocolError, match="a different transaction"):
             await ledger.proof(ID)
 
 

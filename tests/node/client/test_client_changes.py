@@ -155,7 +155,8 @@ async def test_a_circle_that_does_not_end_is_told_as_one(monkeypatch):
     circle = ScriptedNode(*[around] * 4)
     async with circle, LedgerClient([circle.url], timeout_s=20) as ledger:
         with pytest.raises(
-            UnavailableError, match=r"not-leader, but another node answers there; .* --node"
+            UnavailableError,
+            match=r"not-leader, but a different node responds at that address; .* --node",
         ):
             await ledger.remove_member("node2")
 
@@ -219,7 +220,7 @@ async def test_change_with_unknown_outcome_is_not_retried(step):
         ScriptedNode() as second,
         LedgerClient([first.url, second.url], timeout_s=0.5) as ledger,
     ):
-        with pytest.raises(UnknownChangeFateError, match="may be made"):
+        with pytest.raises(UnknownChangeFateError, match="may have been applied"):
             await ledger.remove_member("node2")
     assert [] == second.seen
 

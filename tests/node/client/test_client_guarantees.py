@@ -84,7 +84,9 @@ async def test_the_receipt_of_another_transaction_is_none():
         with pytest.raises(UnknownOutcomeError, match=OTHER):
             await record(client, transaction_id=ID)
         new = NewTransaction(id=ID, user_id="a", kind="k", payload=1)
-        with pytest.raises(Exception, match=f"{ID} may be recorded: a receipt of {OTHER}"):
+        with pytest.raises(
+            Exception, match=f"{ID} may have been recorded: expected a receipt for {OTHER}"
+        ):
             await client.record_transactions([new])
 
 
@@ -122,7 +124,7 @@ async def test_an_answer_that_never_ends_is_given_up():
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with LedgerClient([url]) as client, asyncio.timeout(10):
             client._pin.checked.add(url)  # the endless response is for the transaction
-            with pytest.raises(UnknownOutcomeError, match="no whole answer in time"):
+            with pytest.raises(UnknownOutcomeError, match="timed out waiting for the response"):
                 await record(client, timeout_s=0.1)
             await gone.wait()
 

@@ -71,12 +71,12 @@ async def test_a_url_of_the_wrong_scheme_is_told():
         serving(b"\x15\x03\x01\x00\x02\x02\x46", is_closing=True) as (url, _),
         http() as client,
     ):
-        with pytest.raises(ReadError, match="speaks TLS: ask it by https://"):
+        with pytest.raises(ReadError, match="uses TLS: use an https:// URL"):
             await get(client, url)
     client = HttpClient(token=None, tls=ssl.create_default_context(), keep_s=60)
     async with await asyncio.start_server(say_no, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        with pytest.raises(ConnectError, match="may speak plain HTTP: ask it by http://"):
+        with pytest.raises(ConnectError, match="may not use TLS: try an http:// URL"):
             await get(client, f"https://127.0.0.1:{port}")
     await client.aclose()
 

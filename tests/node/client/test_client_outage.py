@@ -41,7 +41,7 @@ async def test_response_is_reported_until_its_own_node_becomes_unreachable():
     attempts, reported = attempts_of(2), []
     for failure in (NO_MAJORITY, REFUSED, REFUSED):
         attempts.begin()
-        await attempts.go_on(failure)
+        await attempts.prepare_retry(failure)
         reported.append(attempts._why)
     assert ["no majority", "no majority", "connection refused"] == reported
 

@@ -232,7 +232,7 @@ async def test_unsent_request_is_known_to_be_unrecorded():
         silent.bind(("127.0.0.1", 0))
         url = f"tcp://127.0.0.1:{silent.getsockname()[1]}?key={KEY}"
         async with LedgerClient([url], timeout_s=0.3) as ledger:
-            with pytest.raises(UnavailableError, match="cannot be connected to"):
+            with pytest.raises(UnavailableError, match="is unreachable"):
                 await record(ledger)
             silent.listen()
             with pytest.raises(UnavailableError, match="in time"):
@@ -254,7 +254,7 @@ async def test_a_client_s_key_decides_where_only_some_are_let_in():
         async with LedgerClient([stage.port.url], client_key=secret) as ledger:
             await record(ledger)
         async with LedgerClient([stage.port.url], timeout_s=0.2) as ledger:
-            with pytest.raises(UnavailableError, match="does not let this client's key in"):
+            with pytest.raises(UnavailableError, match="rejected this client's key"):
                 await record(ledger)
 
 
@@ -262,7 +262,7 @@ async def test_a_node_that_is_another_is_not_spoken_to(stage):
     """The key in the URL is the node's identity."""
     other = stage.port.url.replace(KEY, (b"\x58" + b"\x66" * 31).hex())
     async with LedgerClient([other], timeout_s=0.2) as ledger:
-        with pytest.raises(UnavailableError, match="has it another key"):
+        with pytest.raises(UnavailableError, match="check the node's key"):
             await record(ledger)
     assert 0 == stage.node.recorded
 
@@ -271,7 +271,7 @@ async def test_without_an_http_url_the_rest_is_refused_in_words(stage):
     """A typed error, at once."""
     async with LedgerClient([stage.port.url]) as ledger:
         for call in (ledger.history_page("alice"), ledger.block(0), ledger.cluster()):
-            with pytest.raises(NoHttpError, match="http URL"):
+            with pytest.raises(NoHttpError, match="HTTP URL"):
                 await call
 
 
@@ -308,7 +308,7 @@ async def test_malformed_answer_is_an_error(stage, monkeypatch):
     async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
         ledger._pin.checked.update(ledger._ports._names)
         monkeypatch.setattr("bitnexus.node.zmq_port.connection.encode_answers", lambda _: b"?")
-        with pytest.raises(UnknownOutcomeError, match="is no ledger"):
+        with pytest.raises(UnknownOutcomeError, match="is not a ledger node"):
             await record(ledger)
         monkeypatch.undo()
         monkeypatch.setattr("bitnexus.node.zmq_port.connection.outcome_fields", lambda _: (3,))
@@ -368,7 +368,7 @@ async def test_all_addresses_of_a_name_are_tried(stage, monkeypatch):
 async def test_a_host_that_is_no_name_is_not_found():
     """The resolver refuses it in a way of its own."""
     async with LedgerClient([f"tcp://10.0.0..5:1?key={KEY}"], timeout_s=0.5) as ledger:
-        with pytest.raises(UnavailableError, match="its name was not found"):
+        with pytest.raises(UnavailableError, match="cannot resolve the host name"):
             await record(ledger)
 
 

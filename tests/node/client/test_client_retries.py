@@ -21,8 +21,8 @@ from bitnexus.node.client.ledger import (
 from bitnexus.node.client.retrying import (
     Attempts,
     Failure,
+    HttpNodes,
     NodePicker,
-    Nodes,
     OutOfTimeError,
     Waits,
 )
@@ -220,7 +220,7 @@ async def test_out_of_time_after_it_may_have_been_recorded(step):
     async with ScriptedNode(step, FULL) as node:
         async with LedgerClient([node.url]) as client:
             watch_pauses(client)
-            with pytest.raises(UnknownOutcomeError, match="may be recorded") as caught:
+            with pytest.raises(UnknownOutcomeError, match="may have been recorded") as caught:
                 await record(client, transaction_id=ID)
         assert ID == caught.value.transaction_id
 
@@ -287,10 +287,10 @@ async def test_out_of_time_when_nothing_can_have_been_recorded():
 async def test_an_attempt_that_is_cut_short_hides_no_reason():
     """Who waits for a node whose certificate is not trusted hears of that, not of a timeout."""
     attempts = Attempts(NodePicker(2, attempt_timeout_s=1), timeout_s=60)
-    await attempts.go_on(Failure("it is not trusted", may_be_recorded=False))
+    await attempts.prepare_retry(Failure("it is not trusted", may_be_recorded=False))
     attempts._deadline = 0.0
     with pytest.raises(OutOfTimeError, match="it is not trusted"):
-        await attempts.go_on(Failure("ConnectTimeout", may_be_recorded=False))
+        await attempts.prepare_retry(Failure("ConnectTimeout", may_be_recorded=False))
 
 
 @pytest.mark.asyncio
@@ -327,7 +327,7 @@ async def test_answer_of_another_service_is_an_error():
     pages = (Answer(201, b"<html>"), Answer(201, {"id": 7}), Answer(200, {}), Answer(418, b""))
     async with ScriptedNode(*pages) as node, LedgerClient([node.url]) as client:
         for _ in range(2):
-            with pytest.raises(UnknownOutcomeError, match="no ledger"):
+            with pytest.raises(UnknownOutcomeError, match="not a ledger node"):
                 await record(client)
         with pytest.raises(ProtocolError):
             await client.members()
@@ -416,7 +416,7 @@ async def test_many_calls_that_lose_a_node_move_on_together():
 @pytest.mark.asyncio
 async def test_a_late_failure_does_not_lead_back():
     """A call that fails at a node others have left already goes where they are."""
-    nodes = Nodes(["http://a", "http://b", "http://c"], attempt_timeout_s=1)
+    nodes = HttpNodes(["http://a", "http://b", "http://c"], attempt_timeout_s=1)
     for failed_at, expected in ((0, 1), (1, 2), (0, 2), (2, 0)):
         nodes.leave(failed_at)
         assert expected == nodes.current

@@ -158,7 +158,7 @@ async def test_a_frozen_node_is_not_asked_between_the_attempts_of_an_election():
             return attempt(url, *arguments)
 
         client._nodes.attempt = note_attempt
-        client._nodes.heard(1, silent=[0])
+        client._nodes.record_response(1, silent=[0])
         await record(client)
     assert [second.url, third.url, second.url] == asked
 

@@ -10,7 +10,7 @@ import pytest
 from bitnexus import AccessError, Ledger, LedgerClient, PositionError, UnavailableError, UsageError
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.access import access_entry
-from bitnexus.node.client.event_stream import Follower
+from bitnexus.node.client.event_stream import BlockStream
 from bitnexus.node.client.retrying import Attempts
 from bitnexus.node.http.server import HttpServer
 from bitnexus.node.rights import Right
@@ -48,7 +48,7 @@ async def test_subscriber_tries_every_node_even_if_cut_off_nodes_use_up_its_time
     seal(nodes[2])
     for node in nodes[:2]:
         node.leader = None
-    read = Follower._read
+    read = BlockStream._read
 
     def read_late(follower, event):
         if event.kind == "problem":
@@ -60,7 +60,7 @@ async def test_subscriber_tries_every_node_even_if_cut_off_nodes_use_up_its_time
         return attempts[-1]
 
     attempts = []
-    monkeypatch.setattr(Follower, "_read", read_late)
+    monkeypatch.setattr(BlockStream, "_read", read_late)
     monkeypatch.setattr("bitnexus.node.client.event_stream.Attempts", make_attempts)
     async with http_apis(*nodes) as servers, client_of(servers) as ledger:
         assert 1 == (await first_of(ledger.events(1))).index

@@ -131,7 +131,7 @@ def test_invalid_chunked_encoding_is_refused(data, status):
 
 
 @pytest.mark.parametrize(
-    ("listening_on", "has_clients", "host", "is_meant"),
+    ("listening_on", "has_clients", "host", "is_confirmed"),
     [
         ("127.0.0.1", False, b"localhost:8001", True),
         ("127.0.0.1", False, b"LOCALHOST", True),
@@ -149,7 +149,9 @@ def test_invalid_chunked_encoding_is_refused(data, status):
         ("0.0.0.0", False, b"ledger.example", True),  # noqa: S104 - the case of insecure_http
     ],
 )
-def test_a_public_name_is_allowed_or_guarded_by_tokens(listening_on, has_clients, host, is_meant):
+def test_a_public_name_is_allowed_or_guarded_by_tokens(
+    listening_on, has_clients, host, is_confirmed
+):
     """A page that rebinds its name to this machine has neither."""
     authentication = Authentication(
         listening_on,
@@ -157,4 +159,4 @@ def test_a_public_name_is_allowed_or_guarded_by_tokens(listening_on, has_clients
         clients=lambda: {} if has_clients else None,
     )
     refusal = authentication.host_rejection(parse_fields(b"\r\nHost: %b\r\n\r\n" % host))
-    assert is_meant == (refusal is None)
+    assert is_confirmed == (refusal is None)

@@ -136,7 +136,7 @@ def test_a_changed_row_is_refused_with_its_block(tmp_path, filled, society):
         result = restore(tmp_path / "n7", filled)
         named[name] = (result.code, result.error.split(": ")[:2])
         asyncio.run(repair(filled, society.blocks[BAD]))
-    expected = (ExitCode.VERIFY_FAILED, ["PostgreSQL does not hold", f"block {BAD}"])
+    expected = (ExitCode.VERIFY_FAILED, ["PostgreSQL failed verification", f"block {BAD}"])
     assert dict.fromkeys(CHANGES, expected) == named
     assert [] == list(tmp_path.iterdir())
 
@@ -152,7 +152,7 @@ def test_a_changed_column_is_named_and_the_recorded_one_restored(tmp_path, fille
         names.append(f"block 34, transaction {position} (id {UUID(bytes=found.id)}): ")
     result = restore(tmp_path / "n7", filled)
     assert [
-        f"warning: PostgreSQL: {name}changed in column {column}; restored as it was recorded"
+        f"warning: PostgreSQL: {name}changed in column {column}; restored from the original bytes"
         for name, column in zip(names, changes, strict=True)
     ] == result.stderr.splitlines()
     assert (0, bytes_of(society.blocks)) == (result.code, chain_of(tmp_path / "n7"))
@@ -168,7 +168,7 @@ def test_a_row_that_keeps_the_chain_from_being_restored_is_named(tmp_path, fille
     result = restore(tmp_path / "n7", filled)
     assert ExitCode.VERIFY_FAILED == result.code
     assert "; of transaction 1 (id " in result.error
-    assert " does not fit its raw bytes" in result.error
+    assert " does not match its raw bytes" in result.error
 
 
 def execute(dsn, statement, *values):
@@ -207,7 +207,7 @@ def test_the_last_block_must_be_the_one_that_the_cursor_names(tmp_path, filled):
     assert (ExitCode.VERIFY_FAILED, True) == (result.code, f"block {BLOCKS - 1}: " in result.error)
     execute(filled, "UPDATE bitnexus.checkpoint SET index = index + 2")
     result = restore(tmp_path / "n7", filled)
-    assert f"PostgreSQL does not hold: block {BLOCKS + 1}: is missing" == result.error
+    assert f"PostgreSQL failed verification: block {BLOCKS + 1}: is missing" == result.error
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
@@ -226,7 +226,7 @@ def test_an_interrupted_restore_leaves_no_folder(tmp_path, filled, society, numb
 def test_a_database_without_checkpoints_is_told_so(tmp_path, database):
     """Nor is a password told where it cannot be reached."""
     result = restore(tmp_path / "n7", database)
-    assert (ExitCode.POSTGRES, "PostgreSQL: the database holds no checkpoints") == (
+    assert (ExitCode.POSTGRES, "PostgreSQL: the database contains no checkpoints") == (
         result.code,
         result.error,
     )

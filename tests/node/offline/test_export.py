@@ -203,7 +203,10 @@ def test_an_export_that_finds_no_room_says_where(tmp_path, folder):
     arguments = ("export", "--data-dir", str(folder), "--output", str(output))
     with start_python(ON_A_FULL_DISK, *arguments) as process:
         _, error = process.communicate()
-    assert (ExitCode.FOLDER_UNWRITABLE, f"error: {output}: File too large; --resume goes on\n") == (
+    assert (
+        ExitCode.FOLDER_UNWRITABLE,
+        f"error: {output}: File too large; use --resume to continue\n",
+    ) == (
         process.returncode,
         error,
     )

@@ -56,7 +56,7 @@ def test_without_yes_nothing_is_changed(tmp_path, society):
     result = recover(folder, "--unsafe")
     assert (0, "") == (result.code, result.stderr)
     said = " ".join(result.stdout.split())
-    assert f"lost whatever anybody recorded beyond block {BLOCKS}" in said
+    assert f"lost anything that any node recorded after block {BLOCKS}" in said
     assert f"--yes --data-dir {folder} --from-backup {tmp_path / 'b'}" in said
     assert sorted([*before, "lock"]) == sorted(entry.name for entry in folder.iterdir())
 
@@ -157,7 +157,7 @@ def test_recovery_from_backup_is_refused_while_a_member_answers(tmp_path, number
         there.cluster_id = society.genesis.hash
         folder = lose_chain(tmp_path, society, number)
         refused = recover(folder, "--unsafe", "--yes")
-        assert (ExitCode.REFUSED, True) == (refused.code, "n3 still answers" in refused.error)
+        assert (ExitCode.REFUSED, True) == (refused.code, "still respond: n3." in refused.error)
         assert not (folder / "chain").exists()
         assert ["n3"] == recover(folder, "--unsafe", "--json").document["answering"]
         assert 0 == recover(folder, "--unsafe", "--yes", "--although-they-answer").code

@@ -62,15 +62,15 @@ def test_without_yes_nothing_is_changed(survivor):
     assert (0, "") == (result.code, result.stderr)
     said = " ".join(result.stdout.split())
     for words in (
-        "n2 goes on alone, without the consent of n1, n3.",
+        "n2 becomes the only member, without the consent of n1, n3.",
         "last block of term 1, block 4",
         survivor.society.tip.hash.hex(),
-        "whose last block has the highest term, and only among equals the longest chain",
-        "committed through block 2, as far as n2 knows",
-        "becomes so blocks 3 to 4",
-        "lost whatever n1, n3 recorded beyond block 4",
-        "given up n1, n3: never again members under their keys",
-        "new incarnation begins with block 5",
+        "whose last block has the highest term, and break a tie by the longest chain",
+        "committed through block 2, according to n2",
+        "force-committed blocks 3 to 4",
+        "lost anything that n1, n3 recorded after block 4",
+        "removed n1, n3: their keys and data directories can never rejoin",
+        "new incarnation starts at block 5",
         f"bitnexus node recover --unsafe --yes --data-dir {survivor.folder}",
     ):
         assert words in said
@@ -95,7 +95,7 @@ def test_it_tells_which_incarnations_the_chain_has_had(tmp_path):
     said = " ".join(new.recover("--unsafe").stdout.split())
     for words in (
         f"incarnations block 0, {first['hash']} block 2, {second['hash']} last block",
-        "only those that list the newest incarnation",
+        "all surviving nodes that list the newest incarnation",
     ):
         assert words in said
 
@@ -159,9 +159,9 @@ def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
         done = survivor.recover("--unsafe", "--yes")
         if is_ours:
             assert ExitCode.REFUSED == done.code
-            assert "n3 still answers" in done.error
+            assert "still respond: n3." in done.error
             done = survivor.recover("--unsafe", "--yes", "--although-they-answer")
-            assert "STILL ANSWERING n3" in done.stdout
+            assert "RESPONDING n3" in done.stdout
         assert ExitCode.OK == done.code
     with survivor.open() as chain:
         assert chain.last_index == 2
@@ -184,7 +184,7 @@ def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
             invitation = Invitation(society.genesis.hash, 9, (seed,))
             (survivor.folder / JOIN_FILE).write_text(dump_invitation(invitation))
         refused = survivor.recover("--unsafe", "--yes")
-    assert (ExitCode.REFUSED, True) == (refused.code, "n3 still answers" in refused.error)
+    assert (ExitCode.REFUSED, True) == (refused.code, "still respond: n3." in refused.error)
 
 
 def test_mistyped_host_does_not_prevent_a_recovery(tmp_path):
@@ -205,7 +205,7 @@ def test_member_unknown_to_the_chain_is_probed_too(tmp_path):
         invitation = Invitation(society.genesis.hash, 9, (society.members[2], fourth))
         (survivor.folder / JOIN_FILE).write_text(dump_invitation(invitation))
         refused = survivor.recover("--unsafe", "--yes")
-    assert (ExitCode.REFUSED, True) == (refused.code, "n4 still answers" in refused.stderr)
+    assert (ExitCode.REFUSED, True) == (refused.code, "still respond: n4." in refused.stderr)
 
 
 def test_a_second_time_is_refused(survivor):
@@ -222,7 +222,7 @@ def test_it_must_be_asked_for_as_what_it_is(survivor):
     """Without --unsafe it is a usage error that names the place to read."""
     result = survivor.recover("--yes")
     assert ExitCode.USAGE == result.code
-    assert "When a majority is gone for good" in result.error
+    assert "may lose committed transactions" in result.error
 
 
 @pytest.mark.parametrize("options", [("--unsafe",), ("--unsafe", "--yes")])
@@ -239,7 +239,7 @@ def test_a_damaged_chain_is_refused(survivor):
     edit(survivor.folder / "chain", "bodies", key_of(2), flip(20))
     result = survivor.recover("--unsafe", "--yes")
     assert ExitCode.CORRUPT == result.code
-    assert "the chain does not hold: block 2: " in result.error
+    assert "the chain failed verification: block 2: " in result.error
     with survivor.open() as chain:
         assert 4 == chain.last_index
 
@@ -265,5 +265,5 @@ def test_a_node_without_a_chain_is_refused(survivor):
     """Nothing is made in its place."""
     shutil.rmtree(survivor.folder / "chain")
     result = survivor.recover("--unsafe", "--yes")
-    assert (ExitCode.CONFIG, True) == (result.code, "holds no chain" in result.error)
+    assert (ExitCode.CONFIG, True) == (result.code, "contains no chain" in result.error)
     assert not (survivor.folder / "chain").exists()

@@ -102,7 +102,7 @@ def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
         "contradicts what is committed here",
         "contradicts what is left of that",
         "changed the members where none changed here",
-        "went on alone",
+        "forced a recovery",
         "went on alone and lost that",
         "went on alone while they changed",
         "they went on without it",
