@@ -27,7 +27,7 @@ def test_an_auditor_can_check_what_a_real_node_exports(tmp_path):
             assert 0 == run("export", "--output", file, "--resume", *source).code
             verified = run("verify", "--export", file, *known)
             assert (0, "") == (verified.code, verified.stderr)
-            assert ("holds, signed by node1" in verified.stdout) == (source == at)
+            assert ("valid, signed by node1" in verified.stdout) == (source == at)
             file.write_bytes(file.read_bytes().replace(b'"amount":100', b'"amount":900', 1))
             assert ExitCode.VERIFY_FAILED == run("verify", "--export", file, *known).code
             changed = run("export", "--output", file, "--resume", *source)

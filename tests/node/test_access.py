@@ -86,7 +86,7 @@ def test_the_command_adds_one_client_after_the_other(tmp_path):
     clients = {one.name: one.rights for one in load_clients(file).values()}
     assert {"shop": {Right.RECORD}, "ops": {Right.READ, Right.ADMINISTER}} == clients
     assert digest_of(first["token"].encode()) in load_clients(file)
-    shown = second.stdout.partition("again: ")[2].partition("\n")[0]
+    shown = second.stdout.partition("once): ")[2].partition("\n")[0]
     assert digest_of(shown.encode()) in load_clients(file)
 
     before = file.read_bytes()
@@ -279,7 +279,7 @@ def test_clients_are_listed_and_removed(tmp_path):
             | {"strict_ids": True, "expires": None},
         ]
     } == run("token", "list", "--file", file, "--json").document
-    assert "ops is off" in run("token", "remove", "ops", "--file", file).stdout
+    assert "Removed ops from" in run("token", "remove", "ops", "--file", file).stdout
     gone = run("token", "remove", "ops", "--file", file)
     assert (ExitCode.NOT_FOUND, True) == (gone.code, "ops: no such client" in gone.error)
     removed = run("token", "remove", "shop", "--file", file, "--json").document

@@ -109,7 +109,7 @@ def test_a_missing_folder_is_one_clear_error(tmp_path):
 def test_a_missing_file_is_one_clear_error(path):
     """Loading what is not there names the path and the cause."""
     with pytest.raises(
-        IdentityError, match=r"identity\.key: cannot read .* No such file.*replace it"
+        IdentityError, match=r"identity\.key: cannot read .* No such file.*replace the node"
     ):
         load_identity(path)
 

@@ -14,7 +14,7 @@ from tests.node.fake_ledger import FakeNode
 @pytest.mark.parametrize(
     ("status", "words"),
     [
-        (CheckpointStatus(9, 0, 120, None), "in step 127.0.0.1:8001 NOSPACE"),
+        (CheckpointStatus(9, 0, 120, None), "in sync 127.0.0.1:8001 NOSPACE"),
         (CheckpointStatus(4, 5, 0, "NOSPACE"), "5 behind 127.0.0.1:8001 NOSPACE"),
         (CheckpointStatus(4, 5, 0, "away"), "5 behind 127.0.0.1:8001 NOSPACE; PostgreSQL: away"),
     ],

@@ -235,7 +235,8 @@ def test_a_terminal_that_lacks_a_character_shows_its_code(encoding):
         "import typer; from bitnexus.node.cli.group import OneLineGroup\n"
         "from bitnexus.node.cli.output import *\n"
         "app = typer.Typer(cls=OneLineGroup)\n"
-        "@app.command()\ndef show(): say('茶 €'); print_table(['a'], [['茶']]); write_json('茶')\n"
+        "@app.command()\ndef show(): print_line('茶 €'); print_table(['a'], [['茶']]); "
+        "write_json('茶')\n"
         "app.callback()(lambda: None)\napp(['show'])"
     )
     environment = os.environ | {"PYTHONIOENCODING": encoding}
@@ -251,4 +252,7 @@ def test_an_argument_that_is_no_text_is_named():
     """Such as bytes of another encoding, which a shell hands over as they are."""
     with serving(FakeNode()) as (url,):
         result = run("transactions", "caf\udce9", "--node", url)
-    assert (ExitCode.USAGE, "'caf\\udce9' is not valid utf-8") == (result.code, result.error)
+    assert (ExitCode.USAGE, "'caf\\udce9' cannot be encoded as UTF-8") == (
+        result.code,
+        result.error,
+    )

@@ -124,7 +124,7 @@ def test_a_member_is_promoted_moved_and_removed(stage):
 def test_the_leadership_is_handed_over(stage):
     """To the member named, or to whoever is closest."""
     result = stage.run("transfer-leadership")
-    assert (0, "node2 leads\n", "") == (result.code, result.stdout, result.stderr)
+    assert (0, "node2 is the leader\n", "") == (result.code, result.stdout, result.stderr)
     stage.node.leader = "node1"
     document = stage.run("transfer-leadership", "--to", "node2", "--json").document
     assert {"leader": "node2"} == document
@@ -269,12 +269,12 @@ def test_nothing_is_removed_for_one_that_cannot_be_added(stage, old, changes, co
         (
             ChangeError(ChangeRefusal.FORMER_MEMBER, "was n7"),
             ExitCode.CHANGE_REFUSED,
-            "node4 was not added (former-member: was n7); make a new folder (`bitnexus node init",
+            "node4 was not added (former-member: was n7); create a new node (`bitnexus node init",
         ),
         (
             ChangeError(ChangeRefusal.NO_QUORUM, "too few"),
             ExitCode.CHANGE_REFUSED,
-            "node4 was not added (no-quorum: too few); once that is mended, `bitnexus member add",
+            "node4 was not added (no-quorum: too few); fix the cause and run `bitnexus member add",
         ),
         (UnknownChangeError("late"), ExitCode.UNKNOWN_FATE, "node4 may not have been added (the"),
     ],

@@ -131,7 +131,7 @@ def test_a_chain_that_has_only_grown(kept_head, tmp_path):
         for known in ((), ("--genesis", genesis), ("--cluster-id", node.cluster_id.hex())):
             result = run("head", "verify", kept_head, "--node", url, *known)
             assert (0, "") == (result.code, result.stderr)
-            assert "has only grown: 2 blocks after the 4 of" in result.stdout
+            assert "has only grown: 2 blocks after the 4 in" in result.stdout
         document = run("head", "verify", kept_head, "--node", url, "--json").document
         assert (True, 4, 6) == (
             document["ok"],
@@ -146,7 +146,7 @@ def test_a_chain_that_has_only_grown(kept_head, tmp_path):
         (make_node(1, 2, 4, 5, 6), "not a prefix of the current chain"),
         (make_node(1, 2, 4), "not a prefix of the current chain"),
         (make_node(1, 2), "covers 4 blocks, but the chain has only 3: the chain was truncated"),
-        (make_node(1, 2, 3, cluster="other"), "and the nodes have bitnexus-ledger/"),
+        (make_node(1, 2, 3, cluster="other"), "but the nodes serve bitnexus-ledger/"),
     ],
     ids=["cut-and-grown-anew", "last-block-changed", "cut", "other-ledger"],
 )

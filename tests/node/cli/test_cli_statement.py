@@ -38,7 +38,7 @@ def table_in(raw):
 def test_a_statement_holds_numbers_and_text(url, tmp_path):
     file = tmp_path / "ada.csv"
     result = run("statement", "ada", "--node", url, "--output", file)
-    assert (0, f"{file} has 5 transactions of ada\n") == (result.code, result.stdout)
+    assert (0, f"wrote 5 transactions of ada to {file}\n") == (result.code, result.stdout)
     rows = table_in(file.read_bytes())
     assert ["-19.99", "2.50", "", "", "5"] == [row["amount"] for row in rows]
     assert ["payment", "'@refund", "note", "note", "payment"] == [row["kind"] for row in rows]
@@ -102,7 +102,7 @@ def test_one_is_counted_as_one(tmp_path):
         kind = ("--node", url, "--kind", "note")
         file = tmp_path / "eve.csv"
         assert (
-            f"{file} has 1 transaction of eve\n"
+            f"wrote 1 transaction of eve to {file}\n"
             == run("statement", "eve", *kind, "--output", file).stdout
         )
         shown = run("totals", "eve", "--node", url).stdout.splitlines()
@@ -140,7 +140,7 @@ def test_totals_are_shown(url):
 def test_empty_history_and_empty_selection_have_different_messages(url, command):
     assert "bob has no transactions\n" == run(command, "bob", "--node", url).stdout
     result = run(command, "ada", "--node", url, "--to", "2023-11-13")
-    assert (0, "ada has no such transactions\n") == (result.code, result.stdout)
+    assert (0, "ada has no matching transactions\n") == (result.code, result.stdout)
 
 
 @pytest.mark.parametrize(

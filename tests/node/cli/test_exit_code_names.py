@@ -19,5 +19,5 @@ def test_every_mapped_name_is_exactly_one_exception_class():
         for name in re.findall(r"^class (\w+)\(", path.read_text(), re.MULTILINE)
     )
     definitions.update(dir(builtins))
-    names = [*errors._CODES, *errors._WORDS]
+    names = [*errors._CODES, *errors._MESSAGES]
     assert {} == {name: definitions[name] for name in names if definitions[name] != 1}

@@ -85,7 +85,7 @@ async def test_the_receipt_of_another_transaction_is_none():
             await record(client, transaction_id=ID)
         new = NewTransaction(id=ID, user_id="a", kind="k", payload=1)
         with pytest.raises(
-            Exception, match=f"{ID} may have been recorded: expected a receipt for {OTHER}"
+            Exception, match=f"{ID} may have been recorded: .* received one for {OTHER}"
         ):
             await client.record_transactions([new])
 

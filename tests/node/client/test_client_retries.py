@@ -331,7 +331,7 @@ async def test_answer_of_another_service_is_an_error():
                 await record(client)
         with pytest.raises(ProtocolError):
             await client.members()
-        with pytest.raises(RejectedError, match="answered 418 without problem details"):
+        with pytest.raises(RejectedError, match="returned status 418 without problem details"):
             await record(client)
 
 

@@ -167,7 +167,7 @@ def test_a_row_that_keeps_the_chain_from_being_restored_is_named(tmp_path, fille
     execute(filled, CHANGES["transaction"])
     result = restore(tmp_path / "n7", filled)
     assert ExitCode.VERIFY_FAILED == result.code
-    assert "; of transaction 1 (id " in result.error
+    assert "; column payload of transaction 1 (id " in result.error
     assert " does not match its raw bytes" in result.error
 
 

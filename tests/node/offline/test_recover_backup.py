@@ -133,7 +133,7 @@ def test_the_only_voter_begins_a_new_incarnation_too(tmp_path):
     society.record()
     folder = lose_chain(tmp_path, society, 1)
     result = recover(folder, "--unsafe", "--yes")
-    assert (0, True) == (result.code, "without the consent of anybody" in result.stdout)
+    assert (0, True) == (result.code, "without the consent of any other node" in result.stdout)
     assert bytes_of(society.blocks) == chain_of(folder)[:-1]
 
 

@@ -137,7 +137,7 @@ def test_verify_accepts_the_chain_and_shows_the_break(survivor):
     with survivor.open() as chain:
         when = time_text(chain.block(5).timestamp_us)
     (shown,) = (line for line in result.stdout.splitlines() if line.startswith("BREAK"))
-    assert shown.startswith(f"BREAK AT BLOCK 5 of {survivor.folder / 'chain'}: at {when} n2 went")
+    assert shown.startswith(f"BREAK AT BLOCK 5 of {survivor.folder / 'chain'}: at {when} n2 forced")
     assert "members: n2; changed in block 5 (recover n2) of" in result.stdout
     (chain_verdict, _) = run("verify", "--data-dir", survivor.folder, "--json").document["verdicts"]
     assert [(5, "recover", "n2", ["n2"])] == [
@@ -161,7 +161,7 @@ def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
             assert ExitCode.REFUSED == done.code
             assert "still respond: n3." in done.error
             done = survivor.recover("--unsafe", "--yes", "--although-they-answer")
-            assert "RESPONDING n3" in done.stdout
+            assert "RESPONDING      n3" in done.stdout
         assert ExitCode.OK == done.code
     with survivor.open() as chain:
         assert chain.last_index == 2
