@@ -119,18 +119,12 @@ def verify(
         typer.Option(metavar="DSN", help="With --data-dir: compare PostgreSQL with that chain."),
     ] = None,
     genesis: Annotated[
-        Path | None,
-        typer.Option(
-            help="The genesis file to trust. (default: the one in the data directory, or the "
-            "node's)"
-        ),
+        Path | None, typer.Option(help="The genesis file to trust. (default: the node's own)")
     ] = None,
     export_file: Annotated[
         Path | None,
         typer.Option(
-            "--export",
-            metavar="FILE",
-            help="Verify an export offline against FILE.proof.",
+            "--export", metavar="FILE", help="Verify an export offline against FILE.proof."
         ),
     ] = None,
     cluster_id: Annotated[
@@ -152,9 +146,7 @@ def verify(
 
     if export_file is not None:
         if data_dir is not None or node or postgres is not None:
-            raise CommandError(
-                "--export cannot be combined with --data-dir, --node or --postgres", ExitCode.USAGE
-            )
+            raise CommandError("--export excludes --data-dir, --node, --postgres", ExitCode.USAGE)
         from bitnexus.node.cli.verify import verify_export
 
         verdict = verify_export(export_file, cluster_id=known_cluster(genesis, cluster_id))

@@ -98,9 +98,7 @@ def submit(
     node_urls(nodes.node, may_be_ports=True)  # report an invalid URL first
     if file is not None:
         if (payload, transaction_id, key) != (None, None, None):
-            raise CommandError(
-                "--file cannot be combined with --key, --payload or --id", ExitCode.USAGE
-            )
+            raise CommandError("--file excludes --key, --payload and --id", ExitCode.USAGE)
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)

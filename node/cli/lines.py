@@ -1,8 +1,7 @@
-"""Opens what `bitnexus submit --file` reads: a file, or standard input, which may be a pipe.
+"""Opens the input of `bitnexus submit --file`: a file, or standard input.
 
-Lines of JSON that come through a pipe are recorded as they come: whoever writes slowly is not kept
-waiting. Anything else from a pipe is kept on disk until its end, and is then a file like any other.
-Relies on `node.imports`, so that a line is read as it would be in a file.
+JSON Lines from a pipe are recorded as they arrive. Any other piped input is first spooled to a
+temporary file.
 """
 
 from __future__ import annotations
@@ -32,26 +31,26 @@ _READ_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Pipe:
-    """Lines of JSON that still come, and what was read of them already."""
+    """A pipe that delivers JSON Lines. `head` is the data already read from it."""
 
     stream: BinaryIO
     head: bytes
 
 
 class LineError(Exception):
-    """A line of a pipe that is no transaction; what stands before it was taken."""
+    """A line from a pipe is not a valid transaction. The earlier lines were submitted."""
 
 
 @contextmanager
 def open_input(file: Path, *, is_whole: bool) -> Iterator[BinaryIO | Pipe]:
-    """Open a file; `-` is standard input, `is_whole` reads that to its end. Raises CommandError."""
+    """Open a file, or standard input for `-`. `is_whole` spools a pipe. Raises CommandError."""
     if str(file) == STANDARD_INPUT:
         with _standard_input(is_whole=is_whole) as found:
             yield found
         return
     with naming(file):
         stream: BinaryIO = file.open("rb")
-        if not stream.seekable():  # such as what `<(...)` of a shell is
+        if not stream.seekable():  # for example a shell's `<(...)`
             with stream as pipe:
                 stream = _kept(pipe, b"")
     with stream:
@@ -82,7 +81,7 @@ def _standard_input(*, is_whole: bool) -> Iterator[BinaryIO | Pipe]:
 
 
 def _kept(stream: BinaryIO, head: bytes) -> BinaryIO:
-    """A file on disk with all that a pipe has to say."""
+    """Spool `head` and the rest of a pipe to a temporary file."""
     kept = open_scratch_file()
     kept.write(head)
     shutil.copyfileobj(stream, kept)
@@ -91,10 +90,9 @@ def _kept(stream: BinaryIO, head: bytes) -> BinaryIO:
 
 
 async def piped_batches(pipe: Pipe, id_from: str | None) -> AsyncIterator[list[Entry]]:
-    """Yield the transactions of a pipe as they come; one without an id is given a new one.
+    """Yield batches of a pipe's transactions as they arrive, assigning missing ids.
 
-    Raises:
-        LineError: at the first line that is no transaction.
+    Raises LineError at the first invalid line.
     """
     number = 1
     async for lines in _lines(pipe):
@@ -123,16 +121,16 @@ def _identified(entries: list[Entry]) -> list[Entry]:
 
 
 async def _lines(pipe: Pipe) -> AsyncIterator[list[bytes]]:
-    """Yield the lines that are there, as soon as one is whole."""
+    """Yield the complete lines as soon as they arrive."""
     rest = pipe.head
     while True:
         *whole, rest = rest.split(b"\n")
         if whole:
             yield whole
         if len(rest) > MAX_BODY_BYTES:
-            break  # it is no transaction, however it goes on
+            break  # the line is already too long to be a transaction
         await _until_readable(pipe.stream.fileno())
-        # Not in a thread: one that waits for a terminal would keep the process from ending.
+        # Do not read in a thread, because a thread blocked on a terminal would prevent exit.
         chunk = os.read(pipe.stream.fileno(), _READ_BYTES)
         if not chunk:
             break
@@ -147,7 +145,7 @@ async def _until_readable(descriptor: int) -> None:
     try:
         loop.add_reader(descriptor, ready.set)
     except PermissionError:
-        return  # a device such as /dev/null, which never makes a reader wait
+        return  # a device such as /dev/null cannot be polled and never blocks
     try:
         await ready.wait()
     finally:

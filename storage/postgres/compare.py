@@ -150,7 +150,7 @@ async def compare(
     async with connection.transaction():
         await connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
         if await installed_version(connection) is None:
-            raise CheckpointSchemaError("the database holds no checkpoints")
+            raise CheckpointSchemaError("the database contains no checkpoints")
         progress = await store.progress()
         checkpointed = -1 if progress is None else progress.index
         last = min(through, checkpointed)

@@ -108,7 +108,7 @@ async def _stored_cluster(store: CheckpointStore) -> bytes:
         row = await cursor.fetchone()
         if row is not None:
             return bytes(row[0])
-    raise CheckpointSchemaError("the database holds no checkpoints")
+    raise CheckpointSchemaError("the database contains no checkpoints")
 
 
 async def _rows_by_block(
