@@ -242,8 +242,8 @@ def check_application(sources: Sources, directory: Path) -> None:
     """The extras work in an application whose own modules are named like our directories."""
     programs = install("pip", sources, directory, sources.locate("wheel") + EXTRAS)
     python, bitnexus, app = programs / "python", programs / "bitnexus", directory / "app"
-    readme = (sources.repository / "README.md").read_text(encoding="utf-8")
-    examples = re.findall(r"(?s)```python\n(.*?)```", readme)
+    tutorial = (sources.repository / "docs" / "tutorial.md").read_text(encoding="utf-8")
+    examples = re.findall(r"(?s)```python\n(.*?)```", tutorial)
     fault_test = next(each for each in examples if "ledger_cluster" in each)
     for file, text in {**OWN_FILES, "test_orders.py": fault_test}.items():
         (app / file).parent.mkdir(parents=True, exist_ok=True)
