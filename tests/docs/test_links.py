@@ -22,6 +22,7 @@ REPOSITORY_PATH = re.compile(rf"(?:^|\s)(?:\./)?({TOP}/[\w./*-]*)(?:: ([\w.]+)$)
 """A path in a code span, optionally followed by a name that the file defines."""
 PAGE_IN_SOURCE = re.compile(r'(docs/[\w/-]+\.md)(?:#([\w-]+)|, "([^"]+)"|, ([A-Z]\w+))?')
 """A page, optionally followed by an anchor, a quoted heading or a one-word heading."""
+STRING_CONTINUATION = re.compile(r"""["']\n\s*f?["']""")
 
 
 def prose(page):
@@ -69,7 +70,7 @@ def broken_paths(page):
 def broken_page_references(text):
     return [
         match[0]
-        for match in PAGE_IN_SOURCE.finditer(text)
+        for match in PAGE_IN_SOURCE.finditer(STRING_CONTINUATION.sub("", text))
         if not exists(ROOT / match[1], slug(match[2] or match[3] or match[4] or ""))
     ]
 

@@ -1,4 +1,4 @@
-"""Fault tests of an application, as its authors would write them: README's example, in full.
+"""Fault tests of an example application: the tutorial's example, in full.
 
 Run by `test_pytest_plugin.py`, and by hand with `pytest -p cluster.chaos.pytest_plugin FILE`; where
 the ledger is installed, `-p` is not needed. Relies on pytest-asyncio for the tests that are async.
