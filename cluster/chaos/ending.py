@@ -27,7 +27,7 @@ from bitnexus.cluster.chaos.history import (
 from bitnexus.cluster.chaos.workloads import transfer_of
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.consensus.block import RESERVED_KINDS
-from bitnexus.node.api.answers import block_detail
+from bitnexus.node.api.serializers import block_detail
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
 from bitnexus.node.config import CHAIN_DIRECTORY

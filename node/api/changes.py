@@ -14,7 +14,6 @@ from msgspec import UNSET
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.consensus.membership.members import GenesisError, Member, check_members
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.answers import change_answer
 from bitnexus.node.api.headers import host_name
 from bitnexus.node.api.problems import (
     ProblemKind,
@@ -24,6 +23,7 @@ from bitnexus.node.api.problems import (
     retryable_problem,
 )
 from bitnexus.node.api.reply import json_reply
+from bitnexus.node.api.serializers import change_shape
 from bitnexus.node.api.shapes import Handover, NewAddresses, NewLeader, NewMember
 from bitnexus.node.api.submit import TIMEOUT
 from bitnexus.node.api.transaction_decoder import explain, locate
@@ -111,7 +111,7 @@ async def _commit_reply(
         made = await change
     except ChangeError as error:
         return _redirect(api, request, error)
-    return json_reply(status, change_answer(made, api.node.status()))
+    return json_reply(status, change_shape(made, api.node.status()))
 
 
 def _redirect(api: ApiContext, request: ApiRequest, error: ChangeError) -> Reply:

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
-from bitnexus.node.api.answers import history_item, time_text
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import TextParam
 from bitnexus.node.api.reply import encode_json
+from bitnexus.node.api.serializers import history_item, time_text
 from bitnexus.node.api.shapes import FilteredBlock
 from bitnexus.node.outcomes import HistoryRow
 from bitnexus.storage.index.recent import Place

@@ -22,7 +22,6 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from bitnexus.node.api.answers import block_detail, block_summary
 from bitnexus.node.api.event_filter import (
     EVENT_END,
     FILTER_PARAMETERS,
@@ -42,6 +41,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.query import ChoiceParam
 from bitnexus.node.api.reply import StreamReply, encode_json
+from bitnexus.node.api.serializers import block_detail, block_summary
 from bitnexus.node.limits.connection_limits import ConnectionLimit
 from bitnexus.node.limits.step_limiter import StepLimiter
 from bitnexus.node.outcomes import LedgerError, NoLeaderError

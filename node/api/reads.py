@@ -21,15 +21,6 @@ from msgspec.structs import replace
 
 from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, MAX_USER_ID_BYTES, decode_transaction
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID
-from bitnexus.node.api.answers import (
-    block_detail,
-    block_summary,
-    cluster_answer,
-    history_item,
-    lookup_answer,
-    members_answer,
-    recorded_transaction,
-)
 from bitnexus.node.api.authorization import own_status, reject_scoped
 from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_history_query
 from bitnexus.node.api.problems import (
@@ -41,6 +32,15 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.query import ChoiceParam, IntParam, Parameter, Query, TextParam
 from bitnexus.node.api.reply import Reply, encode_json, json_reply
+from bitnexus.node.api.serializers import (
+    block_detail,
+    block_summary,
+    cluster_shape,
+    history_item,
+    lookup_shape,
+    members_shape,
+    recorded_transaction,
+)
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
 from bitnexus.node.api.totals import Totals
@@ -230,7 +230,7 @@ async def fetch_receipt_reply(node: Node, transaction_id: bytes) -> Reply:
 
 def receipt_reply(status: ReceiptStatus) -> Reply:
     """Encode a transaction's status as a response."""
-    return json_reply(_OK, lookup_answer(status))
+    return json_reply(_OK, lookup_shape(status))
 
 
 async def read_block(api: ApiContext, request: ApiRequest) -> Reply:
@@ -273,12 +273,12 @@ async def read_blocks(api: ApiContext, request: ApiRequest) -> Reply:
 
 def read_cluster(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with this node's view of the cluster status."""
-    return json_reply(_OK, cluster_answer(api.node.status()))
+    return json_reply(_OK, cluster_shape(api.node.status()))
 
 
 def read_members(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with this node's view of the members."""
-    return json_reply(_OK, members_answer(api.node.status()))
+    return json_reply(_OK, members_shape(api.node.status()))
 
 
 async def barrier(node: Node, query: Query) -> int:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, TypeGuard
 
-from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body
 from bitnexus.node.api.authorization import require_own_ids, require_users
 from bitnexus.node.api.idempotency_key import check_reuse, read_key, read_with_key
 from bitnexus.node.api.problem_kinds import ProblemKind, fault_error
@@ -17,6 +16,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.query import ChoiceParam, IntParam
 from bitnexus.node.api.reply import Reply, json_reply
+from bitnexus.node.api.serializers import receipt_bodies, receipt_shape, receipts_body
 from bitnexus.node.api.shapes import (
     MAX_TIMEOUT_MS,
     BatchAnswer,
@@ -175,7 +175,7 @@ def _refused_batch(problems: list[Problem]) -> Reply:
 
 def _outcome_shape(outcome: Outcome) -> Receipt | Pending | Problem:
     if isinstance(outcome, NodeReceipt):
-        return receipt_answer(outcome)
+        return receipt_shape(outcome)
     if isinstance(outcome, Accepted):
         return Pending(id=uuid_text(outcome.id), status="pending")
     return refusal_problem(outcome)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import InvalidBlockError, check_content
-from bitnexus.node.api.answers import time_text
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, error_text
 from bitnexus.node.cli.output import counted, print_result, progress_bar

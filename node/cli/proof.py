@@ -172,7 +172,7 @@ def keep_file(out: Path, document: bytes) -> None:
 def _facts(proved: ProvedTransaction) -> list[tuple[str, object]]:
     import msgspec
 
-    from bitnexus.node.api.answers import time_text
+    from bitnexus.node.api.serializers import time_text
 
     return [
         ("cluster_id", proved.cluster_id.hex()),

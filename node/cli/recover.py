@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING
 
 from bitnexus.consensus.membership.members import genesis_block
-from bitnexus.node.api.answers import time_text
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.bootstrap import load_bootstrap, remembers
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json

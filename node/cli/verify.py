@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.api.answers import time_text
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.files import read_genesis

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 from zmq import curve_keypair
 from zmq.utils import z85
 
-from bitnexus.node.api.answers import receipt_answer
 from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error, make_problem
+from bitnexus.node.api.serializers import receipt_shape
 from bitnexus.node.api.shapes import Problem, Receipt, ReceiptLookup
 from bitnexus.node.api.transaction_decoder import check_batch
 from bitnexus.node.client.errors import ProtocolError
@@ -179,7 +179,7 @@ def _exactly(count: int, outcomes: tuple[PortOutcome, ...]) -> tuple[PortOutcome
 
 def _outcome(outcome: PortOutcome) -> Receipt | Problem:
     if isinstance(outcome, ReceiptResult):
-        return receipt_answer(outcome)
+        return receipt_shape(outcome)
     if isinstance(outcome, ProblemResult):
         return _problem(outcome)
     raise ProtocolError(
@@ -204,7 +204,7 @@ def _problem(refused: ProblemResult) -> Problem:
 def _lookup(outcome: ReceiptResult | AcceptedResult | NotFoundResult) -> ReceiptLookup:
     match outcome:
         case ReceiptResult():
-            return ReceiptLookup(status="committed", receipt=receipt_answer(outcome))
+            return ReceiptLookup(status="committed", receipt=receipt_shape(outcome))
         case AcceptedResult():
             return ReceiptLookup(status="pending")
         case NotFoundResult():

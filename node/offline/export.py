@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from bitnexus.consensus.block import InvalidBlockError
-from bitnexus.node.api.answers import block_detail, history_item
+from bitnexus.node.api.serializers import block_detail, history_item
 from bitnexus.node.offline.backup import blocks_through
 from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.node.offline.export_proof import (

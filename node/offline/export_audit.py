@@ -24,7 +24,7 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.answers import block_detail, time_text
+from bitnexus.node.api.serializers import block_detail, time_text
 from bitnexus.node.api.shapes import BlockDetail, HistoryItem
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.offline.audit import SeenIds, rebuild_block

@@ -11,13 +11,13 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from bitnexus.consensus.block import Header, encode_transaction
 from bitnexus.node import VERSION
-from bitnexus.node.api.answers import receipt_answer, receipt_bodies, receipts_body, time_text
 from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.history_query import CursorError, decode_cursor, encode_cursor
 from bitnexus.node.api.query import parse_query
 from bitnexus.node.api.reads import HISTORY_PARAMETERS, MAX_PAGE_BYTES, read_block, read_history
 from bitnexus.node.api.reply import encode_json
 from bitnexus.node.api.routes import ROUTES
+from bitnexus.node.api.serializers import receipt_bodies, receipt_shape, receipts_body, time_text
 from bitnexus.node.api.shapes import BatchAnswer
 from bitnexus.node.outcomes import (
     CheckpointStatus,
@@ -381,7 +381,7 @@ def test_receipts_are_written_as_they_are_encoded(blocks, rows):
     for identifier, chosen, position in rows:
         index, block_hash, timestamp_us = blocks[chosen % len(blocks)]
         receipts.append(Receipt(identifier, index, position, block_hash, timestamp_us))
-    answer = BatchAnswer(receipts=[receipt_answer(one) for one in receipts])
+    answer = BatchAnswer(receipts=[receipt_shape(one) for one in receipts])
     assert encode_json(answer) == receipts_body(receipts)
     assert list(map(encode_json, answer.receipts)) == receipt_bodies(receipts)
 

@@ -92,7 +92,7 @@ async def test_the_receipt_of_another_transaction_is_none():
 
 async def test_the_receipt_of_another_transaction_is_none_over_a_client_port(monkeypatch):
     """As over HTTP."""
-    monkeypatch.setattr("bitnexus.node.api.answers.uuid_text", lambda _: OTHER)
+    monkeypatch.setattr("bitnexus.node.api.serializers.uuid_text", lambda _: OTHER)
     async with port_stage() as stage, LedgerClient([stage.port.url]) as client:
         with pytest.raises(UnknownOutcomeError, match=OTHER):
             await record(client, transaction_id=ID)

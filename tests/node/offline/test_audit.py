@@ -20,7 +20,7 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.consensus.merkle import CompactRange
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.api.answers import block_detail
+from bitnexus.node.api.serializers import block_detail
 from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.offline import audit
 from bitnexus.node.offline.audit import (

@@ -6,7 +6,7 @@ import pytest
 from bitnexus.consensus.block import check_transaction
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.api.answers import block_detail
+from bitnexus.node.api.serializers import block_detail
 from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.offline.audit import (
     AuditFailure,

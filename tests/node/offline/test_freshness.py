@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from bitnexus.node.api.answers import time_text
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.offline import freshness
 from tests.node.archive_stage import back_up, make_folder

@@ -69,7 +69,7 @@ class _ReceiptFields(Protocol):
     def timestamp_us(self) -> int: ...
 
 
-def receipt_answer(receipt: _ReceiptFields) -> shapes.Receipt:
+def receipt_shape(receipt: _ReceiptFields) -> shapes.Receipt:
     """Convert a receipt to its JSON struct."""
     return shapes.Receipt(
         id=uuid_text(receipt.id),
@@ -107,9 +107,9 @@ def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
     return parts
 
 
-def lookup_answer(status: ReceiptStatus) -> shapes.ReceiptLookup:
+def lookup_shape(status: ReceiptStatus) -> shapes.ReceiptLookup:
     """Convert a transaction's status to its JSON struct."""
-    receipt = UNSET if status.receipt is None else receipt_answer(status.receipt)
+    receipt = UNSET if status.receipt is None else receipt_shape(status.receipt)
     return shapes.ReceiptLookup(status=_state_text(status), receipt=receipt)
 
 
@@ -152,7 +152,7 @@ def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:
     )
 
 
-def cluster_answer(status: ClusterStatus) -> shapes.Cluster:
+def cluster_shape(status: ClusterStatus) -> shapes.Cluster:
     """Convert the cluster status to its JSON struct."""
     fields = {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
     fields |= {
@@ -175,13 +175,13 @@ def _checkpoint(status: CheckpointStatus | None) -> shapes.Checkpoint | None:
     return None if status is None else shapes.Checkpoint(**dataclasses.asdict(status))
 
 
-def members_answer(status: ClusterStatus) -> shapes.MemberList:
+def members_shape(status: ClusterStatus) -> shapes.MemberList:
     """Convert the members in the cluster status to their JSON struct."""
     members = [_member(member) for member in status.members]
     return shapes.MemberList(node=status.node, leader=status.leader, members=members)
 
 
-def change_answer(made: CommittedChange, status: ClusterStatus) -> shapes.MembersChanged:
+def change_shape(made: CommittedChange, status: ClusterStatus) -> shapes.MembersChanged:
     """Convert a committed membership change to its JSON struct.
 
     The member list is the result of this change, even if later changes exist. The leader and the
