@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import msgspec
 
@@ -263,7 +263,14 @@ class HttpNodes(NodePicker):
         with suppress(*DECODE_ERRORS):
             reported = msgspec.json.decode(response.content, type=_ClusterIdentity).cluster_id
         if not self._pin.admit(url, reported):
-            raise ConnectError(url, self._pin.exclude(url, among=self.urls))
+            self._skip_foreign(url)
+
+    def _skip_foreign(self, url: str) -> NoReturn:
+        """Raise ConnectError to skip a foreign node, or ClusterMismatchError if all are foreign."""
+        if url in self.urls:
+            # The next call must check another node, whose URL may be correct again by then.
+            self.leave(self.urls.index(url))
+        raise ConnectError(url, self._pin.exclude(url, among=self.urls))
 
     def _pin_header(self) -> dict[str, str]:
         return {} if self._pin.cluster_id is None else {CLUSTER_ID_HEADER: self._pin.cluster_id}
@@ -285,7 +292,7 @@ class HttpNodes(NodePicker):
             )
         mismatch = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
         if response.status_code == _MISDIRECTED and problem_of(response).type == mismatch:
-            raise ConnectError(url, self._pin.exclude(url, among=self.urls))
+            self._skip_foreign(url)
         return response
 
     @asynccontextmanager

@@ -1,15 +1,21 @@
 """A client stays with one cluster, even if its list of URLs includes a node of another."""
 
+from contextlib import suppress
+
 import httpx
 import pytest
 
 from bitnexus import (
+    BatchError,
     ClusterMismatchError,
     Ledger,
     LedgerClientError,
     NewTransaction,
+    UnknownOutcomeError,
     UsageError,
 )
+from bitnexus.consensus.transaction import transaction_id
+from bitnexus.node.outcomes import Refusal, RefusalReason
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
@@ -115,3 +121,53 @@ def test_cluster_id_from_the_environment_applies_to_its_nodes(own, foreign, monk
         monkeypatch.setenv("BITNEXUS_CLUSTER_ID", "books")
         with pytest.raises(UsageError, match="BITNEXUS_CLUSTER_ID must be 64 hex digits"):
             Ledger()
+
+
+@pytest.fixture
+def _changing_cluster_ids(monkeypatch):
+    """Disable the server's cache of request heads, which assumes a constant cluster id."""
+    monkeypatch.setattr("bitnexus.node.http.service._REMEMBERED", 0)
+
+
+def record_one(ledger):
+    ledger.record_transaction(**PAYMENT)
+
+
+def record_batch(ledger):
+    with pytest.raises(BatchError) as raised:
+        ledger.record_transactions([NewTransaction(**PAYMENT)])
+    raise raised.value.outcomes[0]
+
+
+@pytest.mark.usefixtures("_changing_cluster_ids")
+@pytest.mark.parametrize("record", [record_one, record_batch])
+def test_cluster_mismatch_after_a_timeout_is_an_unknown_outcome(own, foreign, record):
+    async def record_and_time_out(transactions, **_):
+        own.seal(transactions)
+        own.cluster_id = foreign.cluster_id
+        return [Refusal(transaction_id(transactions[0]), RefusalReason.UNKNOWN, "timed out")]
+
+    own.submit = record_and_time_out
+    with (
+        serving(own, foreign) as urls,
+        Ledger(urls, cluster_id=own.cluster_id) as ledger,
+        pytest.raises(UnknownOutcomeError, match="is not a node of cluster"),
+    ):
+        record(ledger)
+    assert (1, 0) == (own.applied_index, foreign.applied_index)
+
+
+@pytest.mark.usefixtures("_changing_cluster_ids")
+@pytest.mark.parametrize("corrected", [0, 1])
+def test_client_recovers_when_a_url_leads_to_its_cluster_again(own, foreign, corrected):
+    nodes = [FakeNode("own"), FakeNode("own")]
+    for node in nodes:
+        node.cluster_id = foreign.cluster_id
+    with serving(*nodes) as urls, Ledger(urls, cluster_id=own.cluster_id) as ledger:
+        with pytest.raises(ClusterMismatchError):
+            ledger.record_transaction(**PAYMENT)
+        nodes[corrected].cluster_id = own.cluster_id
+        for _ in urls:
+            with suppress(ClusterMismatchError):
+                ledger.record_transaction(**PAYMENT, key="once")
+    assert 1 == nodes[corrected].applied_index
