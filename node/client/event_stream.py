@@ -139,8 +139,7 @@ class BlockStream(Generic[EventShape]):
         filters: Mapping[str, str] | None = None,
     ) -> None:
         """`filters` are the query parameters of a stream of `FilteredBlock`."""
-        if not isinstance(first, int | None):
-            raise UsageError(f"from_index must be an integer, not {first!r}")
+        _check_arguments(first, filters or {})
         if previous_hash is not None and (first is None or first < 1):
             raise UsageError("previous_hash requires a from_index of 1 or more")
         self._nodes = nodes
@@ -273,3 +272,13 @@ class _Reason(msgspec.Struct):
 
 def _failover(detail: str) -> _FailoverError:
     return _FailoverError(Failure(detail, may_be_recorded=False))
+
+
+def _check_arguments(first: object, filters: Mapping[str, object]) -> None:
+    """Raise UsageError for an invalid first index or filter value."""
+    if first is not None and (not isinstance(first, int) or first < 0):
+        raise UsageError(f"from_index must be an integer of 0 or more, not {first!r}")
+    for name, text in filters.items():
+        # The URL would contain the `str()` of another type, which silently matches nothing.
+        if not isinstance(text, str) or text.encode(errors="replace").decode() != text:
+            raise UsageError(f"{name} must be a string of valid UTF-8, not {text!r}")

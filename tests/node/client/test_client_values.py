@@ -122,6 +122,20 @@ def test_invalid_key_is_rejected_before_sending(arguments):
         pay(ledger, **arguments)
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda ledger: next(ledger.events(-1)),
+        lambda ledger: next(ledger.filtered_events(0, user_prefix=None)),
+        lambda ledger: next(ledger.filtered_events(0, kind=["sale"])),
+        lambda ledger: next(ledger.filtered_events(0, user_prefix="\ud800")),
+    ],
+)
+def test_invalid_event_position_or_filter_is_a_usage_error(url, call):
+    with Ledger(url) as ledger, pytest.raises(UsageError):
+        call(ledger)
+
+
 def test_hashes_and_keys_are_accepted_as_hex_and_as_bytes(url):
     with Ledger(url) as ledger:
         receipt, cluster = pay(ledger), ledger.cluster()
