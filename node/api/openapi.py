@@ -127,6 +127,8 @@ def _operation(route: Route, schemas: dict[type, dict[str, Any]]) -> dict[str, A
 
 def _response(spec: ResponseSpec, schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
     schema = _schema_of(spec.shapes, schemas) if spec.shapes else {}
+    if spec.media_type.startswith("text/"):
+        schema = {"type": "string"}  # generated clients would otherwise parse the text as JSON
     response: dict[str, Any] = {
         "description": spec.description,
         "content": {spec.media_type: {"schema": schema}},

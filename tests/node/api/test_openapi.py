@@ -208,6 +208,15 @@ async def test_batch_entry_has_the_fields_of_every_outcome(stage):
     assert fields == schemas["BatchEntry"]["properties"].keys()
 
 
+@pytest.mark.asyncio
+async def test_text_responses_are_strings(stage):
+    """A generated Java client parses a response of any other type as JSON, and throws."""
+    paths = (await document_of(stage))["paths"]
+    for path in ("/api/v1/ledger/head", "/metrics", "/checker.html"):
+        (content,) = paths[path]["get"]["responses"]["200"]["content"].values()
+        assert {"type": "string"} == content["schema"]
+
+
 def numbers_in(part):
     """Every schema of a number in a part of the document."""
     if isinstance(part, list):
