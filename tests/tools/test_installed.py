@@ -44,6 +44,12 @@ def link_libraries(site_packages):
             (site_packages / entry.name).symlink_to(entry)
 
 
+def new_environment(directory):
+    venv.create(directory / "environment", symlinks=True)
+    link_libraries(*directory.glob("environment/lib/python*/site-packages"))
+    return directory / "environment" / "bin"
+
+
 def pip(programs, *arguments):
     run(programs / "python", "-m", "pip", "--quiet", *arguments, directory=programs)
 
@@ -63,9 +69,7 @@ def build_and_install(programs, project, output):
 @pytest.fixture(scope="module")
 def programs(tmp_path_factory):
     directory = tmp_path_factory.mktemp("installed")
-    venv.create(directory / "environment", symlinks=True)
-    link_libraries(*directory.glob("environment/lib/python*/site-packages"))
-    programs = directory / "environment" / "bin"
+    programs = new_environment(directory)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CFLAGS", "-fsyntax-only")  # skips the optional compiled part, which is slow
         for name in ("PYTHONPATH", "PYTEST_ADDOPTS", "PYTEST_DISABLE_PLUGIN_AUTOLOAD"):
@@ -78,6 +82,16 @@ def test_unrelated_pytest_suite_passes_with_warnings_as_errors(programs, tmp_pat
     (tmp_path / "test_it.py").write_text(UNRELATED_SUITE)
     for command in (("-m", "pytest", "-W", "error"), ("-c", PYTEST_AFTER_IMPORT)):
         assert "1 passed" in run(programs / "python", *command, directory=tmp_path)
+
+
+def test_light_client_supports_help_and_star_import(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    programs = new_environment(tmp_path)
+    build_and_install(programs, ROOT / CLIENT, tmp_path / "wheel")
+    program = "import bitnexus; from bitnexus import *; Ledger, ConflictError; help(bitnexus)"
+    manual = run(programs / "python", "-c", program, directory=tmp_path)
+    assert "class Ledger(" in manual
+    assert "class Node(" not in manual
 
 
 @pytest.mark.cluster

@@ -165,6 +165,8 @@ else:
 
     def __getattr__(name: str) -> object:
         """Import one of the names above; raises ImportError where its distribution is missing."""
+        if name == "__all__":
+            return _installed_names()
         if name not in _HOMES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module  # noqa: PLC0415 - for the names alone
@@ -184,7 +186,14 @@ else:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES})
+    return sorted({*globals(), *_installed_names()})
+
+
+def _installed_names() -> list[str]:
+    """Return the public names that the installed distribution provides."""
+    from importlib.util import find_spec  # noqa: PLC0415 - keeps `import bitnexus` fast
+
+    return sorted(name for name, home in _HOMES.items() if find_spec(f"{__name__}.{home}"))
 
 
 _NAMES: Final = {
