@@ -44,6 +44,7 @@ def up(*, options: UpOptions) -> None:
         postgres=_checked_postgres(options.postgres),
         restart=not options.no_restart,
         insecure_http=options.insecure_http,
+        cors_origins=tuple(options.cors_origin or ()),
         heartbeat_ms=options.heartbeat_ms,
         client_port=options.client_port,
     )

@@ -66,6 +66,14 @@ class UpOptions:
             help="Heartbeat interval. The election timeout is 6 to 12 intervals. (default: 50)",
         ),
     ] = None
+    cors_origin: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ORIGIN",
+            help="Allow web pages of this origin to call the API, such as http://localhost:3000. "
+            "Repeatable.",
+        ),
+    ] = None
     insecure_http: Annotated[
         bool,
         typer.Option(

@@ -80,6 +80,7 @@ class ClusterOptions:
     postgres: str = field(default=NO_POSTGRES, repr=False)  # may contain a password
     restart: bool = True
     insecure_http: bool = False
+    cors_origins: tuple[str, ...] = ()
     heartbeat_ms: int | None = None
     election_timeout_ms: tuple[int, int] | None = None
     """Minimum and maximum. None means 6 to 12 times `heartbeat_ms`, or the node's default."""
@@ -261,6 +262,8 @@ class LocalCluster:
         settings: dict[str, object] = {}
         if self.options.insecure_http:
             settings["insecure_http"] = True
+        if self.options.cors_origins:
+            settings["cors_origins"] = self.options.cors_origins
         election_ms = self.options.election_timeout_ms
         if self.options.heartbeat_ms is not None:
             settings["heartbeat_ms"] = self.options.heartbeat_ms

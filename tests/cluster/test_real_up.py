@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 
+import httpx
 import pytest
 
 from bitnexus.node.cli.errors import ExitCode
@@ -68,12 +69,22 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
         wait_for_ends(members)
 
 
+def test_cors_origin_allows_a_web_page(tmp_path):
+    origin = "http://localhost:3000"
+    options = ("--nodes", "1", "--http-port", "0", "--postgres", "none", "--cors-origin", origin)
+    with up(tmp_path / "data", *options) as cluster:
+        url = cluster.next_line()["nodes"][0]["http"] + "/api/v1/cluster"
+        response = httpx.get(url, headers={"Origin": origin}, trust_env=False, timeout=DEADLINE_S)
+    assert origin == response.headers["access-control-allow-origin"]
+
+
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
         (("--nodes", "0"), ExitCode.USAGE, "a cluster must have 1 to 9 nodes"),
         (("--http-host", "0.0.0.0"), ExitCode.INSECURE_HTTP, "--insecure-http"),  # noqa: S104 - refused
         (("--postgres", "nonsense"), ExitCode.USAGE, "--postgres must be embedded, none or"),
+        (("--cors-origin", "*"), ExitCode.CONFIG, "'*' is not an origin"),
         (("--http-port", "70000"), ExitCode.USAGE, "HTTP ports 70000 to 70002"),
     ],
 )
