@@ -14,7 +14,7 @@ from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/python.md").read_text(encoding="utf-8")
-SCRIPT, PAYMENT, BATCH, EVENTS, QUESTIONS, FAULT_TEST = re.findall(
+SCRIPT, PAYMENT, BATCH, EVENTS, QUESTIONS, PROOF, FAULT_TEST = re.findall(
     r"```python\n(.*?)```", PAGE, re.DOTALL
 )
 DEADLINE_S = 30.0
@@ -97,6 +97,10 @@ def test_following_events_goes_on_where_it_was(start):
         line = follower.stdout.readline()
     assert "3 alice deposit {'amount': '300.00', 'currency': 'EUR'}\n" == line
     interrupt(follower)
+
+
+def test_proof_example(start):
+    assert ["alice in block 1"] == output_of(start(PROOF))
 
 
 def interrupt(follower):
