@@ -49,12 +49,14 @@ def former_places(roster: Roster, peers: Mapping[MemberId, Member]) -> dict[Memb
     """Return the previous addresses of the `peers` that have moved, most recent first.
 
     A moved member stays at its old address until it restarts, or permanently if the new address is
-    mistyped. If that cost the quorum, the cluster could not commit a correction.
+    mistyped. If that cost the quorum, the cluster could not commit a correction. An
+    address that a current member uses is omitted. A removed member does not reserve its address.
     """
-    taken = {member.peer for member in peers.values()}
+    removed = roster.former(roster.latest_index)
+    taken = {member.peer for key, member in peers.items() if key not in removed}
     places = {
         key: [address for address in addresses if address not in taken][:MAX_FORMER_ADDRESSES]
         for key, addresses in roster.places().items()
-        if key in peers
+        if key in peers and key not in removed
     }
     return {key: addresses for key, addresses in places.items() if addresses}

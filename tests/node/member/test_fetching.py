@@ -105,6 +105,19 @@ def test_moved_peer_is_tried_at_its_former_addresses_too(network):
     assert {first.public_key: ["127.0.0.1:2", first.peer]} == former
 
 
+def test_moved_peer_is_tried_at_the_address_it_took_over_from_a_removed_member(network):
+    leader = network.leader
+    moving, gone = (_member(network, replica.raft.member) for replica in network.followers())
+    changes = [Change(ChangeKind.REMOVE, gone)] + [
+        Change(ChangeKind.MOVE, Member(moving.name, moving.public_key, peer, moving.http))
+        for peer in (gone.peer, "127.0.0.1:9")
+    ]
+    for change in changes:
+        leader.raft.change_membership(change)
+        network.settle()
+    assert [gone.peer, moving.peer] == leader.fetching.former_places[moving.public_key]
+
+
 def test_former_members_fetch_and_do_nothing_else(network):
     """They are told of their removal, and no more; what they forward is not recorded."""
     leader, gone = network.leader, network.followers()[0].raft.member
