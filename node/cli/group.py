@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 _NEGATIVE: Final = re.compile(r"-[0-9]+")
 _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+_REMOTE: Final = re.compile(r"[^/:]+:[/~]|[^/:]+@[^/:]+:(?![0-9])")
+"""An scp target: `host:/path` or `user@host:path`. A name with a time of day does not match."""
 _DASH_MEANS: Final = {("submit", "file"): Path("-"), ("statement", "output"): None}
 """The path parameters that accept `-` for a standard stream, and the value the command gets."""
 
@@ -90,7 +92,10 @@ class _LazyConverter:
                 return _DASH_MEANS[ctx.command.name, param.name]
             for text in value if isinstance(value, list | tuple) else (value,):
                 if isinstance(text, str) and not (is_scp_target and text.startswith("scp://")):
-                    _check_local_path(text, max(param.opts, key=len))
+                    _check_path(text, max(param.opts, key=len), may_be_remote=is_scp_target)
+            if wanted is Path and isinstance(value, str):
+                # Shells do not expand the tilde in `--output=~/name`.
+                value = os.path.expanduser(value)  # noqa: PTH111 - Path raises for `~name.csv`
         if wanted is str and isinstance(value, str):
             return value
         if wanted == list[str] and isinstance(value, list | tuple):
@@ -100,13 +105,17 @@ class _LazyConverter:
         return self._converter().coerce(value, param=param, ctx=ctx)
 
 
-def _check_local_path(text: str, parameter: str) -> None:
-    """Refuse `-` and URLs, which would otherwise become a file `-` or a directory such as `s3:`."""
+def _check_path(text: str, parameter: str, *, may_be_remote: bool) -> None:
+    """Refuse a value that would become an unintended local path, such as `-`, `s3:` or `host:`."""
     name = parameter if parameter.startswith("-") else parameter.upper()
     if text == "-":
         detail = "standard input and output (-) are not supported here. Specify a path"
     elif url := _URL.match(text):  # the rest of a URL may contain a password
         detail = f"{url[0]} URLs are not supported. Specify a path, and transfer it separately"
+    elif not text:
+        detail = "an empty path is not supported. Specify . for the current directory"
+    elif _REMOTE.match(text) and not may_be_remote:
+        detail = f"remote paths are not supported. For a local path, write ./{text}"
     else:
         return
     raise CommandError(f"{name}: {detail}", ExitCode.USAGE)
