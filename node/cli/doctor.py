@@ -23,7 +23,7 @@ from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node import VERSION
 from bitnexus.node.access import STRICT_IDS, format_time
 from bitnexus.node.api.shapes import Cluster, Problem
-from bitnexus.node.bootstrap import load_bootstrap
+from bitnexus.node.bootstrap import load_bootstrap, lost_chain
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.local_node import NoResponseError, certifies, get
 from bitnexus.node.cli.output import counted, print_result
@@ -39,15 +39,17 @@ from bitnexus.node.file_modes import open_files
 from bitnexus.node.http.credentials import read_clients
 from bitnexus.node.http.listener import ListenError, listen
 from bitnexus.node.http.tls import tls_context
-from bitnexus.node.identity import IdentityError
+from bitnexus.node.identity import IdentityError, is_unused
 from bitnexus.node.offline.backup import open_to_read
 from bitnexus.node.offline.chain_builder import roster_of
+from bitnexus.node.peers.disk_ids import saved_refusal
 from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.rights import Right
 from bitnexus.node.runtime.certificate_alarm import DAY_S, certificate_alarm, expiry_s
 from bitnexus.node.runtime.disk_probe import sync_time_us
 from bitnexus.node.runtime.disk_space import AHEAD_BYTES
 from bitnexus.storage.errors import StorageError, StorageFailedError
+from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.lmdb.free_space import free_bytes_at
 
 if TYPE_CHECKING:
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
     from bitnexus.node.access import ApiClient
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
+    from bitnexus.node.outcomes import LostChainError
 
 PROBES: Final = 11
 SLOW_SYNC_US: Final = 20_000
@@ -226,6 +229,8 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
             ]
         cluster = msgspec.json.decode(body, type=Cluster)
     except NoResponseError as error:
+        if (refusal := _start_refusal(config)) is not None:
+            return [CheckResult("node", Severity.TROUBLE, str(refusal))]
         text = f"it does not respond: start it, or check the end of its log ({error})"
         return [CheckResult("node", Severity.TROUBLE, text), *_ports(config, bootstrap)]
     except DECODE_ERRORS:
@@ -236,6 +241,15 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
         other = f"the node {cluster.node}"
     text = f"HTTP port {config.http_port} is used by {other}: set another http_port in {NODE_FILE}"
     return [CheckResult("node", Severity.TROUBLE, text)]
+
+
+def _start_refusal(config: NodeConfig) -> LostChainError | None:
+    """Return the error of a node that must not start because its key has run with other data."""
+    with suppress(OSError):  # the disk check reports a directory that cannot be accessed
+        if not has_environment(config.chain_dir) and not is_unused(config.identity_file):
+            return lost_chain(config, "the chain is missing")
+        return saved_refusal(config)
+    return None
 
 
 def _readiness(config: NodeConfig, *, has_token: bool, timeout_s: float) -> list[CheckResult]:

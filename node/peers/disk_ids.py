@@ -88,11 +88,13 @@ class KeyReuseGuard:
         self._is_new = term == 0
         self._name_of = name_of
         self._on_refused = on_refused
-        self._ids = self._load()
+        if (ids := _load(config.data_dir)) is None:
+            self._log.warning("disk_ids_damaged", file=str(config.data_dir / DISK_IDS_FILE))
+        self._ids = ids or _DiskIds()
         self._met = {bytes.fromhex(key) for key in self._ids.peers}
         self._is_saved = True
         if self._ids.refused_by is not None:
-            raise self._refusal()
+            raise _refusal(config, self._ids.refused_by)
 
     @property
     def disk_id(self) -> str:
@@ -117,7 +119,7 @@ class KeyReuseGuard:
         if self._is_other_disk(hello.receiver_disk_id):
             self._ids.refused_by = self._name_of(peer)
             self._persist()
-            self._on_refused(self._refusal())
+            self._on_refused(_refusal(self._config, self._ids.refused_by))
         else:
             self._remember(peer, hello.disk_id)
         return True
@@ -154,27 +156,34 @@ class KeyReuseGuard:
         else:
             self._is_saved = True
 
-    def _load(self) -> _DiskIds:
-        file = self._config.data_dir / DISK_IDS_FILE
-        try:
-            text, _, checksum = file.read_bytes().partition(b"\n")
-        except FileNotFoundError:
-            return _DiskIds()
-        if checksum.strip() != sha256(text).hexdigest().encode():
-            self._log.warning("disk_ids_damaged", file=str(file))
-            return _DiskIds()
-        return msgspec.json.decode(text, type=_DiskIds)
 
-    def _refusal(self) -> LostChainError:
-        name = self._config.name
-        return LostChainError(
-            f"{self._config.data_dir}: {self._ids.refused_by} reports that the key of {name} has "
-            "already run with another data directory. This directory lacks the votes and blocks "
-            "of that run, so starting it could lose acknowledged transactions. If the original "
-            "directory still exists, start the node there. Otherwise create a node with a new key "
-            f"(`bitnexus cluster add` or `bitnexus node init --join`) and run `bitnexus member "
-            f"replace {name} --file FILE`"
-        )
+def saved_refusal(config: NodeConfig) -> LostChainError | None:
+    """Return the error with which the node would exit if a peer has refused its data directory."""
+    ids = _load(config.data_dir)
+    return None if ids is None or ids.refused_by is None else _refusal(config, ids.refused_by)
+
+
+def _refusal(config: NodeConfig, peer_name: str) -> LostChainError:
+    name = config.name
+    return LostChainError(
+        f"{config.data_dir}: {peer_name} reports that the key of {name} has "
+        "already run with another data directory. This directory lacks the votes and blocks "
+        "of that run, so starting it could lose acknowledged transactions. If the original "
+        "directory still exists, start the node there. Otherwise create a node with a new key "
+        f"(`bitnexus cluster add` or `bitnexus node init --join`) and run `bitnexus member "
+        f"replace {name} --file FILE`"
+    )
+
+
+def _load(data_dir: Path) -> _DiskIds | None:
+    """Return the saved IDs, or None if the file is damaged."""
+    try:
+        text, _, checksum = (data_dir / DISK_IDS_FILE).read_bytes().partition(b"\n")
+    except FileNotFoundError:
+        return _DiskIds()
+    if checksum.strip() != sha256(text).hexdigest().encode():
+        return None
+    return msgspec.json.decode(text, type=_DiskIds)
 
 
 def _save(data_dir: Path, ids: _DiskIds) -> None:

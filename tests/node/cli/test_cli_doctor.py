@@ -21,6 +21,7 @@ from bitnexus.node.outcomes import (
     MemberStatus,
     VerdictState,
 )
+from bitnexus.node.peers.disk_ids import Hello, KeyReuseGuard, create_disk_id
 from bitnexus.node.rights import Right
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run, serving
@@ -92,6 +93,21 @@ def test_a_node_that_does_not_run_could_or_could_not(folder):
         found = findings(folder, ExitCode.FAILED)
     assert f"port {port} is in use by another process" in found["ports"]["text"]
     assert "it may be this node, hung" in found["ports"]["text"]
+
+
+def test_doctor_does_not_advise_starting_a_node_whose_chain_is_lost(folder):
+    (folder / "identity.key.unused").unlink()
+    text = findings(folder, ExitCode.FAILED)["node"]["text"]
+    assert ("member replace node1" in text, "start it" in text) == (True, False)
+
+
+def test_doctor_does_not_advise_starting_a_node_that_a_peer_has_refused(folder):
+    create_disk_id(folder)
+    guard = KeyReuseGuard(
+        load_config(folder), term=0, name_of=lambda _: "node2", on_refused=lambda _: None
+    )
+    guard.receive(bytes(32), msgspec.msgpack.encode(Hello("", "another disk")))
+    assert "node2 reports that the key" in findings(folder, ExitCode.FAILED)["node"]["text"]
 
 
 @pytest.mark.parametrize(("library", "state"), [(object(), "well"), (None, "advice")])
