@@ -44,6 +44,10 @@ RATE_S: Final = 10.0
 RATES: Final = 60
 STALL_MEMORY_S: Final = 30.0
 """How long a reported stall counts against a member that could take over as leader."""
+_NOT_JOINED: Final = (
+    "node has not joined the cluster yet. It needs `bitnexus member add` or `bitnexus member "
+    "replace`, and a connection to the leader"
+)
 _CONDITIONS: Final = {
     "CORRUPT": "is CORRUPT",
     "NOSPACE": "has a full disk",
@@ -122,9 +126,10 @@ class MemberMonitor:
             one.public_key: self._peers.get(one.public_key) or _PeerState() for one in others
         }
         self._leaderless_s = 0.0 if self._raft.leader is not None else self._leaderless_s + passed_s
-        for member in others:
-            self._note_silence(member, passed_s)
-        self._note_quorum()
+        if not self._is_joining:  # members send nothing to a node that has not been added
+            for member in others:
+                self._note_silence(member, passed_s)
+            self._note_quorum()
         self._committed_before = self._committed
         self._committed = max(self._committed, self._raft.log.commit_index)
         self._count(now_s)
@@ -186,6 +191,8 @@ class MemberMonitor:
         """The reason why this member has no leader, or an empty string if it has a leader."""
         if self._raft.leader is not None:
             return ""
+        if self._is_joining:
+            return f"this {_NOT_JOINED}"
         return self._no_majority() or "no leader is known"
 
     def connected_again(self, member: MemberId) -> None:
@@ -208,6 +215,8 @@ class MemberMonitor:
         """The cluster-wide alarms: silent members and a missing leader."""
         if self._replica.halt_reason is not None:
             return ()  # this node has left the cluster, so a missing leader is expected
+        if self._is_joining:
+            return (f"LEADERLESS: this {_NOT_JOINED}",) if self._leaderless_s >= ALARM_S else ()
         found = [
             f"SILENT: no message from {member.name} for {int(peer.silent_s)} s. "
             "Start that node or check the network connection to it"
@@ -264,9 +273,12 @@ class MemberMonitor:
             return HealthSummary(
                 VerdictState.DOWN, f"This node is out of service. {self._replica.halt_reason}"
             )
+        if self._is_joining:
+            return HealthSummary(VerdictState.DOWN, f"This {_NOT_JOINED}")
         if self._raft.leader is None:
             if self._no_majority():
-                return HealthSummary(VerdictState.DOWN, "No majority: nothing can be recorded")
+                # The other members may still form a majority without this node.
+                return HealthSummary(VerdictState.DOWN, "No majority is reachable from this node")
             return HealthSummary(VerdictState.DOWN, f"No leader for {self.leaderless_s} s")
         if self._leader_no_space_reason():
             return HealthSummary(VerdictState.DOWN, "Disks are full: nothing can be recorded")
@@ -280,6 +292,14 @@ class MemberMonitor:
     @property
     def _members(self) -> tuple[Member, ...]:
         return self._raft.log.roster.latest.members
+
+    @property
+    def _is_joining(self) -> bool:
+        """True if this node has no leader, and its chain has never listed it as a member."""
+        own, roster = self._raft.member, self._raft.log.roster
+        if self._raft.leader is not None or own in roster.latest.keys:
+            return False
+        return own not in roster.former(roster.latest_index)
 
     def _no_majority(self) -> str:
         """Return a message if too few voters are available for a quorum, else an empty string."""

@@ -55,7 +55,7 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
             "unreachable for"
         )
         with cluster.nemesis.kill("node3"):
-            expect(verdict).to_contain_text("No majority: nothing can be recorded")
+            expect(verdict).to_contain_text("No majority is reachable from this node")
             page.goto(cluster.url("node1") + "/#user/kept")
             expect(page.get_by_text("still here")).to_be_visible()
             note = page.get_by_role("complementary", name="Data may be out of date")

@@ -31,6 +31,6 @@ async def test_each_node_says_how_all_are(tmp_path):
         assert [1, 1] == [node.metrics["members_silent"] for node in nodes[:2]]
 
         await nodes[1].stop()
-        await until(lambda: words_of(nodes[0]) == "No majority: nothing can be recorded")
+        await until(lambda: words_of(nodes[0]) == "No majority is reachable from this node")
         verdict = nodes[0].status().verdict
         assert VerdictState.DOWN is verdict.state

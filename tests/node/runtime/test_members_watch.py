@@ -23,7 +23,8 @@ class Stage:
 
     def __init__(self):
         members = tuple(Member(f"node{n}", key, "h:1", "h:2") for n, key in enumerate(IDS, 1))
-        log = SimpleNamespace(commit_index=0, roster=SimpleNamespace(latest=Membership(members)))
+        roster = SimpleNamespace(latest=Membership(members), latest_index=0, former=lambda _: {})
+        log = SimpleNamespace(commit_index=0, roster=roster)
         self.raft = SimpleNamespace(member=A, leader=A, log=log)
         self.replica = SimpleNamespace(
             raft=self.raft, halt_reason=None, no_space_reason="", transactions_applied=0
@@ -118,7 +119,7 @@ def test_without_a_leader_it_says_whether_a_majority_is_there():
     stage.pass_time(5, b=REPORT, c=REPORT)
     assert ("down: No leader for 5 s", ()) == (stage.words, stage.watch.alarms)
     stage.pass_time(5)
-    assert "down: No majority: nothing can be recorded" == stage.words
+    assert "down: No majority is reachable from this node" == stage.words
     assert stage.watch.alarms[-1].startswith("LEADERLESS: there has been no leader for 10 s")
 
 
@@ -221,6 +222,20 @@ def test_corrupt_node_reports_only_its_corruption():
     assert "down: This node is out of service. CORRUPT: block 4 differs" == stage.words
     assert () == stage.watch.alarms
     assert "quorum_lost" not in [line["event"] for line in logs]
+
+
+def test_node_that_waits_to_be_added_does_not_report_a_lost_quorum():
+    stage = Stage()
+    stage.raft.member, stage.raft.leader, stage.connected = b"n" * 32, None, set()
+    with capture_logs() as logs:
+        stage.pass_time(20)
+    assert stage.words.startswith("down: This node has not joined the cluster yet")
+    assert "`bitnexus member add`" in stage.watch.leaderless_reason
+    (alarm,) = stage.watch.alarms
+    assert alarm.startswith("LEADERLESS: this node has not joined")
+    assert [] == logs
+    stage.raft.log.roster.former = lambda _: {stage.raft.member: None}  # removed, uncommitted
+    assert "has not joined" not in stage.words
 
 
 def test_loss_and_return_of_the_quorum_are_logged_once():
