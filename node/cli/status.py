@@ -23,7 +23,7 @@ from bitnexus.node.cli.errors import (
 )
 from bitnexus.node.cli.output import TextTable, print_line, print_table, write_json
 from bitnexus.node.client.errors import AccessError, LedgerClientError, UnavailableError
-from bitnexus.node.client.http import RequestError
+from bitnexus.node.client.http import RequestError, hide_passwords
 from bitnexus.node.client.retrying import HttpNodes, Request
 from bitnexus.node.config import url_of
 
@@ -219,7 +219,7 @@ async def _ask_all(
         detail = (
             f"no response within {timeout_s / SILENT_SHARE:g} s, although other nodes responded"
         )
-        errors[asked[call].partition("://")[2]] = SilentError(detail)
+        errors.setdefault(asked[call].partition("://")[2], SilentError(detail))
     await asyncio.gather(*silent, return_exceptions=True)
     return views
 
@@ -228,20 +228,24 @@ async def _ask(
     url: str, errors: dict[str, LedgerClientError], *, timeout_s: float
 ) -> Cluster | None:
     """Return a node's status, or None after storing the failure in `errors`."""
+    address = url.partition("://")[2]
     try:
         async with open_client([url], timeout_s=timeout_s) as ledger:
-            if url.startswith("https:"):
-                await _check_certificate(url, timeout_s=timeout_s / SILENT_SHARE)
-            return await ledger.cluster()
+            if await _is_refused(url, timeout_s=timeout_s / SILENT_SHARE):
+                # The node may be starting. This error remains if the retries are cancelled.
+                errors[address] = UnavailableError(f"connection refused at {hide_passwords(url)}")
+            view = await ledger.cluster()
     except LedgerClientError as error:
-        errors[url.partition("://")[2]] = error
+        errors[address] = error
         return None
+    errors.pop(address, None)
+    return view
 
 
-async def _check_certificate(url: str, *, timeout_s: float) -> None:
-    """Raise CertificateError if the node's certificate fails verification.
+async def _is_refused(url: str, *, timeout_s: float) -> bool:
+    """Return True if the node refuses connections. Raises CertificateError for a bad certificate.
 
-    The ledger client retries that failure until its timeout, which would show the node as silent.
+    The ledger client retries both failures until its timeout, which would show the node as silent.
     """
     node = HttpNodes([url], attempt_timeout_s=timeout_s)
     try:
@@ -252,8 +256,10 @@ async def _check_certificate(url: str, *, timeout_s: float) -> None:
                 f"CERTIFICATE_VERIFY_FAILED at {node.urls[0]}: {cause.verify_message}. Renew the "
                 "certificate (`bitnexus cluster renew`), or check the address and SSL_CERT_FILE"
             ) from error
+        return isinstance(cause, ConnectionRefusedError)
     finally:
         await node.close()
+    return False
 
 
 async def _watch(nodes: ClientOptions) -> NoReturn:

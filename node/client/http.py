@@ -80,8 +80,9 @@ def hide_passwords(text: str) -> str:
 
 
 def quote_invalid_url(url: str) -> str:
-    """Quote a URL that cannot be parsed, without any text that could be its password."""
-    return repr(re.sub(r"(?s)^((?:\w+://)?+[^:]*):.*@", r"\1:***@", url))
+    """Quote a URL that cannot be parsed, without any text that could be a secret."""
+    without_password = re.sub(r"(?s)^((?:\w+://)?+[^:]*):.*@", r"\1:***@", url)
+    return repr(re.sub(r"(?s)\?.+", "?***", without_password))
 
 
 @lru_cache(maxsize=256)

@@ -1,6 +1,7 @@
 """`bitnexus status` where some nodes do not tell: why, and what the others know."""
 
 import json
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -15,7 +16,7 @@ from bitnexus.node.cli.status import take_snapshot
 from bitnexus.node.http.server import HttpServer
 from bitnexus.node.outcomes import HealthSummary, VerdictState
 from tests.node.access_stage import CERTIFICATE, guarded
-from tests.node.cli_stage import serving
+from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 
 
@@ -42,6 +43,20 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
         with pytest.raises(CommandError, match="a token is required") as caught:
             await take_snapshot([refusing.url], timeout_s=1)
     assert ExitCode.NOT_ALLOWED == caught.value.exit_code
+
+
+@pytest.mark.asyncio
+async def test_refused_connection_is_not_shown_as_a_timeout():
+    node = FakeNode()
+    with socket.socket() as closed, serving(node) as (url,):
+        closed.bind(("127.0.0.1", 0))
+        there = f"127.0.0.1:{closed.getsockname()[1]}"
+        other = msgspec.structs.replace(
+            node.member, name="node2", public_key=bytes(32), peer="h:1", http=there
+        )
+        node.membership = Membership((node.member, other))
+        row = (await take_snapshot([url, f"http://{there}"], timeout_s=4)).rows()[1]
+    assert ("unreachable", f"connection refused at http://{there}") == (row[1], row[-1])
 
 
 @pytest.mark.asyncio
@@ -102,3 +117,8 @@ def test_watch_goes_on_until_interrupted():
         code, seen, stderr = watch_twice(url)
     assert [snapshot["leader"] for snapshot in seen] == ["node1", "node1"]
     assert (code, stderr) == (ExitCode.INTERRUPTED, "")
+
+
+def test_query_of_an_invalid_node_url_is_not_printed():
+    result = run("status", "--node", "https://127.0.0.1:1/?token=secret")
+    assert (ExitCode.USAGE, False) == (result.code, "secret" in result.error)
