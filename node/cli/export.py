@@ -96,7 +96,10 @@ def _chain_in(data_dir: Path) -> Iterator[ChainStore]:
 def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | NodeSource]:
     if isinstance(where, Path):
         with _chain_in(where) as chain:
+            stale = None if is_backup(where) else wait_until_current(chain, where)
             yield StoredSource(chain, committed_index(chain, where))
+        if stale:
+            _warn(f"the export may lack the newest transactions, because {stale}")
     else:
         with closing(NodeSource(where, timeout_s=timeout_s)) as source:
             yield source
@@ -125,7 +128,9 @@ def export_chain(
             )
     except FileExistsError as error:
         there = error.filename or output
-        detail = f"{there} already exists and was not changed. Use --resume to continue it"
+        detail = f"{there} already exists and was not changed"
+        if Path(there).is_file():
+            detail += ". Use --resume to continue it"
         raise CommandError(detail, ExitCode.ALREADY_THERE) from error
     except OSError as error:  # a failed write has no file name
         advice = "; use --resume to continue" if error.filename is None else ""
@@ -140,6 +145,10 @@ def export_chain(
         f"the proof is in {proof_path(output)}; check it with `bitnexus verify --export {output}`",
         as_json=as_json,
     )
+
+
+def _warn(text: str) -> None:
+    sys.stderr.write(f"warning: {printable(text)}\n")
 
 
 def _secret_of(data_dir: Path) -> bytes | None:
@@ -199,7 +208,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
     warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
     if warning:
-        sys.stderr.write(f"warning: {printable(warning)}\n")
+        _warn(warning)
     document = {"folder": str(output.absolute()), "manifest": manifest}
     print_result(
         document | {"last_block_time": sealed, "warning": warning},

@@ -1,4 +1,4 @@
-"""`bitnexus backup` prints the time of its last block, and warns if newer blocks may exist."""
+"""`backup` and `export --data-dir` warn if the cluster may have newer blocks."""
 
 from contextlib import contextmanager
 
@@ -8,7 +8,7 @@ from bitnexus.node.api.serializers import time_text
 from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.offline import freshness
 from tests.node.archive_stage import back_up, make_folder
-from tests.node.cli_stage import serving
+from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.society import Society
 
@@ -66,3 +66,13 @@ def test_backup_warns_if_that_commit_does_not_reach_the_disk(tmp_path, society, 
     monkeypatch.setattr(freshness, "_COMMIT_WAIT_S", 0)
     with running(folder, FakeNode()):
         assert "has not recorded a commit of block 3" in back_up(folder, tmp_path / "b").stderr
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_export_of_a_directory_warns_if_its_node_has_no_leader(tmp_path, society, has_leader):
+    folder, node = make_folder(tmp_path / "n2", society.blocks, committed=3), FakeNode()
+    if not has_leader:
+        node.leader = None
+    with running(folder, node):
+        result = run("export", "--data-dir", folder, "--output", tmp_path / "out")
+    assert (0, has_leader) == (result.code, "the export may lack" not in result.stderr)
