@@ -136,11 +136,20 @@ def remove(
     as_json: JsonOption = False,
 ) -> None:
     """Remove a client from the access file. Its token is revoked once every node has the file."""
-    from bitnexus.node.access import remove_client
+    from bitnexus.node.access import NoClientError, remove_client
 
     targets = _targets(file, copy_to)
-    with naming(file, code=ExitCode.CONFIG):
-        remove_client(file, name)
+    try:
+        with naming(file, code=ExitCode.CONFIG):
+            remove_client(file, name)
+    except NoClientError as error:
+        if not targets:
+            raise
+        detail = (
+            f"{error}. Nothing was copied. If an earlier copy failed, that node still accepts the "
+            "token: run `bitnexus token copy` with the same --file and --copy-to."
+        )
+        raise CommandError(detail, ExitCode.NOT_FOUND) from error
     line = f"Removed {name} from {file}. Copy the file to every node to revoke the token."
     if targets:
         line = f"Removed {name} from {file}."
@@ -164,12 +173,14 @@ def _parse_expiry(text: str) -> datetime:
         else:
             is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", text)
             end = datetime.fromisoformat(f"{text}T00:00Z" if is_date else text)
-        if end.tzinfo is not None and end.astimezone(UTC) > now:
+        if end.tzinfo is not None:
+            if end.astimezone(UTC) <= now:
+                raise CommandError(f"--expires: {text!r} is in the past.", ExitCode.USAGE)
             return end
     except (ValueError, OverflowError):
         pass
     detail = (
-        f"--expires: {text!r} is not a time in the future. "
+        f"--expires: {text!r} is not a valid duration or time. "
         "Use a form such as 90d, 12h, 2027-03-01 or 2027-03-01T12:00:00Z."
     )
     raise CommandError(detail, ExitCode.USAGE)

@@ -135,6 +135,18 @@ def test_failed_copy_still_prints_the_token_and_can_be_repeated(file, remotes):
     assert "bank" in names(remotes[0])
 
 
+def test_repeated_removal_explains_how_to_finish_a_failed_copy(file, tmp_path):
+    command = ("token", "remove", "shop", "--file", file, "--copy-to", tmp_path / "missing.toml")
+    assert ExitCode.FAILED == run(*command).code
+    again = run(*command)
+    assert (17, True) == (again.code, "`bitnexus token copy`" in again.error)
+
+
+@pytest.mark.parametrize(("given", "cause"), [("30m", "not a valid"), ("2020-01-01", "the past")])
+def test_expiry_error_distinguishes_the_syntax_from_a_past_time(file, given, cause):
+    assert cause in new(file, "temp", "--expires", given).error
+
+
 def test_interrupted_copy_leaves_the_old_file(file, remotes, monkeypatch):
     monkeypatch.setenv("SSH_BYTES", "20")
     assert "interrupted" in new(file, "bank", "--copy-to", REMOTE).error
