@@ -1,4 +1,4 @@
-"""`bitnexus submit --file`: records the transactions of a file in batches, through all nodes.
+"""`bitnexus submit --file`: records the transactions of a file in batches.
 
 The whole file is validated and compared with the ledger before anything is recorded. `submit_table`
 does that for tables, and this module for JSON. A batch fails over to the next node and keeps its
@@ -84,7 +84,6 @@ if TYPE_CHECKING:
 
 Refused = LedgerClientError | InvalidTransactionError
 
-_JSON_IN_FLIGHT: Final = 8
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
 """Extracts the position in a batch from an error path."""
 _SAMPLED: Final = 8
@@ -195,7 +194,7 @@ def submit_file(
         open_scratch_file() as scratch,
     ):
         if isinstance(stream, Pipe):
-            run = Run(nodes, request.in_flight or _JSON_IN_FLIGHT, "line")
+            run = Run(nodes, request.in_flight, "line")
             _submit_pipe(run, stream, options.id_from)
             return
         with reading(file):
@@ -203,7 +202,7 @@ def submit_file(
         is_table = not callable(opened)
         unit = "row" if is_table else "line"
         report = ImportReport(file, unit, as_json=nodes.as_json)
-        run = Run(nodes, request.in_flight or (1 if is_table else _JSON_IN_FLIGHT), unit)
+        run = Run(nodes, request.in_flight, unit)
         advice = f"to resume: {_command(request)}"
         try:
             if not callable(opened):

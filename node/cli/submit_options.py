@@ -106,11 +106,11 @@ class ImportRequest:
         bool, file_option("--again", help="Record the whole file, even if it is already recorded.")
     ] = False
     in_flight: Annotated[
-        int | None,
+        int,
         file_option(
             metavar="N",
             min=1,
             max=64,
-            help="Concurrent batches; 1 keeps the file order. (default: 1 for tables, 8 for JSON)",
+            help="Concurrent batches. More than 1 can be faster, but loses the file order.",
         ),
-    ] = None
+    ] = 1

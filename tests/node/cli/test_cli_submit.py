@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from contextlib import contextmanager
+from itertools import accumulate
 from pathlib import Path
 from uuid import UUID
 
@@ -14,6 +15,7 @@ import pytest
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.cli import submit as cli_submit
 from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.outcomes import Refusal, RefusalReason
 from tests.node.cli_stage import DEADLINE_S, node, run, serving, submit
 from tests.node.fake_ledger import FakeNode
@@ -61,7 +63,7 @@ def test_every_line_is_recorded_once_through_all_nodes(tmp_path):
     nodes = [FakeNode(), FakeNode(), FakeNode()]
     with serving(*nodes) as urls:
         options = [part for url in urls for part in ("--node", url)]
-        result = run("submit", "--file", file, "--json", *options)
+        result = run("submit", "--file", file, "--json", "--in-flight", "8", *options)
     assert (result.code, result.stderr) == (0, "")
     documents = result.documents
     assert [one["line"] for one in documents] == list(range(1, 5_501))
@@ -78,7 +80,7 @@ def test_client_ports_take_the_same(tmp_path):
     nodes = [FakeNode(), FakeNode()]
     with serving(*nodes, by_ports=True) as urls:
         options = [part for url in urls for part in ("--node", url)]
-        result = run("submit", "--file", file, "--json", *options)
+        result = run("submit", "--file", file, "--json", "--in-flight", "8", *options)
     assert (0, 2_500) == (result.code, len(result.documents))
     assert all(node.recorded for node in nodes)
     recorded = [number for node in nodes for number in recorded_ids(node)]
@@ -102,11 +104,22 @@ def test_a_file_may_end_without_a_newline(submit, tmp_path):
     assert submit(file).stdout == "0 recorded\n"
 
 
-def test_one_in_flight_keeps_the_order(node, submit, tmp_path):
-    """Where order matters, one batch goes after the other."""
+@pytest.mark.parametrize(("options", "expected"), [((), 1), (("--in-flight", "2"), 2)])
+def test_file_order_is_the_default(options, expected, node, submit, tmp_path, monkeypatch):
+    """Without --in-flight, a batch is sent only after the previous batch has its receipts."""
+    send, steps = LedgerClient.record_transactions, []
+
+    async def counting(client, transactions):
+        steps.append(1)
+        receipts = await send(client, transactions)
+        steps.append(-1)
+        return receipts
+
+    monkeypatch.setattr(LedgerClient, "record_transactions", counting)
     file = write(tmp_path, [line_of(number) for number in range(1, 3_501)])
-    submit(file, "--in-flight", "1")
-    assert recorded_ids(node) == list(range(1, 3_501))
+    submit(file, *options)
+    assert expected == max(accumulate(steps))
+    assert options or recorded_ids(node) == list(range(1, 3_501))
 
 
 def test_a_run_may_be_repeated(node, submit, tmp_path):
