@@ -183,6 +183,11 @@ class TableImport:
             advice = (
                 f". Pass `{skip}` if they are the same transactions, or `{record}` if they are new."
             )
+            if matches.is_unsplit:
+                advice = (
+                    f". Those lines are in no total. Pass `{record}` to record the rows again "
+                    f"with their amounts, or `{skip}` to record only the other rows."
+                )
             self._report.refuse(faults, ExitCode.ALREADY_THERE, advice)
 
 

@@ -84,6 +84,10 @@ _GROUPED: Final = re.compile(r"[1-9][0-9]{0,2}(?:([.,' ])(?:[0-9]{2}\1)*[0-9]{3}
 """An integer grouped in thousands, or in lakhs and crores."""
 _AMBIGUOUS: Final = re.compile(r"[1-9][0-9]{0,2}[.,][0-9]{3}")
 _CODE: Final = re.compile(r"[A-Z][A-Z0-9]{2,9}")
+_FORMAT_TEXT: Final = re.compile(
+    r'\[\$([^\]-]*)[^\]]*\]|\[[^\]]*\]|[_*].|"([^"]*)"|([^\s\d#?.,;()_*"\[-]+)'
+)
+"""Captures the literal text of a number format, without colors, conditions and padding."""
 
 
 class WrittenAmount(NamedTuple):
@@ -110,7 +114,7 @@ def split_amount(cell: str) -> WrittenAmount | None:
         return WrittenAmount(cell.removeprefix("-"), "-" * cell.startswith("-"), "", "point")
     if simple := _SIMPLE.fullmatch(cell):
         return WrittenAmount(simple[2], simple[1], "", _decimal_mark(simple[3] or ""))
-    return _split_formatted(cell.translate(_PLAIN).strip())
+    return _split_formatted((cell if cell.isascii() else cell.translate(_PLAIN)).strip())
 
 
 def _split_formatted(text: str) -> WrittenAmount | None:
@@ -156,18 +160,32 @@ def magnitude(cell: str, written: WrittenAmount, column_mark: DecimalMark | None
     if column_mark not in {None, mark} and not isinstance(cell, NumberCell):
         raise CellError(f"{cell!r} has a decimal {mark}, which contradicts --decimal {column_mark}")
     whole, _, fraction = written.digits.partition(_character(mark or "point"))
-    whole = re.sub("[.,' ]", "", whole) or "0"
+    if not whole.isdigit():
+        whole = re.sub("[.,' ]", "", whole) or "0"
     if max(len(whole), len(fraction)) > _MAX_DIGITS:
         raise CellError(f"the amount has more than {_MAX_DIGITS} digits")
     return Decimal(f"{whole}.{fraction}")
 
 
+@lru_cache(maxsize=4096)
 def currency_code(text: str) -> str | None:
     """Return the ISO 4217 code for a code in any letter case, or for an unambiguous symbol."""
     name = text.translate(_PLAIN).strip().upper()
     return name if name in DECIMALS else _SYMBOLS.get(name.removesuffix("."))
 
 
+def format_symbol(number_format: str) -> str:
+    """Return the currency code or shared symbol in a format such as `[$€-407]0.00`, if any."""
+    for parts in _FORMAT_TEXT.findall(number_format.replace("\\", "")):
+        text = "".join(parts).strip().upper()
+        if code := currency_code(text):
+            return code
+        if text.removesuffix(".") in SHARED_SYMBOLS:
+            return text.removesuffix(".")
+    return ""
+
+
+@lru_cache(maxsize=256)
 def read_currency(text: str) -> str:
     """Return the code in a currency cell, which may also be a withdrawn code or another asset.
 
@@ -182,6 +200,7 @@ def read_currency(text: str) -> str:
     return code
 
 
+@lru_cache(maxsize=256)
 def _decimal_mark(digits: str) -> DecimalMark | None:
     marks = [character for character in digits if character in ",."]
     if not marks or _AMBIGUOUS.fullmatch(digits):

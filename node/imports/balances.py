@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.node.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable
+    from collections.abc import Hashable, Mapping
 
 _DECIMALS: Final = 8
 """Balances are compared at this precision, because a workbook computes them in floating point."""
@@ -33,7 +33,9 @@ class _Account:
 class BalanceCheck:
     """Follows the balances of rows that are sorted oldest first, newest first, or not at all."""
 
-    def __init__(self) -> None:
+    def __init__(self, stated: Mapping[int, Decimal]) -> None:
+        """`stated` has the balances of rows such as `Closing balance`, by row number."""
+        self._stated = {_rounded(balance): (row, balance) for row, balance in stated.items()}
         self.steps = 0
         """How many pairs of consecutive balances were compared."""
         self._accounts: defaultdict[Hashable, _Account] = defaultdict(_Account)
@@ -53,9 +55,11 @@ class BalanceCheck:
             self._has_gaps = True
             return
         for end, count in ((balance, 1), (EXACT.subtract(balance, amount), -1)):
-            account.ends[_rounded(end)] += count
-            if not account.ends[_rounded(end)]:
-                del account.ends[_rounded(end)]
+            key = _rounded(end)
+            self._stated.pop(key, None)
+            account.ends[key] += count
+            if not account.ends[key]:
+                del account.ends[key]
         if account.balance is not None:
             self.steps += 1
             change = EXACT.subtract(balance, account.balance)
@@ -77,6 +81,9 @@ class BalanceCheck:
 
     def mismatch(self) -> tuple[int, str] | None:
         """Return the first row whose balance contradicts the amounts, and a description."""
+        if self._stated and self._accounts and not self._has_gaps:
+            row, balance = min(self._stated.values())
+            return row, f"the balance is {balance:f}, but no transaction starts or ends with it"
         is_chain = not self._has_gaps and all(
             sum(map(abs, account.ends.values())) <= len(("opening", "closing"))
             for account in self._accounts.values()

@@ -30,6 +30,8 @@ _SHOWN_COLUMNS: Final = 20
 _WEAK_DATE_NAMES: Final = frozenset({"data", "day", "created", "timestamp", "buchung"})
 """Names that also occur on columns without dates."""
 _MINOR_UNITS: Final = re.compile(r"(?<![a-z])(cents|pence|minor)(?![a-z])", re.IGNORECASE)
+_FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(amount|betrag)")
+_FEE_NAMES: Final = frozenset({"fee", "fees", "commission", "gebuhr", "gebuhren", "frais"})
 _SIGN_WORDS: Final = DEBIT_WORDS | CREDIT_WORDS
 
 
@@ -82,6 +84,17 @@ class Columns:
     def name(self, role: str) -> str:
         """Return the name of the column that has a role, or else the name of the role."""
         return self.names[self.roles[role]] if role in self.roles else role
+
+    def unused_fee(self) -> str | None:
+        """Return the name of a column with fees, if the amount column was found by its name."""
+        if self._options.amount is None and self.has_amount:
+            for at in self._unassigned():
+                is_fee = fold(split_unit(self.names[at])[0]) in _FEE_NAMES
+                if is_fee and any(
+                    one and not one.is_zero for one in map(split_amount, self._cells(at))
+                ):
+                    return self.names[at]
+        return None
 
     def _select(self, role: str, value: str) -> None:
         """Apply an option that selects a column by its name or number, or sets a constant."""
@@ -167,7 +180,14 @@ class Columns:
         # The usual currency column belongs to the usual amount column, not to a foreign amount.
         is_usual = "amount" not in self.roles or self._usual[self.roles["amount"]] == "amount"
         rivals = named if named and is_usual else [*named, *coded]
-        if named and len({tuple(self._cells(at)) for at in rivals}) == 1:
+        foreign = {
+            at + 1 for at in self._unassigned() if _FOREIGN_AMOUNT.match(fold(self.names[at]))
+        }
+        if (
+            named
+            and named[0] not in foreign
+            and len({tuple(self._cells(at)) for at in rivals}) == 1
+        ):
             self.roles["currency"] = named[0]
         else:
             complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.header import HEADER_SEARCH_ROWS, find_header
-from bitnexus.node.imports.rows import MAX_COLUMNS
+from bitnexus.node.imports.rows import DELIMITERS, MAX_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
 MAX_ROW_CHARACTERS: Final = 128 * 1024
 """Twice the size of the largest transaction."""
-_DELIMITERS: Final = ";\t,|"
 
 
 def csv_rows(chunks: Callable[[], Iterator[bytes]], options: FileOptions) -> RowSource:
@@ -29,8 +28,14 @@ def csv_rows(chunks: Callable[[], Iterator[bytes]], options: FileOptions) -> Row
     hint = lines[0].strip("\r\n") if lines else ""
     if hint[:-1].lower() == "sep=":  # Excel reads this line as a setting and does not number it.
         return lambda: _parse(islice(_lines(chunks()), 1, None), hint[-1])
-    delimiter = max(_DELIMITERS, key=lambda candidate: _score(lines, candidate, options))
+    delimiter = max(DELIMITERS, key=lambda candidate: _score(lines, candidate, options))
     return lambda: _parse(_lines(chunks()), delimiter)
+
+
+def split_rows(chunks: Callable[[], Iterator[bytes]], delimiter: str) -> Iterator[Row]:
+    """Yield the rows that a delimiter produces, up to the first row that is not valid CSV."""
+    with suppress(TableError):
+        yield from _parse(_lines(chunks()), delimiter)
 
 
 def _score(lines: list[str], delimiter: str, options: FileOptions) -> tuple[bool, int, int]:

@@ -93,10 +93,17 @@ class DateColumn:
         self._order = order
         self._century_start = century_start
         self._votes: Counter[str] = Counter()
+        self._forms: set[tuple[bool, bool]] = set()
+        """Whether a cell is the same in every order, and whether its day could be a month."""
+        self.read = lru_cache(maxsize=4096)(self._read)
 
     def survey(self, cell: str) -> None:
         """Count the orders in which a cell is valid."""
         if written := split_date(cell):
+            _, month, day = next(iter(written.readings.values()))
+            if month != day:
+                is_fixed = len(written.readings) == len(_POSITIONS) and cell[:4].isdigit()
+                self._forms.add((is_fixed, day <= len(_MONTH_NAMES)))
             # By convention, the month never comes first in a date with dots.
             is_dotted = "." in cell.strip()[:3] and "day-first" in written.readings
             for order in written.readings:
@@ -108,7 +115,16 @@ class DateColumn:
         fitting = [order for order in _POSITIONS if self._votes[order] == most]
         return fitting if self._order is None else [self._order]
 
-    def read(self, cell: str) -> tuple[str, str]:
+    def check_conversion(self) -> None:
+        """Raise TableError if a spreadsheet converted exactly the dates that it could misread."""
+        if self._order is None and self._forms == {(True, True), (False, False)}:
+            raise TableError(
+                "only the dates up to the 12th of a month were converted, so a spreadsheet may "
+                "have swapped their day and month. Import the original file, or pass "
+                f"`--dates {self.orders()[0]}` if the dates are correct."
+            )
+
+    def _read(self, cell: str) -> tuple[str, str]:
         """Return the date of a cell as YYYY-MM-DD, and the text after the date.
 
         Raises:
@@ -134,6 +150,8 @@ class DateColumn:
             )
         if questions:
             raise TableError(" ".join(questions))
+        if len(readings) < len(orders):
+            raise CellError(f"{cell!r} is {next(iter(readings))}, but other dates are not")
         if year < _CENTURY and self._century_start is not None:
             year = self._century_start + (year - self._century_start) % _CENTURY
         try:

@@ -6,6 +6,7 @@ file is a workbook. Any other file is CSV or TSV.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.files.text import utf8_chunks
@@ -61,4 +62,5 @@ def _open_table(
 
     if chunks is None:
         return tables.Table(workbooks.sheet_rows(stream, options.sheet), options)
-    return tables.Table(csv_rows.csv_rows(chunks, options), options)
+    rows = csv_rows.csv_rows(chunks, options)
+    return tables.Table(rows, options, partial(csv_rows.split_rows, chunks))

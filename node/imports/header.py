@@ -130,6 +130,12 @@ def resembles_transaction(cells: Sequence[str]) -> bool:
     )
 
 
+def resembles_header(cells: Sequence[str]) -> bool:
+    """Return whether a row has the usual names of a date column and of an amount column."""
+    roles = {usual_role(cell.strip()) for cell in cells}
+    return "date" in roles and not roles.isdisjoint({"amount", "debit", "credit"})
+
+
 def _starts_table(cells: list[str], width: int) -> bool:
     return used_width(cells) >= width or resembles_transaction(cells)
 

@@ -10,7 +10,9 @@ from __future__ import annotations
 import io
 import re
 from calendar import monthrange
+from collections import Counter
 from contextlib import suppress
+from functools import cached_property, partial
 from itertools import islice, product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -18,16 +20,18 @@ import msgspec
 
 from bitnexus.node.imports.entries import Fault, read_entries
 from bitnexus.node.imports.errors import CellError
+from bitnexus.node.imports.header import HEADER_SEARCH_ROWS, used_width
 from bitnexus.node.imports.lookups import committed
+from bitnexus.node.imports.rows import DELIMITERS
 from bitnexus.node.imports.series import Series
 from bitnexus.node.input.references import id_of_reference
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.imports.entries import Entry
-    from bitnexus.node.imports.rows import Row
+    from bitnexus.node.imports.rows import Row, RowSource
     from bitnexus.node.imports.tables import Table
 
 _AMOUNT: Final = re.compile(r"([+-]?)([0-9][0-9.,]*|[.,][0-9]+)(-?)")
@@ -51,16 +55,22 @@ class _Reading(NamedTuple):
 class LegacyTable:
     """A table as version 0.2 read it."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, names: list[str], body: RowSource) -> None:
+        """`names` is the header that 0.2 used, and `body` yields the rows below that header."""
         self._table = table
-        self._names = table.header.cells
-        self._head = list(islice(table.body(), 2))
-        self._orders: dict[str, set[str]] = {}
+        self._names = names
+        self._body = body
+        self._head = list(islice(body(), 2))
+
+    @cached_property
+    def _orders(self) -> dict[str, set[str]]:
         """For each column, the date orders that its cells determine."""
-        for _, cells in table.body():
+        orders: dict[str, set[str]] = {}
+        for _, cells in self._body():
             for name, cell in zip(self._names, cells, strict=False):
                 if (found := _DATE.fullmatch(cell)) and (order := _shown_order(found)):
-                    self._orders.setdefault(name, set()).add(order)
+                    orders.setdefault(name, set()).add(order)
+        return orders
 
     async def recorded_rows(self, ledger: LedgerClient) -> dict[int, bytes | None]:
         """Return the rows that 0.2 recorded with derived ids, and each id if it is known."""
@@ -75,7 +85,7 @@ class LegacyTable:
                 probes = [head.identifier(0, 1, is_alone=True), head.identifier(len(rows) - 1, 1)]
                 probed[head.whole()] = bool(await committed(ledger, probes))
             if probed[head.whole()]:
-                rows, series = self._series(self._table.body(), reading)
+                rows, series = self._series(self._body(), reading)
                 if series.whole() not in seen:
                     seen.add(series.whole())
                     if await _add_recorded(ledger, rows, series, found):
@@ -88,13 +98,13 @@ class LegacyTable:
         name = self._table.columns.name("amount")
         amount = name if name in self._names and (options.amount or name == "amount") else None
         reading = _Reading(amount, "," if self._table.mark == "comma" else ".", options.dates)
-        rows, series = self._series(self._table.body() if any(self._names) else (), reading)
+        rows, series = self._series(self._body() if any(self._names) else (), reading)
         found = await committed(ledger, [series.identifier(0, 1)]) if rows else {}
         return {rows[0]: min(found)} if found else {}
 
     def payloads(self, rows: set[int]) -> Iterator[list[Entry]]:
         """Yield the given rows as entries, once for each possible reading."""
-        chosen = [row for row in self._table.body() if row[0] in rows]
+        chosen = [row for row in self._body() if row[0] in rows]
         for reading in self._readings():
             yield list(self._entries(chosen, reading))
 
@@ -148,17 +158,53 @@ class LegacyTable:
         if id_from is None and (identifier := named.pop("id", "")):
             new["id"] = identifier
         for name, cell in named.items():
-            orders = self._orders.get(name, ())
+            orders = self._orders.get(name, ()) if _DATE.fullmatch(cell) else ()
             payload[name] = _date(
                 cell, reading.dates or (min(orders) if len(orders) == 1 else None)
             )
         return new | {"payload": payload}
 
 
+async def unsplit_rows(ledger: LedgerClient, table: Table) -> dict[int, bytes | None]:
+    """Return the rows that 0.2 recorded as text, because it used a wrong delimiter.
+
+    Version 0.2 required a header with a letter in every cell. For a file without such a header, it
+    chose another delimiter, and the first line became the name of the only column.
+    """
+    if table.split_at is None:
+        return {}
+    tried = [table.header.cells[: used_width(table.header.cells)]]
+    for delimiter in DELIMITERS:
+        header_row, names = _header(islice(table.split_at(delimiter), HEADER_SEARCH_ROWS))
+        if names and names not in tried:
+            tried.append(names)
+            body = partial(_rows_below, table.split_at, delimiter, header_row)
+            if found := await LegacyTable(table, names, body).recorded_rows(ledger):
+                return found
+    return {}
+
+
 def reference_ids(user: str, reference: str) -> set[bytes]:
     """Return the ids that 0.2 could derive from a reference that it rewrote as a date."""
     rewritten = {_date(reference, order) for order in _ORDERS} - {reference}
     return {id_of_reference(user, text) for text in rewritten}
+
+
+def _header(head: Iterable[Row]) -> Row:
+    """Return the first row that is as wide as most rows and has a letter in every cell."""
+    rows = [(row, [cell.strip() for cell in cells[: used_width(cells)]]) for row, cells in head]
+    widths = Counter(len(cells) for _, cells in rows if len(cells) > 1)
+    width = widths.most_common(1)[0][0] if widths else 1
+    for row, cells in rows:
+        if len(cells) >= width and all(any(map(str.isalpha, cell)) for cell in cells):
+            return row, cells
+    return 0, []
+
+
+def _rows_below(
+    split_at: Callable[[str], Iterator[Row]], delimiter: str, header_row: int
+) -> Iterator[Row]:
+    return (row for row in split_at(delimiter) if row[0] > header_row and used_width(row[1]))
 
 
 async def _add_recorded(

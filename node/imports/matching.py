@@ -17,7 +17,7 @@ from bitnexus.node.amounts import amount_of
 from bitnexus.node.client.errors import BatchError, ConflictError
 from bitnexus.node.imports.dates import split_date
 from bitnexus.node.imports.entries import batches
-from bitnexus.node.imports.legacy import LegacyTable, reference_ids
+from bitnexus.node.imports.legacy import LegacyTable, reference_ids, unsplit_rows
 from bitnexus.node.imports.lookups import committed, scan_histories
 from bitnexus.node.imports.staging import normalized, number_text
 from bitnexus.node.imports.tables import ROLE_KEYS, SOURCE_KEY
@@ -55,13 +55,15 @@ class Matches:
     """Rows that may or may not be recorded already. The user must decide."""
     conflicts: dict[int, Match] = field(default_factory=dict)
     """Rows whose own id or reference is recorded with other content."""
+    is_unsplit: bool = False
+    """Whether `similar` has rows that version 0.2 recorded as unsplit lines of text."""
 
 
 async def match_rows(
     ledger: LedgerClient, table: Table, staging: Staging, *, may_read: bool
 ) -> Matches:
     """Classify the rows of a table."""
-    legacy = LegacyTable(table)
+    legacy = LegacyTable(table, table.header.cells, table.body)
     old = await legacy.recorded_rows(ledger)
     if not old and not may_read:
         old = await legacy.first_row(ledger)
@@ -75,8 +77,13 @@ async def match_rows(
         await _HistoryMatcher(table, staging, old, matches).run(ledger)
     else:
         await _match_by_receipts(ledger, staging, legacy, old, matches)
+    for number, text_id in ({} if old else await unsplit_rows(ledger, table)).items():
+        if number not in matches.known:
+            matches.similar[number] = Match(text_id, "the line as text, imported by version 0.2")
+            matches.is_unsplit = True
     for skipped in staging.skipped:  # Version 0.2 also recorded rows such as totals.
         matches.known.pop(skipped.row, None)
+        matches.similar.pop(skipped.row, None)
     if not table.is_dated:
         # Without a date, an equal row can be another sale of the same item.
         for row in staging:

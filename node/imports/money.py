@@ -14,7 +14,8 @@ from bitnexus.node.imports.amounts import SHARED_SYMBOLS, magnitude, read_curren
 from bitnexus.node.imports.columns import AMOUNT_ROLES
 from bitnexus.node.imports.errors import CellError, TableError
 from bitnexus.node.imports.names import CREDIT_WORDS, DEBIT_WORDS, sign_word
-from bitnexus.node.imports.rows import NumberCell
+from bitnexus.node.imports.options import NO_COLUMN
+from bitnexus.node.imports.rows import CurrencyCell, NumberCell
 
 if TYPE_CHECKING:
     from bitnexus.node.imports.columns import Columns
@@ -53,8 +54,8 @@ class MoneyColumns:
                 continue
             if written.mark is not None and not isinstance(cell, NumberCell):
                 self._marks.add(written.mark)
-            if written.symbol in SHARED_SYMBOLS:
-                self.shared_symbols.add(written.symbol)
+            if (symbol := written.symbol or self._format_symbol(cell)) in SHARED_SYMBOLS:
+                self.shared_symbols.add(symbol)
             if role != "balance" and not written.is_zero:
                 self._signs[self._side(role, cells) or role].add(written.sign)
 
@@ -75,6 +76,11 @@ class MoneyColumns:
             raise TableError(
                 "some debits are negative and others are positive. Pass `--unsigned debit` if the "
                 "positive debits are money out, or `--unsigned credit` if they are refunds."
+            )
+        if self._signs["credit"] == {"-"} != debits:
+            raise TableError(
+                "all credits are negative. Pass `--unsigned debit` if they are money in, as on "
+                "some card statements, or `--unsigned credit` if they are money out."
             )
 
     def read(self, cells: list[str]) -> Amount:
@@ -115,7 +121,17 @@ class MoneyColumns:
         if written is None:
             raise CellError(f"{self._columns.name(role)}: {cell!r} is not an amount")
         mark = self.mark if written.mark is None else self._options.decimal
-        return magnitude(cell, written, mark), written.sign, written.symbol
+        return (
+            magnitude(cell, written, mark),
+            written.sign,
+            written.symbol or self._format_symbol(cell),
+        )
+
+    def _format_symbol(self, cell: str) -> str:
+        """Return the currency of a cell's number format, unless a currency column overrides it."""
+        if not isinstance(cell, CurrencyCell) or self._options.currency == NO_COLUMN:
+            return ""
+        return "" if "currency" in self._columns.roles else cell.symbol
 
     def _side(self, role: str, cells: list[str]) -> str | None:
         """Return the role, or the side that the sign column gives. None is an unknown sign."""
@@ -136,4 +152,6 @@ class MoneyColumns:
             return (sign == "-") != is_inverted
         if side == "amount" and unsigned == "debit":
             return not sign
+        if side == "credit" and unsigned == "debit" and self._signs["credit"] == {"-"}:
+            return False
         return sign == "-"

@@ -73,7 +73,7 @@ USUAL_NAMES: Final = {
         "Saldo nach Buchung, saldo na trn, saldo na mutatie, solde, egyenleg, остаток, 余额,"
         "联机余额, 残高"
     ),
-    "status": _words("status, state, transaction status, statut, estado, stato, статус"),
+    "status": _words("status, state, transaction status, statut, estado, stato, статус, info"),
 }
 """For each role, the folded column names that assign it."""
 
@@ -86,6 +86,7 @@ CREDIT_WORDS: Final = frozenset(
 UNSETTLED_WORDS: Final = frozenset(
     _words(
         "pending, failed, declined, denied, rejected, reverted, cancelled, canceled, void, voided,"
+        "unsuccessful, not completed, insufficient funds, refused, expired, scheduled, processing,"
         "vorgemerkt, Umsatz vorgemerkt, ausstehend, abgelehnt, en attente, в обработке"
     )
 )
@@ -95,6 +96,9 @@ _SUMMARY_LABEL: Final = re.compile(
     r"|(alter|neuer)(kontostand|saldo)|(ancien|nouveau)solde|solde(initial|final)"
     r"|saldo(inicial|iniziale|final|finale|anterior))((asof|on|at|am|vom|au)?[0-9]+|asof.*)?)"
     r"|(?P<total>(grand|sub)?totals?(amount|debits|credits|for.*)?|sum|turnover|balance|saldo"
+    r"|(statement|account|period|monthly|daily|net)totals?"
+    r"|((previous|last|new)?statement|account|available|current|ledger|daily|endofday)balance"
+    r"|(balance|saldo|kontostand|solde)(asof|on|at|am|vom|per|au|al)[0-9]+"
     r"|kontostand|solde|(gesamt|zwischen|end)?summe|gesamt(betrag)?|totaal|totale|totalt"
     r"|итого|всего|合计|总计|合計)"
 )

@@ -1,6 +1,6 @@
 """The rows that the CSV reader and the workbook reader produce.
 
-Every cell is text. Two subclasses of `str` keep the type of a workbook cell.
+Every cell is text. Subclasses of `str` keep the type of a workbook cell.
 """
 
 from collections.abc import Callable, Iterator
@@ -11,6 +11,7 @@ Row = tuple[int, list[str]]
 RowSource = Callable[[], Iterator[Row]]
 """Returns a new iterator over all rows of a table."""
 
+DELIMITERS: Final = ";\t,|"
 MAX_COLUMNS: Final = 1_000
 ZIP_SIGNATURE: Final = b"PK\x03\x04"
 XLS_SIGNATURE: Final = b"\xd0\xcf\x11\xe0"
@@ -20,6 +21,13 @@ class NumberCell(str):
     """A numeric workbook cell. It always has a decimal point, whatever the locale is."""
 
     __slots__ = ()
+
+
+class CurrencyCell(NumberCell):
+    """A numeric workbook cell whose number format shows a currency."""
+
+    __slots__ = ("symbol",)
+    symbol: str
 
 
 class ErrorCell(str):

@@ -7,6 +7,7 @@ can be ambiguous when its column is not. This module does not use the ledger.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from decimal import Decimal
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -20,16 +21,17 @@ from bitnexus.node.imports.entries import Fault
 from bitnexus.node.imports.errors import CellError, TableError
 from bitnexus.node.imports.header import (
     find_header,
+    resembles_header,
     resembles_transaction,
     unused_name,
     used_width,
 )
 from bitnexus.node.imports.money import MoneyColumns
 from bitnexus.node.imports.names import UNSETTLED_WORDS, fold, summary_labels
-from bitnexus.node.imports.rows import ErrorCell
+from bitnexus.node.imports.rows import DELIMITERS, ErrorCell
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from bitnexus.node.imports.options import DecimalMark, FileOptions
     from bitnexus.node.imports.rows import Row, RowSource
@@ -44,6 +46,13 @@ _SHOWN_CHARACTERS: Final = 60
 _ROW_RANGE: Final = re.compile(r" *([0-9]{1,12})(?:-([0-9]{1,12}))? *")
 _JOINED_CELLS: Final = re.compile(r"[;,\t|].*[;,\t|] *\"?-?[0-9][0-9.,]*\"? *(?:[;,\t|]|$)")
 """Matches a cell that is a whole row with another delimiter."""
+_MIN_SUMMED_ROWS: Final = 3
+"""A last row that equals the sum of fewer rows is often a coincidence, as in 10, 20, 30."""
+_BALANCE_ROW: Final = "a balance"
+_OTHER_HEADER: Final = (
+    "another table with different columns starts here. Import each table separately, with "
+    "`--header-row N` and `--skip-rows ROWS`"
+)
 
 
 class Record(NamedTuple):
@@ -75,9 +84,16 @@ class Skipped(NamedTuple):
 class Table:
     """A table with a known header and known column roles."""
 
-    def __init__(self, rows: RowSource, options: FileOptions) -> None:
+    def __init__(
+        self,
+        rows: RowSource,
+        options: FileOptions,
+        split_at: Callable[[str], Iterator[Row]] | None = None,
+    ) -> None:
         """Find the header, assign the roles and survey the columns. Raises TableError."""
         self.options = options
+        self.split_at = split_at
+        """For CSV, returns the rows that a given delimiter produces."""
         self.warnings: list[str] = []
         """Set by `read`."""
         self._rows = rows
@@ -94,12 +110,13 @@ class Table:
         self._dates = DateColumn(options.dates, options.century_start)
         self._money = MoneyColumns(columns, options)
         self._short_rows = 0
-        for row, cells in self.body():
-            if self._skip_reason(row, padded := self._padded(cells)) is None:
-                self._short_rows += len(cells) < self._width
-                self._dates.survey(columns.value("date", padded))
-                self._money.survey(padded)
-        self._money.check_conventions()
+        self._last_row = 0
+        self._reasons: dict[int, str] = {}
+        """The reason for each row that is skipped."""
+        self._labels: dict[int, str] = {}
+        """The label of each other row that may be a summary."""
+        self._balance_rows: list[Row] = []
+        self._survey()
 
     @property
     def is_dated(self) -> bool:
@@ -140,11 +157,12 @@ class Table:
         """
         yield from self._preamble()
         # A user column can name the account, or the counterparty of a single account.
-        by_currency, by_user = BalanceCheck(), BalanceCheck()
+        stated = self._stated_balances()
+        by_currency, by_user = BalanceCheck(stated), BalanceCheck(stated)
         total, count, is_valid = Decimal(0), 0, True
         for row, cells in self.body():
             padded = self._padded(cells)
-            if reason := self._skip_reason(row, padded):
+            if reason := self._reasons.get(row):
                 yield Skipped(row, _with_text(reason, cells))
                 continue
             try:
@@ -152,7 +170,10 @@ class Table:
                 record = self._record(row, padded)
                 amount, currency = record.amount or (Decimal(0), None)
                 if not _contains(self._keep, row):
-                    self._check_not_summary(row, padded, is_sum=count > 1 and amount == total != 0)
+                    self._check_not_merged(row, cells)
+                    self._check_not_summary(
+                        row, padded, summed=count if amount == total != 0 else 0
+                    )
                 total, count = EXACT.add(total, amount), count + 1
                 if "balance" in self.columns.roles and self.columns.has_amount:
                     balance = self._money.balance(padded)
@@ -160,13 +181,41 @@ class Table:
                     by_user.add(row, (record.user, currency), amount, balance)
             except CellError as error:
                 is_valid = False
-                yield Fault(row, str(error))
+                yield Fault(row, _OTHER_HEADER if resembles_header(cells) else str(error))
             except TableError as error:
                 raise TableError(f"row {row}: {error}") from error
             else:
                 yield record
         if is_valid:
             yield from self._final_checks(by_currency, by_user)
+
+    def _survey(self) -> None:
+        """Find the rows to skip and the conventions of the other rows. Raises TableError."""
+        for row, cells in self.body():
+            padded = self._padded(cells)
+            labels = summary_labels(cells) if self.columns.has_amount else {}
+            if reason := self._skip_reason(row, padded, labels):
+                self._reasons[row] = reason
+                if reason == _BALANCE_ROW:
+                    self._balance_rows.append((row, padded))
+                continue
+            if labels:
+                self._labels[row] = next(iter(labels.values()))
+            self._last_row = row
+            self._short_rows += len(cells) < self._width
+            self._dates.survey(self.columns.value("date", padded))
+            self._money.survey(padded)
+        self._money.check_conventions()
+        self._dates.check_conversion()
+
+    def _stated_balances(self) -> dict[int, Decimal]:
+        """Return the readable values that opening and closing rows have in the balance column."""
+        stated = {}
+        for row, cells in self._balance_rows:
+            with suppress(CellError, TableError):
+                if (balance := self._money.balance(cells)) is not None:
+                    stated[row] = balance
+        return stated
 
     def _final_checks(self, by_currency: BalanceCheck, by_user: BalanceCheck) -> Iterator[Fault]:
         columns = self.columns
@@ -175,6 +224,11 @@ class Table:
             self.warnings.append(
                 f"several currencies use the symbol {min(self._money.shared_symbols)}, so those "
                 "amounts have no currency. To set it, pass `--currency =USD` or another code."
+            )
+        if not by_currency.steps and (fee := columns.unused_fee()):
+            self.warnings.append(
+                f"column {fee!r} is not deducted from the amounts. If another column has the net "
+                "amount, pass `--amount COLUMN`."
             )
         mismatch = by_currency.mismatch()
         is_per_user = 2 * by_user.steps >= by_currency.steps and by_user.steps
@@ -200,7 +254,7 @@ class Table:
             elif used_width(cells):
                 yield Skipped(row, _with_text("above the table", cells))
 
-    def _skip_reason(self, row: int, cells: list[str]) -> str | None:
+    def _skip_reason(self, row: int, cells: list[str], labels: dict[str, str]) -> str | None:
         """Return the reason to skip a row, or None if the row must be a valid transaction."""
         if _contains(self._skip, row):
             return "listed in --skip-rows"
@@ -210,18 +264,17 @@ class Table:
             return "not settled"
         if self._is_header(cells):
             return "a repeated header"
-        return self._summary_reason(cells) if self.columns.has_amount else None
+        return self._summary_reason(cells, labels) if self.columns.has_amount else None
 
-    def _summary_reason(self, cells: list[str]) -> str | None:
+    def _summary_reason(self, cells: list[str], labels: dict[str, str]) -> str | None:
         day = self.columns.value("date", cells)
         lacks_date = self.is_dated and split_date(day) is None
-        labels = summary_labels(cells)
-        if not (labels or lacks_date):
+        if not (labels or lacks_date) or resembles_header(cells):
             return None
         # If the label is the row's kind, the author may mean it as a transaction.
         kind = self.columns.value("kind", cells).strip()
         if self.is_dated and labels.get("balance") not in {None, kind}:
-            return "a balance"
+            return _BALANCE_ROW
         amounts = "".join(cell for _, cell in self._money.amount_cells(cells))
         lacks_amount = not any(map(str.isdigit, amounts))
         lacks_user = not self.columns.value("user", cells).strip()
@@ -242,16 +295,33 @@ class Table:
                 f"the row has {len(cells)} cells, but the table has {self._width} columns"
             )
 
-    def _check_not_summary(self, row: int, cells: list[str], *, is_sum: bool) -> None:
-        """Raise CellError for a valid row that may not be a transaction."""
+    def _check_not_merged(self, row: int, cells: list[str]) -> None:
+        """Raise CellError if a stray quote appears to have joined two transactions."""
+        for cell in cells:
+            for delimiter in DELIMITERS if "\n" in cell else ():
+                parts = cell.replace("\n", delimiter).split(delimiter)
+                if cell.count(delimiter) >= self._width - 1 and resembles_transaction(parts):
+                    raise CellError(
+                        "a quoted cell appears to contain another row. Remove the stray quote, "
+                        f"or pass `--keep-rows {row}` if the row is one transaction"
+                    )
+
+    def _check_not_summary(self, row: int, cells: list[str], *, summed: int) -> None:
+        """Raise CellError for a valid row that may not be a transaction.
+
+        `summed` is the number of earlier rows if the amount equals their sum, and otherwise 0.
+        """
         if (status := self._unsettled(cells)) and self.options.unsettled is None:
             raise CellError(
                 f"the status is {status!r}. Pass `--unsettled skip` or `--unsettled record`"
             )
         if not self.columns.has_amount:
             return
-        label = next(iter(summary_labels(cells).values()), None)
-        if label or (is_sum and not self.is_dated and "" in cells[: self._width]):
+        label = self._labels.get(row)
+        is_sum = summed > 1 and not self.is_dated and "" in cells[: self._width]
+        if row == self._last_row and summed >= _MIN_SUMMED_ROWS:
+            is_sum |= not self.columns.value("balance", cells).strip()
+        if label or is_sum:
             cause = f"{label!r} may mark a summary" if label else "the amount is the sum so far"
             raise CellError(
                 f"{cause}. Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a "
@@ -336,9 +406,11 @@ class Table:
 
     def _unsettled(self, cells: list[str]) -> str | None:
         """Return the status of a row that is pending or failed. Some banks put it in the date."""
-        found = (self.columns.value(role, cells).strip() for role in ("status", "date"))
-        words = (cell for cell in found if cell[:1].isalpha() and fold(cell) in UNSETTLED_WORDS)
-        return next(words, None) if self.columns.has_amount else None
+        for role in ("status", "date") if self.columns.has_amount else ():
+            cell = self.columns.value(role, cells).strip()
+            if cell[:1].isalpha() and fold(cell) in UNSETTLED_WORDS:
+                return cell
+        return None
 
     def _is_header(self, cells: list[str]) -> bool:
         names = self.header.cells[: self._width]

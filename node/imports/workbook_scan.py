@@ -1,7 +1,8 @@
 """Scans a workbook for the extent of each sheet and for cells without a usable value.
 
 The workbook library allocates the whole rectangle of a sheet, and returns an error cell or an
-uncalculated formula as an empty cell. This scan runs first and provides both facts.
+uncalculated formula as an empty cell. It also omits number formats, which can hold the currency.
+This scan runs first and provides those facts.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 from xml.parsers import expat
 
+from bitnexus.node.imports.amounts import format_symbol
 from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.rows import XLS_SIGNATURE
 
@@ -51,6 +53,8 @@ class SheetScan:
     first_column: int = 1 << 62
     last_column: int = -1
     errors: dict[int, dict[int, str]] = field(default_factory=dict)
+    symbols: dict[int, dict[int, str]] = field(default_factory=dict)
+    """The currency in the number format of a cell, by row and column. Only for .xlsx."""
 
     def add(self, row: int, column: int, error: str | None = None) -> None:
         """Count a cell that is not empty."""
@@ -116,10 +120,11 @@ def _scan_xlsx(archive: zipfile.ZipFile) -> list[SheetScan]:
         _parse_xml(archive, part, lambda name, found: elements.get(name, []).append(found))
     targets = {found["Id"]: found["Target"] for found in elements["Relationship"]}
     is_stale = any(found.get("fullCalcOnLoad") in {"1", "true"} for found in elements["calcPr"])
+    symbols = _style_symbols(archive)
     scans = []
     for sheet in elements["sheet"]:
         target = next((targets.get(sheet[name]) for name in sheet if name.endswith(":id")), None)
-        scanner = _XlsxScanner(is_stale=is_stale)
+        scanner = _XlsxScanner(symbols, is_stale=is_stale)
         if target is not None:
             part = f"xl/{target.removeprefix('/').removeprefix('xl/')}"
             _parse_xml(archive, part, scanner.start, scanner.text)
@@ -128,9 +133,31 @@ def _scan_xlsx(archive: zipfile.ZipFile) -> list[SheetScan]:
     return scans
 
 
+def _style_symbols(archive: zipfile.ZipFile) -> dict[str, str]:
+    """Return the currency for the index of each cell style whose number format shows a currency."""
+    formats: dict[str, str] = {}
+    styles: list[str] = []
+
+    def start(name: str, attributes: dict[str, str]) -> None:
+        if name == "numFmt":
+            formats.setdefault(
+                attributes["numFmtId"], format_symbol(attributes["formatCode"][:255])
+            )
+        elif name == "cellXfs":  # The earlier `xf` elements are named styles.
+            styles.clear()
+        elif name == "xf":
+            styles.append(formats.get(attributes.get("numFmtId", ""), ""))
+
+    if "xl/styles.xml" in archive.namelist():
+        _parse_xml(archive, "xl/styles.xml", start)
+    return {str(index): symbol for index, symbol in enumerate(styles) if symbol}
+
+
 class _XlsxScanner:
-    def __init__(self, *, is_stale: bool) -> None:
+    def __init__(self, symbols: dict[str, str], *, is_stale: bool) -> None:
         self.sheet = SheetScan()
+        self._symbols = symbols
+        self._symbol: str | None = None
         self._is_stale = is_stale
         """Whether the workbook asks to be recalculated. Libraries then write 0 as each result."""
         self._row = 0
@@ -146,6 +173,7 @@ class _XlsxScanner:
         elif name == "c":
             self.end_cell()
             self._type = attributes.get("t", "n")
+            self._symbol = self._symbols.get(attributes.get("s", "0"))
             self._column += 1
             if address := _ADDRESS.fullmatch(attributes.get("r", "")):
                 self._row, self._column = int(address[2]), -1
@@ -168,6 +196,8 @@ class _XlsxScanner:
                 if not (self._value or is_text) or (self._is_stale and self._value == "0"):
                     error = _UNCALCULATED
             self.sheet.add(self._row, self._column, error)
+            if self._symbol:
+                self.sheet.symbols.setdefault(self._row, {})[self._column] = self._symbol
         self._type, self._value = None, ""
         self._children.clear()
 

@@ -9,7 +9,7 @@ from itertools import chain, repeat
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.imports.errors import TableError
-from bitnexus.node.imports.rows import MAX_COLUMNS, ErrorCell, NumberCell
+from bitnexus.node.imports.rows import MAX_COLUMNS, CurrencyCell, ErrorCell, NumberCell
 from bitnexus.node.imports.workbook_scan import scan_workbook
 
 if TYPE_CHECKING:
@@ -83,6 +83,10 @@ def _rows(sheet: CalamineSheet, scan: SheetScan) -> Iterator[Row]:
             continue
         cells = [""] * (start - first_column) + [_cell(value) for value in found]
         cells += [""] * (width - len(cells))
+        for column, symbol in scan.symbols.get(number, {}).items():
+            if isinstance(cells[column - first_column], NumberCell):
+                cells[column - first_column] = cell = CurrencyCell(cells[column - first_column])
+                cell.symbol = symbol
         for column, error in scan.errors.get(number, {}).items():
             cells[column - first_column] = ErrorCell(error)
         yield number, cells

@@ -24,6 +24,8 @@ BANK = ("--user", "=ada", "--kind", "=bank")
 HEADER = "Date,Text,Amount,Fee\n"
 VECTORS = json.loads((Path(__file__).parent / "imported_by_0_2.json").read_text(encoding="utf-8"))
 """Files, the options that version 0.2.0 imported them with, and the transactions it recorded."""
+UNSPLIT = json.loads((Path(__file__).parent / "unsplit_by_0_2.json").read_text(encoding="utf-8"))
+"""Files that version 0.2.0 recorded as lines of text, without their first line."""
 both_tokens = pytest.mark.parametrize("token", ["reader", "recorder"])
 
 
@@ -244,6 +246,22 @@ def test_file_imported_by_0_2_is_not_recorded_again(case, node, load):
     result = load(case["text"], *case["options"], *case["new_options"], "--rest")
     assert (0, True) == (result.code, result.stdout.splitlines()[-1].startswith("0 recorded, "))
     assert len(case["transactions"]) == len(recorded(node))
+
+
+@both_tokens
+@pytest.mark.parametrize("answer", ["record", "skip"])
+@pytest.mark.parametrize("case", UNSPLIT.values(), ids=UNSPLIT)
+def test_file_that_0_2_recorded_as_text_stops_with_advice(case, answer, node, load):
+    record_as_0_2(load, case["transactions"])
+    for options in (["--dry-run"], []):
+        result = load(case["text"], *case["options"], *options)
+        assert ExitCode.ALREADY_THERE == result.code
+        assert "imported by version 0.2" in result.error
+        assert f"`--similar {answer}` to record" in result.error
+    assert 0 == load(case["text"], *case["options"], "--similar", answer).code
+    first = ["-10.50"] if case["options"] else []
+    others = ["-2.00", "-3.00"] if answer == "record" else []
+    assert [None, None, *first, *others] == recorded(node, "amount")
 
 
 @both_tokens

@@ -140,6 +140,18 @@ LAYOUTS = {
         "Date,Amount,Balance\n2026-03-01,1,101\n2026-03-01,4,107\n2026-03-01,2,103\n",
         "1, 4, 2",
     ),
+    "opening and closing balance, and a last row that equals the sum": (
+        (
+            "Date,Text,Amount,Balance\n2026-03-01,Opening balance,,10\n2026-03-02,a,1,11\n"
+            "2026-03-02,b,1,12\n2026-03-02,c,1,13\n2026-03-02,d,3,16\n"
+            "2026-03-31,Closing balance,,16\n"
+        ),
+        "1, 1, 1, 3",
+    ),
+    "a memo with a date and an amount on several lines": (
+        'Date,Text,Amount\n2026-03-02,"Invoice\n2026-03-01\n4.50",-4.50\n',
+        "-4.50",
+    ),
     "balance per currency": (
         "Date,Amount,Currency,Balance\n2026-03-01,1,EUR,1\n2026-03-01,4,USD,9\n2026-03-02,2,EUR,3\n",
         "1 EUR, 4 USD, 2 EUR",
@@ -168,6 +180,39 @@ QUESTIONS = {
     "undated total": ("Text,Amount\na,1.00\nTotal,1.00\n", ["--skip-rows 3"], "1.00"),
     "unlabelled sum": ("Text,Amount\na,1.00\nb,2.00\n,3.00\n", ["--skip-rows 4"], "1.00, 2.00"),
     "payee Total": ("Date,Text,Amount\n2026-03-01,TOTAL,-60.00\n", ["--keep-rows 2"], "-60.00"),
+    "negative credits": ("Debit,Credit\n9.00,\n,-2.00\n", ["--unsigned debit"], "-9.00, 2.00"),
+    "foreign currency": (
+        "Amount,Foreign amount,Currency\n-9.20,-10.00,USD\n",
+        ["--currency none"],
+        "-9.20",
+    ),
+    "unsuccessful": ("Amount,Status\n1,Done\n2,Unsuccessful\n", ["--unsettled skip"], "1"),
+    "reserved": ("Betrag;Info\n1;Umsatz gebucht\n2;Umsatz vorgemerkt\n", ["--unsettled skip"], "1"),
+    "dated balance": (
+        "Date,Text,Amount\n2026-03-01,a,1\n2026-03-31,Kontostand am 31.03.2026,95\n",
+        ["--skip-rows 3"],
+        "1",
+    ),
+    "statement balance": (
+        "Date,Text,Amount\n2026-03-01,Previous statement balance,95\n2026-03-02,a,1\n",
+        ["--skip-rows 2"],
+        "1",
+    ),
+    "sum with an unknown label": (
+        "Date,Text,Amount\n" + "2026-03-01,a,2\n" * 3 + "2026-03-31,March,6\n",
+        ["--skip-rows 5"],
+        "2, 2, 2",
+    ),
+    "stray quote": (
+        'Date,Text,Amount\n2026-03-01,"Pipe,-1.00\n2026-03-02,Pipe 12",-2.00\n',
+        ["--keep-rows 2"],
+        "-2.00",
+    ),
+    "wrong closing balance": (
+        "Date,Text,Amount,Balance\n2026-03-02,a,-3,97\n2026-03-31,Closing balance,,50\n",
+        ["--balance none"],
+        "-3",
+    ),
     "three digits": ("Text,Amount\na,1.659\n", ["--decimal comma"], "1659"),
     "wrong balance": (
         "Date,Amount,Balance\n2026-03-01,10.00,110.00\n2026-03-02,3.00,107.00\n",
@@ -194,6 +239,10 @@ def test_error_suggests_the_option_that_settles_it(text, answers, expected, dry_
         ("Date,Text,Amount\n2026-03-01,a,1,250.00\n", "row 2: the row has 4 cells"),
         ("Date,Text,Amount\n2026-03-01,a,1\n,b,2\n", "row 3: Date: '' is not a date"),
         ("Date,Text,Amount\n2026-03-01,a,1\n2026-03-02;b;2\n", "row 3: the row has 1 cells"),
+        (
+            "Date,Amount (EUR)\n2026-03-01,1\nDate,Amount (USD)\n2026-03-01,2\n",
+            "row 3: another table with different columns starts here",
+        ),
         ("Amount,Currency\n€5,USD\n", "row 2: the row has several currencies: EUR and USD"),
         ("Text,Amount\na,$5\nb,5 kr\n", "the amounts mix the symbols $ and KR"),
         ("Amount,D/C\n5,D\n6,X\n", "row 3: D/C: 'X' is neither debit nor credit"),
@@ -232,6 +281,11 @@ def test_shared_symbol_and_unrelated_balance_produce_warnings(dry_run, payloads)
     assert ExitCode.INPUT == dry_run(text, "--balance", "Balance").code
 
 
+@pytest.mark.parametrize(("fee", "is_reported"), [("3.20", True), ("0.00", False)])
+def test_fee_outside_the_amount_produces_a_warning(fee, is_reported, dry_run):
+    assert is_reported == ("'Fee' is not deducted" in dry_run(f"Amount,Fee\n100,{fee}\n").stderr)
+
+
 def test_payload_keeps_columns_and_adds_roles(payloads):
     text = (
         "Date,Text,Ref,born,2026,x,x,Amount\n25/03/2026 9:05,Tea,15-07-0342,31/12/85,5,a,b,1.00\n"
@@ -261,6 +315,9 @@ def test_payload_keeps_columns_and_adds_roles(payloads):
         (["12/31/99"], "--dates month-first", "has a two-digit year"),
         (["25/03/2026"], "--dates month-first", "row 2: Date: '25/03/2026' contradicts"),
         (["25/03/2026", "26/03/2026", "03/27/2026"], "", "row 4: Date: '03/27/2026' contradicts"),
+        (["13/04/2026", "04/13/2026"], "", "'13/04/2026' is day-first, but other dates are not"),
+        (["2026-12-03", "13/03/2026"], "", "may have swapped their day and month"),
+        (["2026-03-12", "13/03/2026"], "--dates day-first", "2026-03-12"),
         (["2026-02-30"], "", "row 2: Date: '2026-02-30' is not a date"),
     ],
 )
@@ -293,11 +350,15 @@ def test_preview_shows_mapping_rows_counts_period_and_sums(dry_run, tmp_path):
 
 def with_cell(file, xml):
     """Replace the cell that holds the text HERE with other XML."""
+    return replace_xml(file, ' t="inlineStr"><is><t>HERE</t></is>', xml)
+
+
+def replace_xml(file, old, new):
     with zipfile.ZipFile(file) as archive:
         parts = {name: archive.read(name).decode() for name in archive.namelist()}
     with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, text in parts.items():
-            archive.writestr(name, text.replace(' t="inlineStr"><is><t>HERE</t></is>', xml))
+            archive.writestr(name, text.replace(old, new))
     return file
 
 
@@ -321,6 +382,29 @@ def test_unusable_cell_is_a_fault_of_its_row(row, xml, words, dry_run, tmp_path)
     error = dry_run(with_cell(write_workbook(tmp_path / "a.xlsx", {"s": rows}), xml)).error
     assert ": row 5: " in error
     assert words in error
+
+
+@pytest.mark.parametrize(
+    ("number_format", "options", "expected"),
+    [
+        ("[$€-407]#,##0.00", (), "5 EUR, 7"),
+        ("[Red]#,##0.00\\ &quot;CHF&quot;", (), "5 CHF, 7"),
+        ("_-£* #,##0.00_-", (), "5 GBP, 7"),
+        ("[$-409]0.00_€", (), "5, 7"),
+        ("[$€-407]#,##0.00", ("--currency", "none"), "5, 7"),
+        ("[$€-407]#,##0.00", ("--currency", "=USD"), "several currencies: EUR and USD"),
+    ],
+)
+def test_number_format_supplies_the_currency(number_format, options, expected, dry_run, tmp_path):
+    file = write_workbook(tmp_path / "a.xlsx", {"s": [["Amount"], ["HERE"], [7]]})
+    formats = f'<numFmts><numFmt numFmtId="164" formatCode="{number_format}"/></numFmts>'
+    replace_xml(file, "<cellXfs", f"{formats}<cellXfs")
+    replace_xml(file, "</cellXfs>", '<xf numFmtId="164"/></cellXfs>')
+    result = dry_run(with_cell(file, ' s="2"><v>5</v>'), "--json", *options)
+    if result.code:
+        assert expected in result.error
+    else:
+        assert expected == money(document["payload"] for document in result.documents)
 
 
 def test_calculated_formula_is_its_value(payloads, tmp_path):
