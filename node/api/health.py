@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 _OK: Final = 200
 _PREFIX: Final = "bitnexus_"
+_HELP: Final = "See docs/metrics.md"
 _COUNTER_SUFFIX: Final = "_total"
 
 
@@ -47,9 +48,8 @@ class _ValueCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield each metric. A name that ends in _total is a counter, and any other is a gauge."""
         for name, value in sorted(self._numbers.items()):
-            text = name.removesuffix(_COUNTER_SUFFIX).replace("_", " ")
             family = CounterMetricFamily if name.endswith(_COUNTER_SUFFIX) else GaugeMetricFamily
-            yield family(_PREFIX + name, f"The node's {text}", value=value)
+            yield family(_PREFIX + name, _HELP, value=value)
         responses = CounterMetricFamily(
             _PREFIX + "http_answers_total", "HTTP responses by status code", labels=["status"]
         )
@@ -70,8 +70,7 @@ class _HistogramCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield one family for each latency, and one for the round trips to all peers."""
         for name, histogram in sorted(self._node.latencies.items()):
-            text = f"The node's {name.replace('_', ' ')}"
-            yield HistogramMetricFamily(_PREFIX + name, text, _buckets(histogram), histogram.sum_s)
+            yield HistogramMetricFamily(_PREFIX + name, _HELP, _buckets(histogram), histogram.sum_s)
         round_trips = HistogramMetricFamily(
             _PREFIX + "peer_round_trip_seconds", "Round-trip time by peer", labels=["peer"]
         )

@@ -81,7 +81,7 @@ def hears(inside, host, timeout_s):
     return subprocess.run(command, stderr=subprocess.DEVNULL).returncode == 0
 
 netns.enter()
-cables = netns.Cables()
+cables = netns.NamespaceLinks()
 for name in ("a", "b", "c"):
     cables.plug(name)
 a, c, b = cables.inside("a"), cables.inside("c"), cables.host("b")
