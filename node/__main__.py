@@ -1,4 +1,4 @@
-"""`python -m bitnexus.node --data-dir DIR`: `bitnexus node run` without the cost of typer."""
+"""`python -m bitnexus.node --data-dir DIR`: like `bitnexus node run`, without importing typer."""
 
 from __future__ import annotations
 

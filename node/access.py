@@ -3,8 +3,8 @@
 A token is 32 random bytes, so the file stores only its unsalted SHA-256. Every node has a copy of
 the file and reloads it when it changes. Edits are atomic and preserve comments.
 
-Tokens are not stored in the chain, because they could not be changed without a quorum, when an
-administrator is needed most. Signed tokens would need a revocation list.
+Tokens are not stored in the chain, because an administrator must be able to change them while the
+cluster has no quorum. Signed tokens are not used, because they would need a revocation list.
 
     [billing]
     token = "sha256:<64 hex digits>"
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _PREFIX: Final = "bnx_"
-"""Makes a leaked token recognizable."""
+"""The token prefix, which makes a leaked token recognizable."""
 _TOKEN_BYTES: Final = 32
 _DIGEST: Final = re.compile("sha256:([0-9a-f]{64})")
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
@@ -50,8 +50,8 @@ _ANY_REST: Final = "*"
 STRICT_IDS: Final = " strict-ids"
 """The entry of `users` that sets `ApiClient.strict_ids`.
 
-It is not a key of its own because version 0.2 refuses a file with unknown keys, which would prevent
-a downgrade. No version records a new transaction for this user: the name begins with a space.
+It is not a separate key, because version 0.2 rejects unknown keys, which would prevent a downgrade.
+The name begins with a space, so no version accepts it as the user id of a new transaction.
 """
 _LOCK_TIMEOUT_S: Final = 10.0
 """How long to wait for another command's lock on the access file."""
@@ -79,13 +79,13 @@ class ApiClient(NamedTuple):
 
     name: str
     rights: frozenset[Right]
-    """The rights over all users. Empty for a scoped client, so that unscoped routes deny it."""
+    """The rights that apply to all users. Empty if scoped, so unscoped routes deny access."""
     users: Users | None = None
     """The users that the client is scoped to, or None if it is not scoped."""
     rights_for_users: frozenset[Right] = frozenset()
-    """The rights over the users in `users`."""
+    """The rights that apply only to the users in `users`."""
     strict_ids: bool = False
-    """Whether the client must send the key of each derived id. See `require_own_ids`."""
+    """True if the client must send the idempotency key of each derived id (`require_own_ids`)."""
     expires: datetime | None = None
 
     def is_expired(self, now_s: float) -> bool:
@@ -99,7 +99,7 @@ class ApiClient(NamedTuple):
 
 
 ANYBODY: Final = ApiClient("anybody", ALL_RIGHTS)
-"""The client of every request to a node without an access file."""
+"""The client that all requests are attributed to if the node has no access file."""
 
 
 class NoClientError(ConfigError):
@@ -250,7 +250,7 @@ def _read_clients(document: Mapping[str, object], file: Path) -> Mapping[bytes, 
             detail = "must be a token digest (sha256:<64 hex digits>) from `bitnexus token new`"
             raise ConfigError(file=file, key=f"{name}.token", detail=detail)
         if not entry.may:
-            detail = f"must have one of {', '.join(Right)}"
+            detail = f"must list at least one of {', '.join(Right)}"
             raise ConfigError(file=file, key=f"{name}.may", detail=detail)
         other = clients.setdefault(bytes.fromhex(digest[1]), _client(name, entry, file))
         if other.name != name:

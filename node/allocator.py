@@ -20,7 +20,7 @@ _M_MMAP_THRESHOLD: Final = -3
 
 
 def keep_freed_memory() -> None:
-    """Set glibc's two thresholds, unless the operator has tuned its allocator."""
+    """Set glibc's trim and mmap thresholds, unless the operator has tuned the allocator."""
     is_tuned = "glibc.malloc" in os.environ.get("GLIBC_TUNABLES", "") or any(
         f"MALLOC_{name}_THRESHOLD_" in os.environ for name in ("TRIM", "MMAP")
     )

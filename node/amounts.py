@@ -1,4 +1,4 @@
-"""Reads the amount of money in a payload, exactly, by the rule of docs/money.md.
+"""Extracts the exact monetary amount from a payload, as specified in docs/money.md.
 
 `amount` is decimal text or an integer in the main unit of `currency`. `amount_cents` is an integer
 in its minor unit. A float is not an exact amount. `node/web/money.js` and the query in
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeGuard
 from bitnexus.consensus.currencies import DECIMALS
 
 MAX_CURRENCY_LETTERS: Final = 64
-"""A longer string is not treated as a currency."""
+"""The maximum length of a currency. A longer string is not treated as a currency."""
 _DECIMAL: Final = re.compile(r"[+-]?[0-9]{1,40}(?:\.[0-9]{1,40})?")
 EXACT: Final = Context(prec=120, traps=[Inexact, InvalidOperation])
 """A decimal context with enough precision that sums are never rounded."""

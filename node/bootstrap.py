@@ -87,10 +87,10 @@ class Bootstrap:
     """The contents of `member.json`, or None if that file is missing."""
 
     def without_old_invitation(self, known: Sequence[bytes]) -> Bootstrap:
-        """Return a copy without the invitation if it belongs to an earlier incarnation.
+        """Return a copy without the `join.json` data if that data is from an earlier incarnation.
 
-        Its commit index does not apply after a recovery. `known` lists the chain's incarnations,
-        oldest first.
+        The commit index in `join.json` does not apply after a recovery. `known` lists the chain's
+        incarnations, oldest first.
         """
         if self.invitation is None or self.invitation.incarnation not in known[:-1]:
             return self
@@ -100,7 +100,7 @@ class Bootstrap:
         """Return the cluster incarnation that this node belongs to.
 
         `known` lists the chain's incarnations, oldest first. A chain that is still catching up may
-        not contain the invitation's incarnation yet.
+        not contain the incarnation in `join.json` yet.
         """
         invitation = self.invitation
         if invitation is not None and invitation.incarnation not in known:
@@ -109,17 +109,17 @@ class Bootstrap:
 
     @property
     def seeds(self) -> dict[bytes, Member]:
-        """The members in the invitation, by public key."""
+        """The members listed in `join.json`, by public key."""
         members = self.invitation.members if self.invitation else ()
         return {member.public_key: member for member in members}
 
     @property
     def seeds_index(self) -> int:
-        """The cluster's commit index when the invitation was created."""
+        """The cluster's commit index when `join.json` was written."""
         return self.invitation.index if self.invitation else 0
 
     def member(self, known: MembershipView) -> Member:
-        """Return this node's member entry from the chain, or from its files if it has none.
+        """Return this node's member entry from the chain, falling back to its setup files.
 
         Raises ConfigError if neither has an entry.
         """
@@ -132,7 +132,10 @@ class Bootstrap:
         former = roster.former(roster.latest_index).get(key)
         own = former[0] if former else self.own
         if own is None or own.public_key != key:
-            detail = "this key is not a member's, and there is no member.json with its addresses"
+            detail = (
+                "the key does not belong to a cluster member, and no member.json matches it. "
+                "Restore the member.json that `bitnexus node init` wrote, or create a new node"
+            )
             raise ConfigError(file=None, key="identity_file", detail=detail)
         return own
 
@@ -185,7 +188,11 @@ def open_chain(config: NodeConfig, genesis: Block) -> ChainStore:
         own = load_identity(key).public_key
         if not remembers(chain, own):
             if not is_unused(key):
-                whose = "was restored from a backup" if chain.is_restored else "is another member's"
+                whose = (
+                    "was restored from a backup"
+                    if chain.is_restored
+                    else "belongs to another member"
+                )
                 raise lost_chain(config, f"the chain {whose}")
             create_disk_id(config.data_dir)
         if chain.owner != own:
@@ -206,7 +213,7 @@ def remembers(chain: ChainStore, member: MemberId) -> bool:
 
 
 def lost_chain(config: NodeConfig, what: str) -> LostChainError:
-    """Return the error for a node whose key must not run again, with the remedy."""
+    """Return the error, including the remedy, for a node whose key must not be used again."""
     name, unused = config.name, unused_file(config.identity_file)
     before = f"{name} has run under this identity before"
     if unused.exists() and not is_unused(config.identity_file):

@@ -115,9 +115,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     scrub_pause_s: int = 3_600
     """The pause between two complete corruption scans."""
     max_map_bytes: int = 0
-    """The size limit of the chain's file, or 0 for none. A full node reloads it from the file."""
+    """The size limit of the chain file, or 0 for no limit. It is reloaded when the node is full."""
     reserve_bytes: int = 128 * _MIB
-    """The disk space that blocks leave free for votes. The index leaves a quarter of this."""
+    """The disk space reserved for Raft votes. Index writes leave only a quarter of this free."""
 
     def __repr__(self) -> str:
         """Return the settings, hiding the connection string because it may have a password."""
@@ -129,7 +129,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def index_reserve_bytes(self) -> int:
-        """The free-space reserve of the index. It is smaller, so committed blocks get indexed."""
+        """The index's free-space reserve. It is smaller so that all commits can be indexed."""
         return self.reserve_bytes // 4
 
     def __post_init__(self) -> None:
@@ -245,7 +245,7 @@ def read_toml(file: Path) -> dict[str, object]:
 def _decode_path(kind: type, value: object) -> Path:
     assert kind is Path
     if not isinstance(value, str) or not value or "\0" in value:
-        raise TypeError("Expected a path as non-empty text")
+        raise TypeError("Expected a path as a non-empty string")
     return Path(value)
 
 

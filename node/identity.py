@@ -62,8 +62,8 @@ class Identity:
 def create_identity(path: Path) -> Identity:
     """Generate a key and save it durably at `path`, with the marker file for `is_unused`.
 
-    Raises IdentityError if the file cannot be written or exists. Overwriting it would lose a
-    member.
+    Raises IdentityError if the file cannot be written or already exists. An existing key is never
+    overwritten, because the cluster would lose that member.
     """
     signing_key = SigningKey.generate()
     try:

@@ -45,7 +45,7 @@ class LogQueue(io.TextIOBase):
 
     @property
     def progress(self) -> int | None:
-        """The number of the write in progress, or None if there is nothing to write."""
+        """The sequence number of the write in progress, or None if the queue is idle."""
         return self._taken if self._is_writing else None
 
     def write(self, text: str) -> int:
@@ -133,7 +133,7 @@ def configure_log() -> LogQueue:
 
 
 def current_queue() -> LogQueue | None:
-    """Return the queue of `configure_log`, or None if a program has embedded the node."""
+    """Return the queue created by `configure_log`, or None if the node is embedded in a program."""
     return sys.stderr if isinstance(sys.stderr, LogQueue) else None
 
 

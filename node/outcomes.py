@@ -119,7 +119,7 @@ class HistoryPart(NamedTuple):
 
 @unique
 class MemberState(StrEnum):
-    """A member's health, based on the reports that this node has received."""
+    """A member's health, based on the status reports that this node has received."""
 
     IN_STEP = "in step"
     BEHIND = "behind"
@@ -131,7 +131,7 @@ class MemberState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberHealth:
-    """A member's health and the values of its last report, which are None without a report."""
+    """A member's health and the values from its last status report, or None if it sent none."""
 
     state: MemberState
     silent_s: int | None = None
@@ -145,7 +145,7 @@ class MemberHealth:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member's status on this node. Only the leader has `match_index`.
+    """A member's status as seen by this node. `match_index` is known only on the leader.
 
     `role` is `leader`, `follower`, or `learner` for a non-voting member.
     """
@@ -190,7 +190,7 @@ class CheckpointStatus:
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """The cluster status on this node. `leader` is a member's name, or None."""
+    """The cluster status as seen by this node. `leader` is a member's name, or None."""
 
     cluster_id: bytes
     incarnation: bytes
@@ -211,7 +211,7 @@ class ClusterStatus:
     members: tuple[MemberStatus, ...]
     alarms: tuple[str, ...]
     checkpoint: CheckpointStatus | None = None
-    """None if this node has no PostgreSQL configured."""
+    """The progress of the PostgreSQL copy, or None if PostgreSQL is not configured."""
     verdict: HealthSummary | None = None
     transactions_per_second: tuple[float, ...] = ()
     """The rate of applied transactions, as 10-second averages over the last ten minutes."""

@@ -30,7 +30,9 @@ SecondsOption = Annotated[
 ]
 RoundsOption = Annotated[
     int | None,
-    typer.Option(min=1, max=99, metavar="N", help="Rounds to take the median of. (default: 3)"),
+    typer.Option(
+        min=1, max=99, metavar="N", help="Number of rounds. The median is reported. (default: 3)"
+    ),
 ]
 OnlyOption = Annotated[
     list[Workload] | None,

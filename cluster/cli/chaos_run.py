@@ -58,7 +58,7 @@ REPORT_FILE: Final = "report.html"
 _REFRESH_S: Final = 0.25
 _LINE_S: Final = 5.0
 _OTHER_DESCRIPTORS: Final = 256
-"""File descriptors needed for peer links, the observer and files, in addition to the clients'."""
+"""The file descriptors needed for peer links, the observer and files, excluding clients."""
 
 EVERYTHING: Final = Scenario(
     name="everything",
@@ -69,7 +69,7 @@ EVERYTHING: Final = Scenario(
 )
 """The default scenario."""
 _LATE_S: Final = 1.0
-"""The time since the last commit is shown in red above this threshold."""
+"""The threshold above which the time since the last commit is shown in red."""
 _STYLES: Final = {"leader": "bold green", "candidate": "yellow"}
 
 
@@ -132,7 +132,7 @@ def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
     """Adapt the scenario to --join or --network. Raise ValueError if that is impossible."""
     if options.join is not None:
         scenario = msgspec.structs.replace(scenario, postgres=False)
-        where = "to a cluster that was not started here"
+        where = "to a cluster that this command did not start"
         return fitting(scenario, faults_at(options.join), where)
     if options.network == "netns":
         possible = frozenset(FaultKind) - netns.IMPOSSIBLE
@@ -190,7 +190,7 @@ def _replay_command(options: ChaosOptions) -> str:
 
 
 async def _run(options: RunOptions, *, is_quiet: bool) -> tuple[tuple[str, ...], bool]:
-    """Run with signal handlers and live progress. Return the violations and whether interrupted."""
+    """Run the scenario with live progress. Return the violations and True if interrupted."""
     run = Run(options)
 
     def on_signal(number: int) -> None:

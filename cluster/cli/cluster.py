@@ -124,7 +124,7 @@ def add(
         str, typer.Option(metavar="HOST", help="Host name or IP address of the new node.")
     ],
     name: Annotated[
-        str | None, typer.Option(help="The node's name. (default: the next free node1, node2, …)")
+        str | None, typer.Option(help="The node's name. (default: the first unused nodeN)")
     ] = None,
     peer_port: Annotated[
         str | None,

@@ -26,8 +26,8 @@ class UpOptions:
         typer.Option(
             metavar="P",
             help=(
-                "First HTTP port: the nodes use P, P+1, ... 0 picks free ports and saves them. "
-                "(default: from the data directory, or 8001)"
+                "First HTTP port. The nodes use P, P+1, etc. With 0, free ports are chosen and "
+                "saved. (default: from the data directory, or 8001)"
             ),
         ),
     ] = None

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 AUTHORITY_DAYS: Final = 7_300
 NODE_DAYS: Final = 800
-"""Strict clients such as Apple's reject certificates that are valid for more than 825 days."""
+"""The lifetime of a node certificate. Strict clients such as Apple's allow at most 825 days."""
 _CLOCK_SKEW: Final = timedelta(days=1)
 """Certificates are backdated by this much, for clients whose clocks are behind."""
 
@@ -37,7 +37,7 @@ _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 class Authority:
     def __init__(self, chain: list[x509.Certificate], key: _Key) -> None:
-        """`chain` starts with the signing certificate and leads up to the root."""
+        """Create a CA. `chain` starts with the signing certificate and ends with the root."""
         self._chain = chain
         self._certificate = chain[0]
         self._key = key
@@ -94,7 +94,7 @@ class Authority:
         return _key_pem(self._key)
 
     def certify(self, name: str, *hosts: str) -> str:
-        """Return a new key and a certificate for the node `name` at `hosts`, as one PEM text."""
+        """Issue a key and a certificate for node `name` at `hosts`, and return both as one PEM."""
         key = ec.generate_private_key(ec.SECP256R1())
         now = datetime.now(UTC)
         above = self._certificate
@@ -139,8 +139,8 @@ class Authority:
         except ssl.SSLError as error:
             cause = getattr(error, "verify_message", None) or error.reason or error
             raise CommandError(
-                f"TLS clients would reject the certificate for {host} that the authority "
-                f"{self._certificate.subject.rfc4514_string()} signs: {cause}. The authority needs "
+                f"TLS clients would reject a certificate for {host} signed by the CA "
+                f"{self._certificate.subject.rfc4514_string()}: {cause}. The CA needs "
                 "critical basicConstraints, keyUsage with keyCertSign, a subjectKeyIdentifier, "
                 "permission for the node's names, and its chain up to the root in the same file",
                 ExitCode.INPUT,
@@ -220,7 +220,9 @@ def _authority_key_id(above: x509.Certificate) -> x509.AuthorityKeyIdentifier:
         own = above.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
         key = above.public_key()
-        assert isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey), "checked at load"
+        assert isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey), (
+            "`load` checks the type"
+        )
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(key)
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 

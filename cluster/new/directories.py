@@ -58,7 +58,7 @@ AUTHORITY_KEY: Final = "authority.key"
 CA_FILE: Final = "ca.crt"
 CLIENT_SCRIPT: Final = "client.sh"
 CERTIFICATE_FILE: Final = "tls.pem"
-"""Holds both a node's certificate and its key, so that they are replaced atomically."""
+"""The file with both a node's certificate and its key, so that they are replaced atomically."""
 GITIGNORE: Final = ".gitignore"
 README: Final = "README.md"
 TOKEN_FILE: Final = f"{ADMINISTRATOR}.token"
@@ -157,7 +157,7 @@ def add_node(
     """Create the directory of a node that joins a running cluster, and return its Member.
 
     Raises:
-        CommandError: as for `make_cluster`.
+        CommandError: in the same cases as `make_cluster`.
     """
     place = directory / machine.name
     with _staged(place, _NODE_FILES) as building:
@@ -269,7 +269,7 @@ def _make_node(directory: Path, machine: Machine, files: NodeFiles) -> Member:
         "tls_certificate": CERTIFICATE_FILE,
     }
     if machine.is_named and not is_loopback(machine.host):
-        # A host name can change its address at runtime, or resolve to loopback on that host.
+        # A host name may later resolve to another address, or to loopback on the host itself.
         settings["http_host"] = EVERYWHERE
         settings["peer_bind"] = join_address(EVERYWHERE, machine.peer_port)
     if files.postgres_dsn is not None:

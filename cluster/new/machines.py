@@ -20,7 +20,7 @@ PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001
 _MAX_PORT: Final = 65_535
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
-"""The genesis rule for names, except that a leading `-` would be parsed as an option."""
+"""The pattern for names: the genesis rule, minus a leading `-`, which looks like an option."""
 _LABEL: Final = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 _HOST: Final = re.compile(rf"(?=.{{1,253}}$)(?:{_LABEL}\.)*(?!\d+$){_LABEL}")
 

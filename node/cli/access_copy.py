@@ -44,7 +44,7 @@ sync "$new"
 mv -f "$new" "$file"
 sync "$(dirname "$file")"
 """
-"""Replaces the access file $1 with the $2 bytes of standard input."""
+"""A shell script that replaces the access file $1 with $2 bytes from standard input."""
 
 
 class _MemberFile(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ class _MemberFile(msgspec.Struct, frozen=True):
 
 
 def expand_targets(file: Path, templates: Iterable[str]) -> list[str]:
-    """Replace {name} and {host} with those of each node directory next to the access file.
+    """Expand {name} and {host} once for each node directory next to the access file.
 
     Raises:
         CommandError: a template has a placeholder and there are no node directories.
@@ -65,8 +65,8 @@ def expand_targets(file: Path, templates: Iterable[str]) -> list[str]:
         member_files = sorted(file.parent.glob(f"*/{MEMBER_FILE}"))
         if not member_files:
             detail = (
-                f"--copy-to: {{name}} and {{host}} need the node directories of `bitnexus cluster "
-                f"new` next to {file}. Without them, repeat --copy-to for each node."
+                f"--copy-to: {{name}} and {{host}} need the node directories from `bitnexus cluster"
+                f" new` next to {file}. Without them, repeat --copy-to for each node."
             )
             raise CommandError(detail, ExitCode.USAGE)
         for member_file in member_files:

@@ -66,7 +66,7 @@ def bitnexus(
     ] = False,
 ) -> None:
     """BitNexus Ledger: a small replicated ledger. Every command accepts --json."""
-    assert not version, "the version is shown before anything else"
+    assert not version, "--version must be handled before this callback runs"
 
 
 for ledger_command in (submit, transaction, transactions, statement, totals, users, receipt):
@@ -146,7 +146,9 @@ def verify(
 
     if export_file is not None:
         if data_dir is not None or node or postgres is not None:
-            raise CommandError("--export excludes --data-dir, --node, --postgres", ExitCode.USAGE)
+            raise CommandError(
+                "--export cannot be combined with --data-dir, --node or --postgres", ExitCode.USAGE
+            )
         from bitnexus.node.cli.verify import verify_export
 
         verdict = verify_export(export_file, cluster_id=known_cluster(genesis, cluster_id))
@@ -287,7 +289,7 @@ def node_rejoin(
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Refresh a node's member list, if the members changed address while it was offline."""
+    """Refresh a node's member list if the members' addresses changed while it was offline."""
     from bitnexus.node.cli.init import rejoin
 
     rejoin(data_dir, node_urls([node])[0], as_json=as_json)
@@ -377,7 +379,7 @@ def node_recover(
         bool,
         typer.Option(
             "--ignore-postgres",
-            help="Do not compare with the PostgreSQL in node.toml, and discard its newer blocks.",
+            help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
         ),
     ] = False,
     as_json: JsonOption = False,

@@ -89,7 +89,7 @@ class CheckResult:
 
 
 def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
-    """Run all checks on the node in a data directory."""
+    """Run all checks on the node that uses the given data directory."""
     try:
         config = load_config(data_dir)
         bootstrap = load_bootstrap(config)
@@ -114,7 +114,7 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
 
 
 def _directory_hint(data_dir: Path) -> str:
-    """Return a hint if the directory is not a node's, such as the root of a local cluster."""
+    """Return a hint if the path is not a node's data directory, such as a local cluster's root."""
     if (data_dir / NODE_FILE).exists():
         return ""
     below = sorted(data_dir.glob(f"*/{NODE_FILE}"))
@@ -203,9 +203,9 @@ def _tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
             yield CheckResult("tokens", Severity.ADVICE, text)
         if Right.RECORD in client.rights_for_users and not client.strict_ids:
             text = (
-                f"{client.name} is scoped to some users but can probe and take the ids behind "
-                f'the keys of other users: add "{STRICT_IDS}" to its users in the access file, '
-                "unless it is used by an importer of version 0.2"
+                f"{client.name} is scoped to some users but can probe and claim ids derived from "
+                f'other users\' idempotency keys: add "{STRICT_IDS}" to its users in the access '
+                "file, unless a version 0.2 importer uses the token"
             )
             yield CheckResult("tokens", Severity.ADVICE, text)
 
@@ -225,13 +225,13 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
         if status != HTTPStatus.OK:
             detail = msgspec.json.decode(body, type=Problem).detail
             return [
-                CheckResult("node", Severity.TROUBLE, f"it responds with status {status}: {detail}")
+                CheckResult("node", Severity.TROUBLE, f"the node returned HTTP {status}: {detail}")
             ]
         cluster = msgspec.json.decode(body, type=Cluster)
     except NoResponseError as error:
         if (refusal := _start_refusal(config)) is not None:
             return [CheckResult("node", Severity.TROUBLE, str(refusal))]
-        text = f"it does not respond: start it, or check the end of its log ({error})"
+        text = f"the node does not respond: start it, or check the end of its log ({error})"
         return [CheckResult("node", Severity.TROUBLE, text), *_ports(config, bootstrap)]
     except DECODE_ERRORS:
         other = "a program that is not a ledger node"
@@ -244,7 +244,7 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
 
 
 def _start_refusal(config: NodeConfig) -> LostChainError | None:
-    """Return the error of a node that must not start because its key has run with other data."""
+    """Return the startup error if the node's key has already been used with other data."""
     with suppress(OSError):  # the disk check reports a directory that cannot be accessed
         if not has_environment(config.chain_dir) and not is_unused(config.identity_file):
             return lost_chain(config, "the chain is missing")
@@ -253,12 +253,12 @@ def _start_refusal(config: NodeConfig) -> LostChainError | None:
 
 
 def _readiness(config: NodeConfig, *, has_token: bool, timeout_s: float) -> list[CheckResult]:
-    """Report what a node shows without a valid token."""
+    """Check the node's readiness, which is all that it reports without a valid token."""
     status, body = get(config, "/readyz", timeout_s=timeout_s)
-    ready = CheckResult("node", Severity.WELL, "it is running and ready")
+    ready = CheckResult("node", Severity.WELL, "the node is running and ready")
     if status != HTTPStatus.OK:
         detail = msgspec.json.decode(body, type=Problem).detail
-        ready = CheckResult("node", Severity.TROUBLE, f"it is running but not ready: {detail}")
+        ready = CheckResult("node", Severity.TROUBLE, f"the node is up but not ready: {detail}")
     cause = "was refused by the node" if has_token else "is not set"
     text = f"alarms, members and versions were not checked, because {TOKEN_VARIABLE} {cause}"
     return [ready, CheckResult("cluster", Severity.ADVICE, text)]
@@ -296,12 +296,12 @@ def _versions(cluster: Cluster) -> CheckResult:
 
 
 def _address(config: NodeConfig, cluster: Cluster) -> Iterator[CheckResult]:
-    """Check the node against the HTTP address to which other members send clients."""
+    """Check that the node's port and certificate match its advertised HTTP address."""
     for member in cluster.members:
         if member.name != config.name:
             continue
         host, port = split_address(member.http)
-        listed = f"the cluster lists it at {member.http}"
+        listed = f"the cluster lists this node at {member.http}"
         if port != config.http_port:
             text = (
                 f"{listed}, but it listens on port {config.http_port}. Unless that port is "
@@ -315,7 +315,7 @@ def _address(config: NodeConfig, cluster: Cluster) -> Iterator[CheckResult]:
 
 
 def _peer_address(config: NodeConfig, bootstrap: Bootstrap) -> str | None:
-    """Return the node's peer address from its chain, or from its setup files if it has none."""
+    """Return the node's peer address from its chain, falling back to its setup files."""
     key = bootstrap.identity.public_key
     members = [*bootstrap.seeds.values(), bootstrap.own, *bootstrap.genesis.members]
     with suppress(StorageError), closing(open_to_read(config.data_dir)) as chain:
@@ -335,8 +335,8 @@ def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[CheckResult]:
             listen(what, host, port).close()
         except ListenError as error:
             text = (
-                f"{error}: stop the process that uses the port (it may be this node, hung), "
-                "or choose another port"
+                f"{error}: stop the process that uses the port (possibly this node, if it is hung),"
+                " or choose another port"
             )
             yield CheckResult("ports", Severity.TROUBLE, text)
         else:

@@ -40,7 +40,7 @@ class ExitCode(IntEnum):
     OTHER_CLUSTER = 9
     """A directory, database or node belongs to a different cluster."""
     INSECURE_HTTP = 10
-    """Unsecured HTTP on a non-loopback address, without `--insecure-http`."""
+    """HTTP is unsecured on a non-loopback address, and `--insecure-http` was not passed."""
     CORRUPT = 11
     """The chain is corrupt, or a protocol invariant was violated."""
     DISK_FAILED = 12
@@ -72,7 +72,7 @@ class ExitCode(IntEnum):
     NOT_PROMOTED = 25
     """`--wait-timeout` expired. The new member was added but is still a learner."""
     INSECURE_CLIENTS = 26
-    """An unauthenticated client port on a non-loopback address, without `--insecure-clients`."""
+    """The client port is unauthenticated and not on loopback, without `--insecure-clients`."""
     LEDGER_FULL = 27
     """Nothing was recorded because the cluster's disks are full. Free some space and retry."""
     NOT_ALLOWED = 28
@@ -113,9 +113,9 @@ _KINDS: Final = {
     ExitCode.LEDGER_FULL: "LedgerFullError",
     ExitCode.NOT_ALLOWED: "AccessError",
 }
-"""Expected errors by class name, which avoids importing them. Any other exception is a bug."""
+"""Exit codes of expected errors, keyed by class name to avoid imports. Other errors are bugs."""
 _OURS: Final = ("bitnexus.", "builtins")
-"""The module prefixes of those classes. typer also has a UsageError."""
+"""The module prefixes of the classes in `_KINDS`, needed because typer also has a UsageError."""
 _CODES: Final = {name: code for code, names in _KINDS.items() for name in names.split()}
 _MESSAGES: Final = {
     "AccessError": "{0}; set BITNEXUS_TOKEN to a token with the required right",

@@ -152,7 +152,7 @@ def _warn(text: str) -> None:
 
 
 def _secret_of(data_dir: Path) -> bytes | None:
-    """Return the node's key for authenticating resume marks, or None if there is no usable key."""
+    """Return the node's key, which authenticates export resume points, or None if unusable."""
     try:
         config = load_config(data_dir)
         return bytes(load_identity(config.identity_file).signing_key)
@@ -213,7 +213,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     print_result(
         document | {"last_block_time": sealed, "warning": warning},
         f"{output} contains {manifest.cluster} through block {manifest.through}, {manifest.hash}",
-        f"      {held}, every block verified",
+        f"      {held}; every block was verified",
         f"      its last block was sealed at {sealed}",
         as_json=as_json,
     )

@@ -28,7 +28,7 @@ _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 _REMOTE: Final = re.compile(r"[^/:]+:[/~]|[^/:]+@[^/:]+:(?![0-9])")
 """An scp target: `host:/path` or `user@host:path`. A name with a time of day does not match."""
 _DASH_MEANS: Final = {("submit", "file"): Path("-"), ("statement", "output"): None}
-"""The path parameters that accept `-` for a standard stream, and the value the command gets."""
+"""Maps each path parameter that accepts `-` (a standard stream) to the value passed instead."""
 
 
 def with_single_command(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
@@ -41,7 +41,7 @@ def with_single_command(app: typer.Typer, words: Sequence[str]) -> typer.Typer |
     commands = [one for one in app.registered_commands if words[0] == _name_of(one)]
     groups = [copy(one) for one in app.registered_groups if words[0] == one.name]
     for group in groups:
-        assert group.typer_instance is not None, "a group is registered with its commands"
+        assert group.typer_instance is not None, "a registered group must have a typer instance"
         group.typer_instance = (
             with_single_command(group.typer_instance, words[1:]) or group.typer_instance
         )

@@ -217,7 +217,7 @@ def _read_copies(new: NewNode) -> dict[str, bytes]:
 
 
 def refuse_taken(new: NewNode, invitation: Invitation) -> None:
-    """Raise CommandError if an existing member has the new node's name or an address of it."""
+    """Raise CommandError if a member already uses the new node's name or one of its addresses."""
     for member in invitation.members:
         if member.name == new.name:
             raise CommandError(
@@ -337,7 +337,7 @@ def print_created(
     if head is not None:
         print_line(f"restored the chain through block {head.index}, {head.hash.hex()}")
     if cluster is None:
-        print_line(f"next: run `bitnexus node genesis` with {file} and those of the other nodes,")
+        print_line(f"next: run `bitnexus node genesis` with {file} and the other member files,")
         print_line(f"      copy the resulting genesis.json into {new.data_dir},")
         print_line(f"      then run `bitnexus node run --data-dir {new.data_dir}`")
         return
@@ -384,7 +384,7 @@ def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: In
     names = ", ".join(member.name for member in cluster.invitation.members)
     if join_url is None:
         print_line(
-            f"it belongs to cluster {cluster.genesis.name} (members {names}), with cluster id"
+            f"the node belongs to cluster {cluster.genesis.name} (members {names}), with cluster id"
         )
         print_line(f"      {cluster_id(cluster.genesis)}")
         print_line(
@@ -393,7 +393,7 @@ def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: In
         print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
         print_line("      to restore the cluster, see docs/operating.md")
         return
-    print_line(f"it joins cluster {cluster.genesis.name} (members {names}), with cluster id")
+    print_line(f"the node joins cluster {cluster.genesis.name} (members {names}), with cluster id")
     print_line(f"      {cluster_id(cluster.genesis)}")
     print_line("      compare this id with `bitnexus status --json` on another node")
     print_line(f"next: bitnexus node run --data-dir {data_dir}")
@@ -439,7 +439,7 @@ def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> 
 def refuse_other_chain(url: str, head: ChainEnd) -> None:
     """Raise CommandError unless the chain of the node at `url` contains the block `head`.
 
-    A recovery may have discarded that block. A node that has it would treat the cluster as hostile.
+    A recovery may have discarded that block, and the new node would then reject the cluster.
     """
 
     async def ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail | None]:

@@ -98,7 +98,9 @@ def submit(
     node_urls(nodes.node, may_be_ports=True)  # report an invalid URL first
     if file is not None:
         if (payload, transaction_id, key) != (None, None, None):
-            raise CommandError("--file excludes --key, --payload and --id", ExitCode.USAGE)
+            raise CommandError(
+                "--file cannot be combined with --key, --payload or --id", ExitCode.USAGE
+            )
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)
@@ -177,7 +179,7 @@ def transactions(
         such = "matching " if after else selected.such
         print_line(f"{user} has no {such}transactions")
     elif following is not None:
-        print_line(f"more: --limit, --all or --after {following}")
+        print_line(f"to see more, pass --limit, --all or --after {following}")
 
 
 def _history_row(item: HistoryItem) -> tuple[str, ...]:
@@ -307,7 +309,7 @@ def _read_payload(text: str) -> object:
 
 
 def _read_closely(raw: bytes) -> object:
-    """Parse a payload with the node's decoder, which has precise errors but imports slowly."""
+    """Parse a payload with the node's decoder, which gives precise errors but is slow to import."""
     import asyncio
 
     from bitnexus.node.api.problem_kinds import ProblemError

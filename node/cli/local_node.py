@@ -1,7 +1,7 @@
-"""Sends a request to the node of a data directory, at the address that its configuration binds.
+"""Sends HTTP requests to a local node, at the listen address in its `node.toml`.
 
-The server must present the certificate in the node's own file. This needs no authority and no host
-name, so it also works with a private authority, an expired certificate or a node that was moved.
+The server must present the certificate from the node's own certificate file. This check needs no CA
+and no host name, so it also works with a private CA, an expired certificate or a moved node.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class NoResponseError(Exception):
-    """The node did not respond, or another server did."""
+    """The node did not respond, or a different server responded at its address."""
 
 
 def get(

@@ -111,7 +111,7 @@ def member_move(
 ) -> None:
     """Change a member's addresses. An omitted address is left unchanged.
 
-    Afterwards, update any addresses in the member's node.toml and restart it.
+    Afterwards, update any addresses in the member's node.toml and restart the member.
     """
     from bitnexus.node.cli.member_changes import change
 
@@ -192,7 +192,7 @@ def _wait(nodes: ClientOptions, new: NewMember, wait_timeout_s: float | None) ->
 def _newcomer(
     name: str | None, public_key: str | None, peer: str | None, http: str | None, file: Path | None
 ) -> NewMember:
-    """Return the new member as the options or the file describe it; raises CommandError."""
+    """Return the new member specified by the options or the member file. Raises CommandError."""
     from bitnexus.node.api.shapes import NewMember
     from bitnexus.node.cli.member_changes import read_member
 

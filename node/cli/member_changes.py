@@ -48,7 +48,7 @@ def read_member(file: Path) -> NewMember:
 
 
 def show_members(nodes: ClientOptions) -> None:
-    """Print the members as the responding node reports them."""
+    """Print the member list reported by the first node that responds."""
     listed = nodes.call(lambda ledger: ledger.members())
     if nodes.as_json:
         write_json(listed)

@@ -223,7 +223,7 @@ class FilterOptions:
 
     @property
     def such(self) -> str:
-        """The qualifier for the message "no transactions" if a filter is set."""
+        """The word to insert into the "no transactions" message if a filter is set."""
         return "matching " if self.first or self.last or self.kind else ""
 
 

@@ -30,7 +30,7 @@ _BOLD: Final = "\x1b[1m{}\x1b[0m"
 
 
 def write_json(document: object) -> None:
-    """Write one line of JSON on stdout, in UTF-8 whatever the terminal's encoding is."""
+    """Write one line of JSON to stdout in UTF-8, regardless of the terminal's encoding."""
     sys.stdout.flush()
     sys.stdout.buffer.write(msgspec.json.encode(document) + b"\n")
     sys.stdout.buffer.flush()
@@ -43,7 +43,7 @@ def print_line(line: str) -> None:
 
 
 def print_result(document: object, *lines: str, as_json: bool) -> None:
-    """Print `document` as JSON if `as_json` is set, and otherwise `lines`."""
+    """Print `document` as JSON if `as_json` is set. Otherwise print `lines`."""
     if as_json:
         write_json(document)
         return

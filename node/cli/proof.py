@@ -235,7 +235,7 @@ def head_get(
             print_line(line)
     else:
         blocks = counted(proved.head.size, "block")
-        print_line(f"{out} is the head of {blocks}, signed by {proved.signer.name}")
+        print_line(f"{out} contains the head of {blocks}, signed by {proved.signer.name}")
 
 
 @head_app.command("verify")
@@ -265,7 +265,7 @@ def head_verify(
         write_json({"ok": True, "kept": kept.facts, "latest": latest.facts})
         return
     grown = counted(latest.head.size - kept.head.size, "block")
-    print_line(f"The chain has only grown: {grown} after the {kept.head.size:,} in {file}.")
+    print_line(f"The chain has only grown: {grown} added to the {kept.head.size:,} in {file}.")
     print_line(
         f"The saved head was signed by {kept.signer.name}, and the current head by "
         f"{latest.signer.name}."

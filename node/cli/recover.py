@@ -170,7 +170,7 @@ def _postgres_refusals() -> Iterator[None]:
     """Explain why a failed comparison with PostgreSQL stops the recovery."""
     advice = (
         "Nothing was changed. PostgreSQL may hold the only copy of acknowledged transactions: "
-        'see docs/operating.md, "Recovery and PostgreSQL". --ignore-postgres recovers without them'
+        'see docs/operating.md, "Recovery and PostgreSQL". To discard them, pass --ignore-postgres'
     )
     try:
         with postgres_errors():
@@ -208,13 +208,13 @@ def _plan(
 def _refuse_if_answering(alive: Sequence[Member]) -> None:
     if alive:
         raise RecoveryRefusedError(
-            f"other members still respond: {_names(alive)}. Check whether a majority is left. "
+            f"other members still respond: {_names(alive)}. Check whether they have a quorum. "
             "To recover, stop them or pass --although-they-answer"
         )
 
 
 def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: RecoveryPlan) -> Block:
-    """Append the recovery block. Only then may the node own a restored or foreign chain."""
+    """Append the recovery block, then make this node the owner of the chain."""
     own = bootstrap.identity.public_key
     block = recover(chain, bootstrap.identity, recovery)
     if not remembers(chain, own):
@@ -223,7 +223,7 @@ def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: Recove
 
 
 def _audit(chain: ChainStore, genesis: Genesis) -> ChainAuditor:
-    """Verify the whole chain, because no other member is left to repair it from."""
+    """Verify the whole chain, because no other member remains to supply a correct copy."""
     auditor = ChainAuditor(genesis)
     with progress_bar("verify the chain", total=chain.last_index + 1) as move:
         for step in audit_store(chain, auditor=auditor):

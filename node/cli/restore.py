@@ -91,14 +91,14 @@ class BackupSource:
 
 @dataclass(frozen=True, slots=True)
 class PostgresSource:
-    """The checkpoints in PostgreSQL, up to the last block at the time of opening."""
+    """A restore source that reads PostgreSQL, up to the last block stored when it was opened."""
 
     dsn: str = field(repr=False)
     head: ChainEnd
 
     @property
     def where(self) -> str:
-        """The source's name in messages. The connection string may contain a password."""
+        """The source's name in messages. It omits the connection string and any password."""
         return "PostgreSQL"
 
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:

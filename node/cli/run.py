@@ -100,7 +100,9 @@ async def _serve(
         else:
             if cause is None:
                 return
-            if isinstance(cause, LostChainError):  # Its message is complete, and no restart helps.
+            if isinstance(
+                cause, LostChainError
+            ):  # The error needs no context, and a restart cannot help.
                 raise cause
             if not _may_repair(repairs, now_s()) or not prepare_restart(config, cause):
                 code = exit_code_of(cause)
@@ -209,7 +211,7 @@ def _client_port(node: Node, config: NodeConfig) -> ClientPort | None:
 
 async def _until_end(node: Node, asked: asyncio.Event) -> BaseException | None:
     """Wait for a signal or a failure of the node. Return the fatal error, if any."""
-    ended = asyncio.create_task(node.wait_ended(), name="wait for the node's end")
+    ended = asyncio.create_task(node.wait_ended(), name="wait for the node to stop")
     await _first_of(ended, asked)
     if not ended.done():
         ended.cancel()
@@ -219,7 +221,7 @@ async def _until_end(node: Node, asked: asyncio.Event) -> BaseException | None:
         await ended
     except NodeFailedError as error:
         cause = error.__cause__ or error
-        if isinstance(cause, IndexerFailedError):  # this process's traceback would not explain it
+        if isinstance(cause, IndexerFailedError):  # the traceback here would not show the cause
             _log.error("index_process_ended", error=str(cause))
         else:
             _log.critical("node_failed", error=str(cause), exc_info=cause)

@@ -59,7 +59,7 @@ class CertificateError(UnavailableError):
 
 @dataclass(frozen=True, slots=True)
 class StatusSnapshot:
-    """Each node's own status by name, and the most authoritative status as `best`."""
+    """The status reported by each node, keyed by name. `best` is the most authoritative one."""
 
     best: Cluster
     own: dict[str, Cluster]
@@ -140,7 +140,7 @@ def _absence(error: LedgerClientError | str) -> str:
 
 
 def _lag_text(checkpoint: Checkpoint | None) -> str:
-    """Format the lag of PostgreSQL, or a dash if the node has no PostgreSQL."""
+    """Format the PostgreSQL lag, or return a dash if the node does not use PostgreSQL."""
     if checkpoint is None:
         return "-"
     return f"{checkpoint.lag_blocks} behind" if checkpoint.lag_blocks else "in sync"
@@ -186,7 +186,7 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnaps
 
 
 def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> CommandError:
-    """Return the error if no node returned a status. An access error takes precedence."""
+    """Return the error to report if no node returned a status. Access errors take precedence."""
     error = next((one for one in errors.values() if isinstance(one, AccessError)), None)
     if error is not None:
         return command_error(error)

@@ -54,8 +54,8 @@ def new(
         bool,
         typer.Option(
             "--any-id",
-            help="With --user: accept derived ids without their key, as 0.2 importers send them. "
-            "The token can then probe and take the ids of other users.",
+            help="With --user: accept derived ids without an idempotency key, as version 0.2 "
+            "importers send them. The token can then probe and claim other users' transaction ids.",
         ),
     ] = False,
     expires: Annotated[

@@ -69,7 +69,7 @@ class VerifyResult:
     """The result of verifying one subject. Blocks 0 to `through` are valid."""
 
     subject: str
-    """chain, index, node or postgres."""
+    """What was verified: `chain`, `index`, `node` or `postgres`."""
     where: str
     through: int = -1
     transactions: int = 0
@@ -141,7 +141,7 @@ def _print_changes(verdict: VerifyResult) -> None:
             print_line(
                 f"BREAK AT BLOCK {one.index} of {verdict.where}: at "
                 f"{time_text(one.timestamp_us)} {one.member} forced a recovery without the "
-                "other members; transactions that only they stored are not in this chain"
+                "other members; any transactions stored only on those members are not in this chain"
             )
 
 
@@ -314,7 +314,7 @@ def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportResul
     if proved.signer is not None:
         note = f"signed by {proved.signer.name}"
     elif proved.sealer is not None:
-        note = f"its last block signed by {proved.sealer.name}"
+        note = f"its last block is signed by {proved.sealer.name}"
     if not is_known:
         note += f"; check the cluster id: {cluster_id}"
     return ExportResult(
@@ -371,7 +371,7 @@ async def _walk_node(
     others: Sequence[str],
     move: Callable[[int], None],
 ) -> AuditFailure | None:
-    """Verify a node's blocks and return the first failure. `others` are another node's hashes."""
+    """Verify a node's blocks and return the first failure. `others` has another node's hashes."""
     try:
         async for served in _served_blocks(ledger, last_index):
             finding = check_served_block(auditor, served)

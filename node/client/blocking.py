@@ -80,7 +80,7 @@ class _LoopThread:
         return tasks[0].result()
 
     def end_soon(self, resource: LedgerClient | _Source[Any]) -> None:
-        """Schedule closing a resource. Never blocks, because the garbage collector may call it."""
+        """Close a resource in the background. The garbage collector can safely call this."""
         self._call_soon(lambda: asyncio.run_coroutine_threadsafe(_closed(resource), self._loop))
 
     def stop(self) -> None:
@@ -223,7 +223,7 @@ class Ledger:
         ca_file: str | None = None,
         cluster_id: HashLike | None = None,
     ) -> None:
-        """Take a list of node URLs, or a comma-separated string. Raises UsageError."""
+        """Accept a list of node URLs or a comma-separated string. Raises UsageError."""
         self._make = functools.partial(
             LedgerClient,
             urls,

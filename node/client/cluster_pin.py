@@ -35,9 +35,9 @@ class ClusterPin:
         return True
 
     def exclude(self, node: str, *, among: Iterable[str]) -> str:
-        """Mark a node as foreign, and return the reason for skipping it.
+        """Mark a node as part of another cluster, and return the reason for skipping it.
 
-        Raises ClusterMismatchError if every node in `among` is foreign.
+        Raises ClusterMismatchError if all nodes in `among` belong to other clusters.
         """
         reason = f"is not a node of cluster {self.cluster_id}"
         is_new = node not in self._foreign

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     Outcome = Receipt | LedgerClientError
 
 MAX_REQUESTS: Final = 2
-"""Two, so that one request is in flight while the results of the other are delivered."""
+"""The in-flight limit. With two, one request runs while the other's results are delivered."""
 MAX_TOGETHER: Final = 500
 MAX_TOGETHER_BYTES: Final = 1 << 20
-"""Well below a node's limit for one request."""
+"""The maximum size of a coalesced batch, which is well below a node's request size limit."""
 
 
 class _Call(NamedTuple):
@@ -98,7 +98,7 @@ class Coalescer:
         """Return the error for a call that ends without an outcome."""
         if call in self._waiting:
             return UnavailableError(f"{why}, and nothing was sent")
-        assert isinstance(call.new.id, UUID), "every transaction has an id before it is sent"
+        assert isinstance(call.new.id, UUID), "a transaction must have an id before it is sent"
         return UnknownOutcomeError(call.new.id, why)
 
     def _send(self) -> None:
@@ -122,7 +122,7 @@ class Coalescer:
         return calls
 
     async def _carry(self, calls: list[_Call]) -> None:
-        """Send the calls as a batch, retrying the undecided ones and skipping cancelled ones."""
+        """Send the calls as a batch. Retry calls without an outcome, and skip cancelled calls."""
         attempts = self._begin()
         try:
             while len(calls := _open_of(calls)) > 1:

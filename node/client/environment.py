@@ -26,7 +26,7 @@ def environment_urls() -> list[str]:
 
 
 def environment_cluster_id(urls: Iterable[str]) -> str | None:
-    """Return BITNEXUS_CLUSTER_ID if any of `urls` is in BITNEXUS_NODES, which that id describes."""
+    """Return BITNEXUS_CLUSTER_ID, which applies only if one of `urls` is in BITNEXUS_NODES."""
     listed = {url.rstrip("/") for url in environment_urls()}
     if listed.isdisjoint(url.rstrip("/") for url in urls):
         return None

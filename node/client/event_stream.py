@@ -41,9 +41,9 @@ _OK: Final = 200
 _STEADY_S: Final = 9.0
 """A stream that lasts this long counts as healthy, even if it delivered no block."""
 _SILENCE_S: Final = 7.0
-"""A node sends a keep-alive at least every 5 s. After this long, the client fails over."""
+"""The idle timeout before the client fails over. Nodes send a keep-alive at least every 5 s."""
 MAX_EVENT_BYTES: Final = 32 << 20
-"""Larger than the JSON form of any valid block."""
+"""The maximum size of an event, which exceeds the JSON size of any valid block."""
 
 
 class StreamError(ValueError):
@@ -138,7 +138,7 @@ class BlockStream(Generic[EventShape]):
         previous_hash: str | None = None,
         filters: Mapping[str, str] | None = None,
     ) -> None:
-        """`filters` are the query parameters of a stream of `FilteredBlock`."""
+        """Create the stream. `filters` are the query parameters for `FilteredBlock` streams."""
         _check_arguments(first, filters or {})
         if previous_hash is not None and (first is None or first < 1):
             raise UsageError("previous_hash requires a from_index of 1 or more")
@@ -255,7 +255,7 @@ async def _with_idle_timeout(url: str, parts: AsyncIterator[bytes]) -> AsyncIter
 
 
 def _end_error(event: StreamEvent) -> PositionError | _FailoverError:
-    """Return the error for the event with which a node ends its stream."""
+    """Convert the final event of a stream to an error."""
     try:
         reason = msgspec.json.decode(event.data or b"", type=_Reason)
     except (msgspec.DecodeError, UnicodeDecodeError):

@@ -30,14 +30,14 @@ _MAX_HEAD_BYTES: Final = 1 << 16
 _PART_BYTES: Final = 1 << 16
 _NO_BODY: Final = frozenset({204, 304})
 _FIRST_FINAL_STATUS: Final = 200
-"""Lower status codes are interim responses."""
+"""The lowest status code of a final response. Lower codes are interim responses."""
 _NEXT_ADDRESS_S: Final = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 _SAFE_IN_PATH: Final = "/%:@!$&'()*+,;="
 _TLS_ALERT: Final = b"\x15\x03"
-"""The first bytes of a TLS server's response to plain HTTP."""
+"""The first bytes that a TLS server sends in response to a plain HTTP request."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""OpenSSL's error codes for a response in plain HTTP."""
+"""OpenSSL's error codes for a server that responds in plain HTTP instead of TLS."""
 
 
 class RequestError(Exception):
@@ -100,7 +100,7 @@ def origin_of(url: str) -> Origin:
         cause = "percent-encode special characters in its password" if "@" in url else error
         raise ValueError(f"{shown} is not a URL: {cause}") from None
     if parts.scheme not in _DEFAULT_PORTS or not host or port == 0 or parts.query or parts.fragment:
-        raise ValueError(f"{shown} is not the http or https URL of a node")
+        raise ValueError(f"{shown} is not a valid http or https node URL")
     name = urllib_parse.unquote(parts.username or "")
     user = f"{name}:{urllib_parse.unquote(parts.password or '')}" if name else None
     path = urllib_parse.quote(parts.path.rstrip("/"), safe=_SAFE_IN_PATH)
@@ -219,7 +219,7 @@ class HttpClient:
     """A pool of connections to any number of servers. Use it on a single event loop."""
 
     def __init__(self, *, token: str | None, tls: ssl.SSLContext | None, keep_s: float) -> None:
-        """`token` is sent as a bearer token. Idle connections are reused for `keep_s` seconds."""
+        """Create the pool. `token` is a bearer token, and `keep_s` is the idle timeout."""
         self._rights = {} if token is None else {"authorization": f"Bearer {token}"}
         self._tls = tls
         self._keep_s = keep_s
@@ -266,7 +266,7 @@ class HttpClient:
         connect_s: float,
         wait: Wait,
     ) -> AsyncIterator[tuple[Response, AsyncGenerator[bytes, None]]]:
-        """Yield a response and an iterator over its body. `wait` bounds the time to the headers."""
+        """Yield a response and an iterator over its body. `wait` is the header timeout."""
         target = _target(path, parameters)
         head = _head("GET", origin_of(url), target, {**self._rights, **headers}, None)
         async with AsyncExitStack() as stack:
@@ -363,5 +363,5 @@ def _head(
         lines.append("content-type: application/json")
     if method != "GET":
         lines.append(f"content-length: {len(body or b'')}")
-    assert all(line.isprintable() for line in lines), "each header is one line"
+    assert all(line.isprintable() for line in lines), "a header contains a control character"
     return "\r\n".join(lines) + "\r\n\r\n"

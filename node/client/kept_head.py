@@ -28,7 +28,7 @@ class KeptHeadError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ProvedHead:
-    """A head, and the member that signed it."""
+    """A verified signed head, and the member that signed it."""
 
     note: str
     """The signed text."""

@@ -140,7 +140,7 @@ _TRANSACTIONS: Final = _LEDGER + "transactions"
 _CLUSTER: Final = "/api/v1/cluster"
 _MEMBERS: Final = _CLUSTER + "/members"
 _OK: Final = range(200, 300)
-_NO_TIMEOUT: Final = "a timeout must be above 0 s"
+_NO_TIMEOUT: Final = "a timeout must be greater than 0 s"
 
 _ADDED_AT_ONCE: Final = 10_000
 """The number of transactions that a node sums per request."""
@@ -558,7 +558,7 @@ class LedgerClient:
         hash as `previous_hash`. To filter by user or kind, use `filtered_events`.
 
         Raises:
-            AccessError: the token may not read, is revoked, or is scoped to some users.
+            AccessError: the token lacks the read right, is revoked, or is scoped to some users.
             UnavailableError: no node served the stream within the timeout. Resume later.
             PositionError: the chain does not contain the position, for example after a restore.
         """
@@ -643,7 +643,7 @@ class LedgerClient:
 
         Raises:
             NotFoundError: the transaction is not committed.
-            UnavailableError: no reachable node that was a member at that size could prove it.
+            UnavailableError: no reachable node was a member at that chain size and had a proof.
             ProtocolError: the node returned an invalid proof.
         """
         from bitnexus.node.proofs.verify import ProofError, verify_proof
@@ -707,11 +707,11 @@ class LedgerClient:
         return [bytes.fromhex(member.public_key) for member in listed.members]
 
     async def cluster(self) -> Cluster:
-        """Return the cluster status as the responding node reports it."""
+        """Return the cluster status reported by the node that responds."""
         return await self._get(_CLUSTER, Cluster, {})
 
     async def members(self) -> MemberList:
-        """Return the members and the leader as the responding node reports them."""
+        """Return the members and the leader reported by the node that responds."""
         return await self._get(_MEMBERS, MemberList, {})
 
     async def add_member(
@@ -846,7 +846,7 @@ def _check_size(response: Response, head: Head, size: int | None) -> None:
     """Raise ProtocolError if `size` is set and the head has a different size."""
     if size not in {None, head.size}:
         raise ProtocolError(
-            f"{response.host} returned the head of {head.size} blocks, not of {size}"
+            f"{response.host} returned a head for {head.size} blocks instead of {size}"
         )
 
 
@@ -872,7 +872,7 @@ def _moment_text(moment: Moment | None) -> str | None:
         try:
             moment = moment.astimezone(UTC)
         except OverflowError as error:
-            raise UsageError(f"{moment!r} is not in the years 1 to 9999 of UTC") from error
+            raise UsageError(f"{moment!r} is outside the years 1 to 9999 in UTC") from error
     return moment.isoformat()
 
 
@@ -892,7 +892,7 @@ def _is_final(response: Response) -> bool:
 
 
 def _is_final_for_one(response: Response) -> bool:
-    """Return whether a response ends a single submit. Raises RejectedError for a refusal."""
+    """Return whether the response to a single submit is final. Raises RejectedError."""
     if _is_final(response) and response.status_code not in _OK:
         raise refusal(problem_of(response))
     return _is_final(response)

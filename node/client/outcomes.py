@@ -82,7 +82,7 @@ def _is_known(error: LedgerClientError, attempts: Attempts) -> bool:
 
 
 def refusal(problem: Problem) -> RejectedError:
-    """Return the exception for a problem that a retry cannot fix."""
+    """Return the exception for an error response that a retry cannot fix."""
     if problem.type in _NOT_ALLOWED:
         return AccessError(problem)
     if problem.type == TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH:
@@ -120,7 +120,7 @@ def with_id(new: NewTransaction) -> NewTransaction:
 
 
 def without_key(new: NewTransaction) -> NewTransaction:
-    """Return the transaction as it is sent. Nodes before 0.3 reject the field `key`."""
+    """Return the transaction without its `key` field, which nodes before 0.3 reject."""
     return new if new.key is msgspec.UNSET else msgspec.structs.replace(new, key=msgspec.UNSET)
 
 

@@ -46,23 +46,23 @@ Answer = TypeVar("Answer")
 RETRIED: Final = frozenset({408, 429, 500, 502, 503, 504, 507})
 """The status codes after which another attempt may succeed."""
 TRUST_VARIABLE: Final = "SSL_CERT_FILE"
-"""A file with the certificates to trust, instead of the system's."""
+"""The environment variable that names a CA file to trust instead of the system's CAs."""
 
 _KEEP_ALIVE_S: Final = 60.0
-"""Shorter than the server's idle timeout, so that no request races with a close."""
+"""The idle timeout. It is shorter than the server's, so that no request races with a close."""
 _CONNECT_TIMEOUT_S: Final = 2.0
 _ROUND_TRIP_SHARE: Final = 0.1
 _MAX_ROUND_TRIP_S: Final = 0.5
 """The maximum part of an attempt's timeout that is reserved for the network round trip."""
 _SHORTEST_ATTEMPT_S: Final = 0.001
 _SHORTEST_RETRY_S: Final = 0.05
-"""No retry starts with less time left than this."""
+"""The minimum time that must remain before the deadline for a retry to start."""
 SILENCE_S: Final = 0.25
 """The base delay before hedging. A healthy node responds within a few milliseconds."""
 _LONGEST_USUAL_S: Final = 1.0
 """The cap on the latency estimate, because some calls wait for a future block."""
 _SLOWEST_BYTES_PER_S: Final = 512 << 10
-"""The assumed minimum throughput, by which a large request delays hedging."""
+"""The assumed minimum throughput, used to extend the hedging delay for large requests."""
 _FIRST_PAUSE_S: Final = 0.05
 _LONGEST_PAUSE_S: Final = 1.0
 _ENDLESS_S: Final = 1e9
@@ -84,7 +84,7 @@ _NOT_RECORDED: Final = frozenset(
 
 
 class Request(msgspec.Struct, frozen=True):
-    """An HTTP request for any node. With `is_timed`, it carries a `timeout_ms` parameter."""
+    """An HTTP request that any node can serve. `is_timed` adds a `timeout_ms` parameter."""
 
     method: str
     path: str
@@ -108,7 +108,7 @@ class Failure(msgspec.Struct, frozen=True):
     is_full: bool = False
     """True if the node's disk was full."""
     is_unreachable: bool = False
-    """Whether the client could not connect. A response of another node is more informative."""
+    """True if the client could not connect. Any other node's response is more informative."""
 
 
 class OutOfTimeError(UnavailableError):
@@ -128,7 +128,7 @@ class NodePicker:
         self.silence_s = SILENCE_S
         self.sleep = asyncio.sleep
         self.waits = Waits()
-        """No attempt starts after this is closed."""
+        """The active timeouts. No attempt starts after they are closed."""
         self._home: asyncio.AbstractEventLoop | None = None
         self.current = 0
         """The index of the node to try next."""
@@ -266,7 +266,7 @@ class HttpNodes(NodePicker):
             self._skip_foreign(url)
 
     def _skip_foreign(self, url: str) -> NoReturn:
-        """Raise ConnectError to skip a foreign node, or ClusterMismatchError if all are foreign."""
+        """Skip a node of another cluster. Raises ConnectError or ClusterMismatchError."""
         if url in self.urls:
             # The next call must check another node, whose URL may be correct again by then.
             self.leave(self.urls.index(url))
@@ -310,7 +310,7 @@ class Attempts:
     """The retry state of one call: its deadline, attempt timeouts and backoff."""
 
     def __init__(self, nodes: NodePicker, timeout_s: float) -> None:
-        """Raise UsageError if the client is closed or belongs to another event loop."""
+        """Start a call. Raises UsageError if the client is closed or used on another loop."""
         nodes.check_use()
         self._nodes = nodes
         self._loop = asyncio.get_running_loop()
@@ -325,7 +325,7 @@ class Attempts:
         self._why = ""
         """The latest failure, ignoring attempts that the deadline cut short."""
         self._why_node: int | None = None
-        """The node that `_why` comes from, or None if `_why` is a failure to connect."""
+        """The node that reported `_why`, or None if `_why` is a connection failure."""
 
     def begin(self) -> int:
         """Start an attempt and return its node. Raises OutOfTimeError if the client is closed."""

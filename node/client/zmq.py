@@ -57,7 +57,7 @@ class Ports(NodePicker):
         client_key: bytes | None,
         pin: ClusterPin,
     ) -> None:
-        """`client_key` is a secret CURVE key, or None to generate one. Raises ValueError."""
+        """Create the transport. A None `client_key` generates a CURVE key. Raises ValueError."""
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
         self._pin = pin
         if client_key is None:
@@ -74,7 +74,7 @@ class Ports(NodePicker):
             link.close()
 
     async def record(self, raw: bytes, identifier: UUID, attempts: Attempts) -> Receipt:
-        """Record one transaction; raises as `LedgerClient.record_transaction` does."""
+        """Record one transaction. Raises the same errors as `LedgerClient.record_transaction`."""
         try:
             (outcome,) = await self._submit((raw,), attempts)
             if isinstance(outcome, Receipt):

@@ -191,7 +191,7 @@ class PortLink:
     # Callbacks of the connection
 
     def take(self, message: bytes) -> None:
-        """Deliver the responses in a message, ignoring those of calls that have ended."""
+        """Deliver the responses in a message, ignoring responses to calls that have ended."""
         try:
             answers = decode_answers(message)
         except DECODE_ERRORS as error:
@@ -226,7 +226,7 @@ class PortLink:
                 self._unsent.pop(call.request.number, None)
 
     def _next_calls(self) -> list[_Call]:
-        """Return the queued calls that fit into one message, and at least one call."""
+        """Return as many queued calls as fit into one message, but at least one."""
         calls: list[_Call] = []
         size_bytes = 0
         for call in self._unsent.values():

@@ -44,7 +44,11 @@ def test_a_client_is_known_by_its_token(tmp_path):
     [
         ("a = 1", "a", "expected object, got int"),
         ("['a b']", "a b", "letters, digits, _ and -"),
-        (ENTRY.replace('["record"]', "[]"), "shop.may", "must have one of record, read, admin"),
+        (
+            ENTRY.replace('["record"]', "[]"),
+            "shop.may",
+            "must list at least one of record, read, admin",
+        ),
         (ENTRY.replace('["record"]', '["write"]'), "shop.may[0]", "invalid enum value 'write'"),
         (ENTRY.replace("may", "can"), "shop.can", "is not a known client setting"),
         (ENTRY.replace("sha256:", ""), "shop.token", "must be a token digest"),

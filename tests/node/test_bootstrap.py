@@ -116,14 +116,14 @@ def test_another_members_chain_is_taken_up_under_an_unused_key_alone(tmp_path):
         open_chain(config, make_genesis()).close()
     shutil.rmtree(second.chain_dir)
     shutil.copytree(first.chain_dir, second.chain_dir)
-    with pytest.raises(LostChainError, match="another member's, and node2 has run"):
+    with pytest.raises(LostChainError, match="belongs to another member, and node2 has run"):
         open_chain(second, make_genesis())
     renew_key(second)
     for _ in range(2):
         open_chain(second, make_genesis()).close()
     shutil.rmtree(first.chain_dir)
     shutil.copytree(second.chain_dir, first.chain_dir)
-    with pytest.raises(LostChainError, match="another member's, and node1 has run"):
+    with pytest.raises(LostChainError, match="belongs to another member, and node1 has run"):
         open_chain(first, make_genesis())
 
 
@@ -136,5 +136,5 @@ def test_a_chain_of_an_earlier_version_is_its_nodes_own_from_the_next_start_on(t
     ChainStore.open(first.chain_dir, genesis=make_genesis(), reserve_bytes=0).close()
     open_chain(first, make_genesis()).close()
     shutil.copytree(first.chain_dir, second.chain_dir)
-    with pytest.raises(LostChainError, match="another member's"):
+    with pytest.raises(LostChainError, match="belongs to another member"):
         open_chain(second, make_genesis())

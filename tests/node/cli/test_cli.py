@@ -197,7 +197,7 @@ def test_transactions_come_in_pages(stage):
     oldest = stage.run("transactions", "alice", "--oldest-first", "--all", "--json")
     assert amounts(oldest) == [0, 1, 2, 3, 4]
     shown = stage.run("transactions", "alice", "--limit", 3)
-    assert shown.stdout.splitlines()[-1].startswith("more: --limit, --all or --after ")
+    assert shown.stdout.splitlines()[-1].startswith("to see more, pass --limit, --all or --after ")
 
 
 def test_all_transactions_may_be_many_pages(stage):

@@ -92,7 +92,7 @@ def test_a_node_that_does_not_run_could_or_could_not(folder):
     with listen("other", "127.0.0.1", port):
         found = findings(folder, ExitCode.FAILED)
     assert f"port {port} is in use by another process" in found["ports"]["text"]
-    assert "it may be this node, hung" in found["ports"]["text"]
+    assert "possibly this node, if it is hung" in found["ports"]["text"]
 
 
 def test_doctor_does_not_advise_starting_a_node_whose_chain_is_lost(folder):
@@ -168,7 +168,7 @@ def sign_in(folder, monkeypatch):
 def test_node_of_cluster_new_is_healthy_without_token_and_authority(secured):
     folder, node = secured
     found = findings(folder, ExitCode.OK)
-    assert "it is running and ready" == found["node"]["text"]
+    assert "the node is running and ready" == found["node"]["text"]
     assert "BITNEXUS_TOKEN is not set" in found["cluster"]["text"]
     assert "ports" not in found
     node.leader = None
@@ -181,7 +181,7 @@ def test_moved_node_is_checked_at_its_current_address(secured, monkeypatch):
     found = findings(folder, ExitCode.OK)
     assert ("well", False) == (found["cluster"]["state"], "address" in found)
     move(node, "127.0.0.1:1")
-    assert "lists it at 127.0.0.1:1, but" in findings(folder, ExitCode.OK)["address"]["text"]
+    assert "lists this node at 127.0.0.1:1, but" in findings(folder, ExitCode.OK)["address"]["text"]
     move(node, "127.0.0.9:1")
     assert "not valid for 127.0.0.9" in findings(folder, ExitCode.FAILED)["address"]["text"]
 

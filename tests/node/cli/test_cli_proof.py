@@ -108,7 +108,7 @@ def kept_head(tmp_path_factory):
     out = tmp_path_factory.mktemp("kept") / "monday.head"
     with serving(make_node(1, 2, 3)) as (url,):
         result = run("head", "get", "--node", url, "--out", out)
-        assert (0, f"{out} is the head of 4 blocks, signed by node1\n") == (
+        assert (0, f"{out} contains the head of 4 blocks, signed by node1\n") == (
             result.code,
             result.stdout,
         )
@@ -131,7 +131,7 @@ def test_a_chain_that_has_only_grown(kept_head, tmp_path):
         for known in ((), ("--genesis", genesis), ("--cluster-id", node.cluster_id.hex())):
             result = run("head", "verify", kept_head, "--node", url, *known)
             assert (0, "") == (result.code, result.stderr)
-            assert "has only grown: 2 blocks after the 4 in" in result.stdout
+            assert "has only grown: 2 blocks added to the 4 in" in result.stdout
         document = run("head", "verify", kept_head, "--node", url, "--json").document
         assert (True, 4, 6) == (
             document["ok"],

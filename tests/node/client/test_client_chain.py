@@ -319,9 +319,9 @@ async def test_another_size_than_was_asked_for_is_refused(stage, monkeypatch):
     monkeypatch.setattr(proving, "consistency", lambda old_size, _size: compare(old_size, 2))
     async with LedgerClient([stage.server.url]) as ledger:
         old = (await ledger.head(2)).head
-        with pytest.raises(ProtocolError, match="returned the head of 2 blocks"):
+        with pytest.raises(ProtocolError, match="returned a head for 2 blocks"):
             await ledger.proof(ID, size=4)
-        with pytest.raises(ProtocolError, match="returned the head of 2 blocks"):
+        with pytest.raises(ProtocolError, match="returned a head for 2 blocks"):
             await ledger.consistency(old, 4)
 
 

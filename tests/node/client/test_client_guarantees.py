@@ -163,10 +163,10 @@ async def test_a_wait_without_end_ends_the_call(answer):
 async def test_a_call_without_time_is_a_mistake(timeout_s):
     """Nothing is sent, and the caller hears that; a call of NaN seconds would never end."""
     for name in ("timeout_s", "attempt_timeout_s"):
-        with pytest.raises(UsageError, match="above 0 s"):
+        with pytest.raises(UsageError, match="greater than 0 s"):
             LedgerClient([f"http://{NOWHERE}"], **{name: timeout_s})
     async with ScriptedNode() as node, LedgerClient([node.url]) as client:
-        with pytest.raises(UsageError, match="above 0 s"):
+        with pytest.raises(UsageError, match="greater than 0 s"):
             await record(client, timeout_s=timeout_s)
 
 

@@ -235,7 +235,7 @@ def test_an_auditor_needs_the_ledger_id_and_the_two_files(tmp_path, made, what):
     for known in (("--genesis", genesis), ("--cluster-id", SOCIETY.genesis.hash.hex())):
         result = verify(made / what, *known)
         assert (0, "") == (result.code, result.stderr)
-        assert "valid, its last block signed by n3" in result.stdout
+        assert "valid, its last block is signed by n3" in result.stdout
     (verdict,) = verify(made / what, "--json").document["verdicts"]
     assert (BLOCKS, SOCIETY.blocks[-1].hash.hex(), "n3") == (
         verdict["through"],
