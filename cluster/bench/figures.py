@@ -95,7 +95,7 @@ class Subject(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     is_durable: bool
     """True if an acknowledged write is on disk on a majority of nodes, as in this ledger."""
     own_protocol: tuple[Workload, ...] = ()
-    """Workloads run over the store's native protocol, and so also compared with the client port."""
+    """Workloads that use the store's native protocol and are compared with the client port."""
 
 
 class BenchError(Exception):
@@ -129,13 +129,13 @@ class LoadPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     p50_ms: float | None
     p99_ms: float | None
     refused_share: float
-    """Rejected with status 429."""
+    """The share of transactions rejected with status 429."""
     failed_share: float
-    """Failed with another status or a broken connection."""
+    """The share that failed with a status other than 429 or with a broken connection."""
     unserved_share: float
-    """No response in time, usually because no connection was free to send the request."""
+    """The share that got no response in time, usually because no connection was free."""
     answer_p99_ms: float | None = None
-    """p99 latency of accepted requests from the actual send time: the server's part."""
+    """p99 latency of accepted requests, measured from the actual send time."""
     stall_ms: float | None = None
     """The worst event-loop timer delay on any node during the load."""
     elections: int | None = None
@@ -152,7 +152,7 @@ class Skipped(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Run(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     format: int = FORMAT
     measured_at: str
-    """RFC 3339, UTC."""
+    """The time of the run, in RFC 3339 format and UTC."""
     commit: str
     machine: Machine
     versions: dict[str, str] = {}
@@ -174,7 +174,7 @@ class SizeFigures(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     per_s: float
     """Transactions committed and indexed per second, over the last 500,000."""
     fresh_per_s: float | None = None
-    """The same rate for half as many transactions on a new cluster, measured in the middle."""
+    """The throughput of a new cluster for half as many transactions, measured halfway through."""
     cpu_us_each: float
     """CPU time per transaction, summed over all processes of all nodes."""
     disk_bytes_each: float
@@ -245,7 +245,7 @@ def read_any(path: Path) -> Result | Growth:
 
 
 def read_result(path: Path) -> Result:
-    """Read a `bitnexus bench` result file. Raises BenchError, also for a growth result."""
+    """Read a `bitnexus bench` result file. Raise BenchError if it is invalid or a growth result."""
     result = read_any(path)
     if isinstance(result, Growth):
         detail = "is a growth result, which cannot be compared: use `bitnexus bench show`"

@@ -35,16 +35,16 @@ if TYPE_CHECKING:
 
 POOL_TIMEOUT_S: Final = 1.0
 _ENDLESS: Final = 1_000_000
-"""Requests scheduled for a closed loop: more than any server can serve in one round."""
+"""The request count for a closed loop. It is more than any server can serve in one round."""
 
 
 @dataclass(slots=True)
 class Tally:
     accepted: int = 0
     refused: int = 0
-    """Rejected with status 429."""
+    """The number of transactions rejected with status 429."""
     failed: int = 0
-    """Failed with another status or a broken connection."""
+    """The number of transactions that failed with another status or a broken connection."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -169,7 +169,7 @@ class LoadSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 class Report(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     accepted: int
     in_time: int
-    """Accepted after `ramp_s` and within `seconds`."""
+    """The number of transactions accepted after `ramp_s` and within `seconds`."""
     refused: int
     failed: int
     unanswered: int

@@ -101,7 +101,7 @@ async def measure_archive(directory: Path, plan: Plan, recorder: Recorder) -> No
             for _ in range(plan.rounds)
         ]
         recorder.add_median(LEDGER, workload, speeds, "every rule of every block, read from disk")
-    if plan.wants(*copies):  # either result is only meaningful next to the other
+    if plan.wants(*copies):  # the two results are only meaningful in comparison
         recorder.report(" and ".join(copies))
         try:
             rows_per_s, bare_per_s = await _checkpoint(data_dir, directory / "postgres")

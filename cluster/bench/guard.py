@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 BASELINE: Final = Path(__file__).with_name("guard.json")
 MARGIN: Final = 0.20
 ROUNDS: Final = 200
-"""A round takes a few milliseconds, so some run uninterrupted even on a busy machine."""
+"""Each round takes only milliseconds, so some rounds run uninterrupted even on a busy machine."""
 CLIENTS: Final = 64
 """Concurrent submits per round."""
 LOOP_ITERATIONS: Final = 2
@@ -87,7 +87,7 @@ _ELECTION_TICKS: Final = 1_000
 
 
 class Front:
-    """Stands in for the `Node` behind the HTTP API, and submits to the leader of `Members`."""
+    """Stands in for the `Node` behind the HTTP API, and submits to the in-process leader."""
 
     def __init__(self) -> None:
         self.members = Members()
@@ -235,9 +235,9 @@ class MemoryHost:
 
 
 class Members:
-    """Three members in this process: the shipped drivers and replicas, without sockets or disks.
+    """Three members in this process: the production drivers and replicas, without sockets or disks.
 
-    Time stands still after the election, so a transaction costs the same CPU time in every run.
+    The clock stops after the election, so a transaction costs the same CPU time in every run.
     """
 
     def __init__(self, *, seed: int = 1) -> None:

@@ -191,7 +191,7 @@ def _in_thread(call_for: Callable[[str, float], Coroutine[object, object, Timing
 
 async def _call_all(calls: list[Call], callers: int, seconds: float) -> Timings:
     for call in calls:
-        await call()  # connects
+        await call()  # the first call opens the connection
     return await keep_calling(islice(cycle(calls), callers), seconds)
 
 
@@ -250,7 +250,7 @@ def _singly(callers: int, connections: int) -> Load:
 
 
 _OF_ONE: Final = (Measure.P50_MS, Measure.P99_MS, Measure.CPU_MS_PER_1000)
-"""The measures for a single client, whose rate follows from its latency."""
+"""The measures for a single client. Throughput is omitted because latency determines it."""
 _NO_CPU: Final = (Measure.PER_S, Measure.P50_MS, Measure.P99_MS)
 _BATCHES: Final = f"{BATCHES_IN_FLIGHT} callers on 1 connections, {BATCH:,} at a time"
 LOADS: Final = {

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 CONNECTIONS: Final = 512
 GRACE_S: Final = 5.0
 RAMP_SHARE: Final = 0.2
-"""The warm-up fraction of a round. Queues fill in this time, with at most 0.5 s of work."""
+"""The warm-up fraction of a round, during which the queues fill with at most 0.5 s of work."""
 _GENERATOR: Final = "bitnexus.cluster.bench.generator"
 
 
@@ -37,7 +37,7 @@ class Shape:
 
 SINGLE: Final = Shape("single submits", 1, 256)
 BATCHES: Final = Shape("batches of 250", 250, 64)
-"""Large enough that all connections together exceed a node's queue."""
+"""The batch size is large enough that all connections together overflow a node's queue."""
 
 
 async def measure_overload(stage: Stage, plan: Plan, recorder: Recorder) -> None:

@@ -124,7 +124,7 @@ def find_in(output: str, pattern: str) -> tuple[str, ...]:
 
 @asynccontextmanager
 async def serving(module: str, arguments: Sequence[str] = ()) -> AsyncIterator[str]:
-    """Run `python -m module` as a server during the block. Yield the address line it prints."""
+    """Run `python -m module` as a server in a `with` block. Yield the address that it prints."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", module, *arguments),
         stdin=asyncio.subprocess.PIPE,

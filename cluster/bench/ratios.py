@@ -25,7 +25,7 @@ AT_THE_PORT: Final = {
     Workload.SINGLE_256: Workload.PORT_256,
     Workload.BATCHED: Workload.PORT_READY,
 }
-"""The client port equivalent of each HTTP workload. Batches are pre-encoded, as for peers."""
+"""The client port equivalent of each HTTP workload. All stores use pre-encoded batches."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -167,7 +167,7 @@ def _print_peers(result: Result) -> None:
         "Failover kills a process, which this ledger detects at once from the closed connections."
     )
     print_line(
-        "If a machine stops responding, failover takes an election timeout, as in most peers."
+        "If a machine stops responding, failover takes an election timeout, as in most stores."
     )
 
 

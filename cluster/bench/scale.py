@@ -59,14 +59,14 @@ if TYPE_CHECKING:
 SIZES: Final = (100_000, 1_000_000, 5_000_000, 10_000_000)
 _NODES: Final = 3
 _LAST: Final = 500_000
-"""Throughput at each size is measured over this many of the latest transactions."""
+"""The number of most recent transactions over which throughput is measured at each size."""
 _LOOKUPS: Final = 400
 _PAGE: Final = 100
 _POLL_S: Final = 0.005
 CONNECTIONS: Final = 8
 USERS: Final = 100_000
 REGULARS: Final = 40
-"""This many users get a tenth of all transactions, so they have long histories from the start."""
+"""The number of heavy users. They get a tenth of all transactions, so their histories are long."""
 _PAUSE_S: Final = 0.05
 _TEXT: Final = (
     '{"id":"%s","user_id":"user-%06d","kind":"deposit","payload":'
@@ -127,7 +127,7 @@ class _Ledger:
 async def _measure_size(grown: _Ledger, count: int, directory: Path) -> SizeFigures:
     """Record `count` more transactions, and compare the grown cluster with a new cluster.
 
-    A machine's speed can vary by half from hour to hour. The new cluster is therefore loaded
+    A machine's speed can vary by 50 % from hour to hour. The new cluster is therefore loaded
     halfway through, and reads alternate between the two. Both serve the reads from a restarted
     follower with a cold block cache.
     """

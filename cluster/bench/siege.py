@@ -45,7 +45,7 @@ _SUBMITS_PER_S: Final = 50.0
 _SUBMITTERS: Final = 16
 _GRACE_S: Final = 30.0
 _ROWS_OF_A_BLOCK: Final = 20
-"""Spreads a page over many blocks, as for one user among many."""
+"""Rows per block. A small number spreads a page over many blocks, as in a multi-user ledger."""
 _BLOCKS: Final = 60
 _NODES: Final = 3
 _REQUEST_TIMEOUT_S: Final = 30.0
@@ -91,8 +91,8 @@ class Outcome(msgspec.Struct, frozen=True):
         p99_ms = self.submits.p99_ms
         rules = {
             "the leader changed": self.elections > 0,
-            f"a stall above {MAX_STALL_MS} ms": self.stall_ms > MAX_STALL_MS,
-            f"submits above {MAX_P99_MS} ms": p99_ms is None or p99_ms > MAX_P99_MS,
+            f"event-loop stall above {MAX_STALL_MS} ms": self.stall_ms > MAX_STALL_MS,
+            f"submit p99 above {MAX_P99_MS} ms": p99_ms is None or p99_ms > MAX_P99_MS,
             "submits without a receipt": self.submits.accepted == 0
             or self.submits.refused + self.submits.failed + self.submits.unanswered > 0,
         }
@@ -163,7 +163,7 @@ class Nodes:
     """An HTTP(S) client for the nodes of the cluster under test."""
 
     def __init__(self, urls: Mapping[str, str], *, certificate: Path | None, token: str) -> None:
-        """`certificate` and `token` are None and empty unless the nodes use TLS."""
+        """Create a client. Without TLS, `certificate` is None and `token` is empty."""
         self.urls = urls
         self.certificate = certificate
         self.token = token
@@ -237,7 +237,7 @@ async def nodes_in(directory: Path, *, is_secure: bool) -> AsyncIterator[Nodes]:
 
 
 def _credentials(directory: Path) -> tuple[Path, str]:
-    """Create a loopback certificate with its key in one file, and a token with all rights."""
+    """Create a PEM file with a loopback certificate and its key, and a token with all rights."""
     authority = Authority.create("bench")
     certificate = directory / "certificate.pem"
     certificate.write_text(authority.certify("bench", "127.0.0.1") + authority.certificate_pem)

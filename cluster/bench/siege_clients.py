@@ -22,7 +22,7 @@ from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import print_json
 
 _AT_ONCE: Final = 64
-"""Limits concurrent connection attempts, because the test is about requests, not connects."""
+"""Limits concurrent connection attempts, because the test measures requests and not connecting."""
 _CONNECT_TIMEOUT_S: Final = 60.0
 _MAX_SOURCES: Final = 250
 

@@ -119,7 +119,7 @@ class Stage:
 
 @asynccontextmanager
 async def running(options: ClusterOptions) -> AsyncIterator[Stage]:
-    """Run a cluster during the block. Its data directory may already exist."""
+    """Run a cluster inside the `with` block. Its data directory may already exist."""
     async with LocalCluster(options) as cluster:
         yield Stage(cluster)
 

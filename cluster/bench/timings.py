@@ -38,7 +38,7 @@ class Timings:
 
     @classmethod
     def of(cls, latencies_s: Iterable[float], *, elapsed_s: float | None = None) -> Self:
-        """Summarize latencies. Without `elapsed_s`, the operations are taken to be sequential."""
+        """Summarize latencies. Without `elapsed_s`, the operations are assumed to be sequential."""
         ascending = sorted(latencies_s)
         return cls(
             count=len(ascending),

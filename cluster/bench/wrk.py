@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-MISSING: Final = "wrk is not installed: `apt-get install wrk` (Debian's package wrk)"
+MISSING: Final = "wrk is not installed: on Debian, run `apt-get install wrk`"
 _MILLIS: Final = {"us": 0.001, "ms": 1.0, "s": 1_000.0, "m": 60_000.0}
 _TIMEOUT: Final = "--timeout=30s"
 """Longer than any stall, so that slow responses are measured instead of counted as errors."""

@@ -64,7 +64,7 @@ DEFAULT_TIMEOUT_S: Final = 3.0
 DEFAULT_GRACE_S: Final = 5.0
 """How long a client waits for a response beyond the timeout that it gave the node.
 
-This is well above the slack that a run allows, so that the checker can distinguish a late node from
+This is well above the run's `answer_slack_us`, so that the checker can distinguish a late node from
 a node that was waiting for a CPU.
 """
 _CONNECT_S: Final = 1.0
@@ -102,8 +102,8 @@ async def send_once(
     try:
         return await http.send(request, stream=is_stream)
     except AttributeError as error:
-        # On uvloop, a connection that is reset at once has no socket when anyio asks for its
-        # address.
+        # On uvloop, anyio fails to read the address of a connection that was reset immediately,
+        # because its socket no longer exists.
         raise httpx.ReadError("the connection was reset", request=request) from error
 
 
@@ -154,7 +154,7 @@ class Caller:
         """The highest block index observed, which local reads send as `min_index`."""
 
     def session(self, number: int) -> Caller:
-        """Return another session that shares this client's port connections and closes with it.
+        """Return another session that shares this session's client-port connections and lifetime.
 
         Each session has its own HTTP client with one connection. A shared httpx pool scans all of
         its connections on every request, which delayed the responses of a burst by seconds.
@@ -429,7 +429,7 @@ def _problem(response: httpx.Response) -> tuple[Problem | None, str]:
     try:
         problem = msgspec.json.decode(response.content, type=Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return None, f"{response.status_code} without problem details"
+        return None, f"status {response.status_code} without problem details"
     return problem, f"{problem.type.removeprefix(TYPE_PREFIX)}: {problem.detail}"
 
 

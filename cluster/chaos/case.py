@@ -53,7 +53,7 @@ class Numbered(NamedTuple, Generic[_LineT]):
 
 
 class ReceiptHash(NamedTuple):
-    """The block hash that the receipt of an acknowledged write reported."""
+    """The block hash in the receipt of an acknowledged write."""
 
     number: int
     block_index: int

@@ -26,7 +26,7 @@ _SHORT: Final = 12
 
 
 def check_chains(tally: Tally, case: Case) -> None:
-    """Compare each node's chain, all returned blocks and proofs, and PostgreSQL with the chain."""
+    """Compare the nodes, the returned blocks and proofs, and PostgreSQL with the final chain."""
     hashes = _check_chain(tally, case)
     _check_nodes(tally, case, hashes)
     _check_blocks(tally, case, hashes)
@@ -117,7 +117,7 @@ def _check_heads(tally: Tally, case: Case, hashes: list[str]) -> None:
         tally.looked[RunRule.PROOF] += 1
         fault = _fault_of_head(head, roots)
         if fault is None and head.id is not None and head.place != places.get(head.id):
-            fault = f"the proof puts {head.id} at {head.place}, the chain at {places.get(head.id)}"
+            fault = f"{head.id} is at {places.get(head.id)}, but its proof claims {head.place}"
         if fault is not None:
             tally.breach(RunRule.PROOF, fault, lines=(number,))
 
@@ -225,7 +225,7 @@ def _check_order(tally: Tally, each: Numbered[Events], before: Numbered[Events] 
 
 
 def _check_balances(tally: Tally, case: Case, ledger: Ledger) -> None:
-    """Replay each user's transfers once, and compare the balances where each read ended."""
+    """Replay each user's transfers, and check the balances of each read against them."""
     due: dict[str, list[tuple[int, int]]] = {}
     for place, (_, read) in enumerate(case.balances):
         rows = read.rows

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members
 
 OVERLOADED: Final = 0.7
-"""The share of a run spent waiting for a CPU above which timings mostly measure the host.
+"""A run counts as overloaded if it waits for a CPU for more than this fraction of the time.
 
 On two otherwise idle cores, the share is 0.45 with three nodes under load and 0.5 with five.
 """
@@ -42,7 +42,7 @@ def find_periods(
 ) -> list[Period]:
     """Split a run at each new fault, membership change, and loss or return of a majority.
 
-    Nothing new disturbs the cluster during a connected period, so the cluster must recover in it.
+    No new fault begins during a period, so the cluster must recover if a majority is connected.
     """
     begun: dict[int, list[FaultRecord]] = {}
     for fault in faults:
@@ -111,7 +111,7 @@ class Load(msgspec.Struct, frozen=True):
 
     @property
     def is_overloaded(self) -> bool:
-        """True if the timings measure the host more than the cluster."""
+        """True if the host was too busy for the timings to be meaningful."""
         return self.share >= OVERLOADED
 
 
@@ -120,9 +120,9 @@ class EffectiveClock:
 
     Time limits apply to effective time, so that an overloaded host does not fail a run. The waiting
     time comes from the kernel's scheduler statistics. Without `Machine` lines, all time counts.
-    Waiting for a disk always counts. Nodes that compete with each other for a CPU are excused too.
-    Longer limits would hide slow elections on idle hosts, and the load average does not describe a
-    single process.
+    Waiting for a disk always counts. Time in which nodes compete with each other for a CPU is
+    excluded too. Longer limits would hide slow elections on idle hosts, and the load average does
+    not describe a single process.
     """
 
     def __init__(self, machine: Iterable[Machine]) -> None:
@@ -136,7 +136,10 @@ class EffectiveClock:
                 self._had.append(max(self._had[-1], each.at_us - each.withheld_us))
 
     def is_late(self, start_us: int, end_us: int, limit_us: int) -> bool:
-        """Return whether the interval exceeds `limit_us` of effective time. Count excused cases."""
+        """Return whether the interval exceeds `limit_us` of effective time.
+
+        If only the elapsed time exceeds the limit, count the interval as excused.
+        """
         if end_us - start_us <= limit_us:
             return False
         is_late = end_us > self.due_us(start_us, limit_us)
@@ -155,7 +158,10 @@ class EffectiveClock:
 
 
 def _between(known: list[int], wanted: list[int], value: int) -> int:
-    """Interpolate `value` from `known` to `wanted`, with slope 1 after the last point."""
+    """Map `value` from the points `known` to the points `wanted` by linear interpolation.
+
+    After the last point, the slope is 1.
+    """
     place = bisect_right(known, value)
     if place == len(known):
         return wanted[-1] + value - known[-1]

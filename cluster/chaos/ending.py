@@ -45,9 +45,9 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import BlockDetail, BlockSummary
 
 PROVER: Final = 900_000
-"""The number of the client that requests proofs at the end."""
+"""The client number under which proofs are requested at the end of a run."""
 FIRST_LISTENER: Final = 910_000
-"""The first number of the clients that read each node's event stream at the end."""
+"""The lowest client number of the clients that read the event streams at the end of a run."""
 _LAST_BLOCKS: Final = 20
 _PIECE_S: Final = 2.0
 _PAUSE_S: Final = 0.1
@@ -58,7 +58,7 @@ _EXTERNAL_TRANSACTION: Final = ChainTransaction("", "", "")
 
 
 async def same_height(context: FaultContext, *, timeout_s: float) -> None:
-    """Wait until all nodes have applied, and PostgreSQL contains, every committed block."""
+    """Wait until every committed block is applied on all nodes and copied to PostgreSQL."""
     observer = context.observer
 
     def height() -> int | None:
@@ -99,7 +99,7 @@ async def follow_streams(context: FaultContext, *, timeout_s: float) -> None:
 
 
 async def _follow(context: FaultContext, caller: Caller, node: str, timeout_s: float) -> None:
-    """Record how far a node's stream gets. A node that rejects the request is not checked."""
+    """Record the blocks that a node streams. A node that rejects the request is not checked."""
     observer, journal = context.observer, context.journal
     through = observer.highest_commit
     first = max(0, through - _LAST_BLOCKS + 1)
@@ -129,7 +129,7 @@ async def prove_sample(context: FaultContext) -> None:
     """Request proofs of a sample of acknowledged transactions, from the nodes in rotation.
 
     The checker compares the proofs with the chain. Stop at the first transaction that no node can
-    prove, because each further one could take a timeout on every node.
+    prove, because each further request could time out on every node.
     """
     caller = Caller(PROVER, context.site, context.journal)
     names = context.site.names
@@ -140,7 +140,9 @@ async def prove_sample(context: FaultContext) -> None:
                 if line.outcome is Outcome.OK:
                     break
             else:
-                context.journal.breach(f"no node returned a proof of acknowledged {transaction_id}")
+                context.journal.breach(
+                    f"no node returned a proof for acknowledged transaction {transaction_id}"
+                )
                 return
     finally:
         await caller.close()
@@ -164,7 +166,8 @@ def known_commit(context: FaultContext) -> int:
 def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) -> dict[str, str]:
     """Record every node's hashes and one node's blocks. Return the error of each unreadable node.
 
-    In an interrupted run, a missing chain is no violation: the node may have been wiped or be new.
+    In an interrupted run, a missing chain is not a violation: the node may have been wiped or be
+    new.
     """
     unreadable: dict[str, str] = {}
     longest, last_index = None, -1

@@ -93,7 +93,8 @@ def proved(line: Head, raw: bytes, genesis: Genesis) -> Head:
 def page_fields(page: HistoryPage, limit: int) -> dict[str, Any]:
     """Return the fields of a `Read` line for a page of a user's history.
 
-    A page with a successor may have been cut at the size limit, so its row count becomes `limit`.
+    If there is a next page, this page may have been truncated at the size limit, so `limit` is set
+    to its row count.
     """
     rows = tuple(
         Row(index=item.index, position=item.position, id=item.id, content=digest(raw_of(item)))

@@ -48,7 +48,7 @@ class FaultContext:
         return not self.healing.is_set()
 
     async def turns(self, every_s: float, for_s: float) -> AsyncIterator[None]:
-        """Yield now and then every `every_s` seconds, until `for_s` passes or healing begins."""
+        """Yield at once and every `every_s` seconds, until `for_s` passes or healing begins."""
         yield
         while for_s > every_s and await self.wait(every_s):
             for_s -= every_s
@@ -160,7 +160,7 @@ def _cut_link(
 
 
 def _split(names: Names, targets: Names, random: Random) -> tuple[Pair, ...]:
-    """Partition the targets from the other nodes, filling their side up to the largest minority."""
+    """Partition the targets from the other nodes, adding nodes to form the largest minority."""
     smaller = len(names) - majority_of(len(names))
     side = list(targets)[: max(1, len(names) - 1)]
     others = [name for name in names if name not in side]

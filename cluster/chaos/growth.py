@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 _WARM_UP: Final = 0.3
 _MIN_MEANS: Final = 8
 _MIN_SPAN_US: Final = 100_000_000
-"""Shorter lifetimes are not checked: a young process still adds connections and fills caches."""
+"""Shorter process lifetimes are not checked, because a new process is still filling its caches."""
 _MEAN_OF_US: Final = 10_000_000
-"""The averaging window. It is longer than a burst of clients keeps its connections."""
+"""The averaging window. It is longer than the lifetime of the connections in a client burst."""
 _CERTAINTY: Final = 5.0
 """The number of standard errors that a trend must exceed."""
 

@@ -38,7 +38,7 @@ class Outcome(StrEnum):
     CONFLICT = "conflict"
     """The id is in the chain with different content."""
     REFUSED = "refused"
-    """The request was rejected, so this call has no effect, now or later."""
+    """The request was rejected, so this call can never take effect."""
     UNKNOWN = "unknown"
     """Any other result: an error, a broken connection or no response."""
 
@@ -97,7 +97,7 @@ class Header(Line, tag="header", frozen=True, kw_only=True, gc=False):
 
 
 class Operation(Line, frozen=True, kw_only=True, gc=False):
-    """One call by one client to one node. A client is a session, with one call at a time."""
+    """One call by one client to one node. Each client makes only one call at a time."""
 
     client: int
     node: str
@@ -149,15 +149,15 @@ class Row(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 class Read(Operation, tag="read", frozen=True, kw_only=True, gc=False):
     """A read of a user's newest transactions, newest first. `rows` is None without a response.
 
-    Fewer rows than `limit` mean that the user has no more.
+    If there are fewer rows than `limit`, the user has no older transactions.
     """
 
     user: str
     consistency: Consistency = Consistency.LINEARIZABLE
     min_index: int | None = None
-    """The block that the request required the response to include."""
+    """The minimum block index that the request required the node to have applied."""
     read_index: int | None = None
-    """The block that the response claims to include."""
+    """The block index up to which the response claims to be complete."""
     limit: int
     rows: tuple[Row, ...] | None = None
     balances: dict[str, int] | None = None
@@ -211,7 +211,7 @@ class Events(Operation, tag="events", frozen=True, kw_only=True, gc=False):
     first: int = 0
     blocks: tuple[tuple[int, str], ...] = ()
     through: int | None = None
-    """The block that the stream had to reach, or None if the client did not wait for one."""
+    """The block that the stream had to reach, or None if the client had no such target."""
 
 
 class Status(Operation, tag="status", frozen=True, kw_only=True, gc=False):
@@ -229,7 +229,7 @@ class Change(Operation, tag="change", frozen=True, kw_only=True, gc=False):
 
 
 class Members(Line, tag="members", frozen=True, kw_only=True, gc=False):
-    """The voters from `at_us` on. Before the first such line, the header's nodes are the voters."""
+    """A change of the voters at `at_us`. The initial voters are the nodes in the header."""
 
     at_us: int
     voters: tuple[str, ...]
@@ -273,7 +273,7 @@ class Machine(Line, tag="machine", frozen=True, kw_only=True, gc=False):
 
     at_us: int
     withheld_us: int
-    """The total time since the start in which a process was runnable but had no CPU."""
+    """The cumulative time that a process of the run was runnable but waiting for a CPU."""
 
 
 class ChainTransaction(
@@ -445,7 +445,9 @@ class HistoryReader:
                     self.line += 1
                     line = decode(raw)
                     if isinstance(line, Header) is not (self.line == 1):
-                        raise self._error("the first line, and no other, must be the header")
+                        raise self._error(
+                            "the header must be the first line and must appear only once"
+                        )
                     yield line
         except OSError as error:
             raise HistoryError(f"cannot read {self._path}: {error.strerror}") from error

@@ -53,7 +53,7 @@ BY_FOLDER: Final = BY_URL | {
     FaultKind.ROLLING_RESTART,
     FaultKind.MEMBER_CHANGE,
 }
-"""The faults that are possible if the nodes run on this machine."""
+"""The faults that are possible if the cluster's data directory is on this machine."""
 _ASK_S: Final = 5.0
 _LOOK_S: Final = 0.05
 _BACK_S: Final = 60.0
@@ -95,7 +95,7 @@ class ExternalProcess:
         self._send(signal.SIGKILL)
 
     async def stop(self, *, deadline_s: float) -> None:
-        """Send SIGTERM unless already signalled, wait for the exit, and kill at the deadline."""
+        """Send SIGTERM unless a signal was already sent. Kill the process at the deadline."""
         if self._ended is None:
             self._send(signal.SIGTERM)
         with contextlib.suppress(TimeoutError):
@@ -184,7 +184,7 @@ class JoinedSite(Site):
 
     @contextlib.contextmanager
     def _own_alone(self) -> Iterator[None]:
-        """Resume the cluster's own nodes, and hide them from `nodes` within the block."""
+        """Resume the pre-existing nodes, and hide them from `nodes` inside the `with` block."""
         others = self._others()
         for name in others:
             self._signal(name, signal.SIGCONT)
@@ -215,7 +215,7 @@ class JoinedSite(Site):
 
 
 async def _until(is_so: Callable[[], bool]) -> None:
-    """Poll until the condition holds. Only a parent is notified when a process exits."""
+    """Poll until the condition is true, because only a parent process can wait for an exit."""
     while not is_so():  # noqa: ASYNC110 - there is no event to wait for
         await asyncio.sleep(_LOOK_S)
 
@@ -272,7 +272,10 @@ def _urls_in(directory: Path) -> list[str]:
 
 
 def _node(member: MemberState, directory: Path | None) -> ExternalNode:
-    """Describe an existing member. Its process and client port require its data directory."""
+    """Build the record of an existing member.
+
+    Its process and client port are available only if its data directory is known.
+    """
     data_dir = None if directory is None else directory / member.name
     is_here = data_dir is not None and (data_dir / NODE_FILE).exists()
     config = load_config(data_dir / NODE_FILE) if data_dir is not None and is_here else None

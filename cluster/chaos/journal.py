@@ -68,7 +68,7 @@ class Journal:
         self.news.append((self.now_us, text))
 
     def breach(self, text: str) -> None:
-        """Record an error that no other line of the history shows."""
+        """Record an error that would not otherwise appear in the history."""
         self.breaches.append(text)
         self.say(text)
 

@@ -120,7 +120,10 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
 
 
 def _check_seen(tally: checker.Tally, case: Case) -> None:
-    """Add the errors that the harness detected. Reports show one per rule, so each lists all."""
+    """Add the errors that the harness detected as violations.
+
+    Reports show only one violation per rule, so each violation lists all the errors.
+    """
     seen = () if case.end is None else case.end.seen
     tally.looked[RunRule.SEEN] = len(seen)
     for _ in seen:

@@ -34,7 +34,7 @@ class FaultKind(StrEnum):
     ONE_WAY = "one-way"
     """Block the target's outgoing peer traffic, or its incoming traffic (`direction`)."""
     CUT_LINK = "cut-link"
-    """Block the link between the target and one other node. A third node reaches both.
+    """Block the link between the target and one other node. Both stay connected to the rest.
 
     With a list of targets, block every link between them.
     """
@@ -88,11 +88,11 @@ class FaultDefaults:
 
     target: str
     for_s: tuple[float, float]
-    """The range of durations in a mix. A scheduled fault uses the midpoint."""
+    """The range of durations for random faults. A scheduled fault defaults to the midpoint."""
     numbers: Mapping[str, tuple[float, float]] = field(default_factory=dict)
-    """The parameters specific to this kind, each with its range in a mix."""
+    """The parameters specific to this kind, each with its range for random faults."""
     weight: float = 1.0
-    """The relative frequency in a mix without explicit weights."""
+    """The relative frequency among random faults if the scenario sets no weights."""
 
 
 FAULT_DEFAULTS: Final[Mapping[FaultKind, FaultDefaults]] = {

@@ -1,7 +1,7 @@
 """Membership faults: adding and removing members, wiping a node, and impersonating a node.
 
 A membership change is retried until it completes, as an operator would retry it. If its outcome is
-unknown, the leader's member list decides.
+unknown, the leader's member list shows whether it took effect.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
 
 @asynccontextmanager
 async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Run a node with the target's key and a different genesis block, which dials the members."""
+    """Run a node that connects to the members with the target's key but another genesis block."""
     (target, *_) = choose(context, injection, injection.random)
     directory = _impostor_directory(context, target, injection)
     genesis = context.site.genesis
@@ -140,7 +140,7 @@ async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIte
 
 @asynccontextmanager
 async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Run a copy of the target's data directory alongside it, as a cloned machine would."""
+    """Run a second node from a copy of the target's data directory, like a cloned machine."""
     (target, *_) = choose(context, injection, injection.random)
     if len(context.site.names) < _SMALLEST:
         raise SkippedError(f"with fewer than {_SMALLEST} nodes, a clone could cause split brain")
@@ -304,7 +304,7 @@ async def _change(
 
 
 async def _expect_start_failure(context: FaultContext, target: str) -> int | None:
-    """Start a node whose chain was deleted, check that it refuses to run, and return its code."""
+    """Start a node whose chain was deleted, check that it exits, and return its exit code."""
     process = context.site.nodes[target].process
     assert isinstance(process, SupervisedProcess), "nodes of a joined cluster are never wiped"
     await process.start()
@@ -326,7 +326,7 @@ def _impostor_directory(context: FaultContext, target: str, injection: Injection
 
 @asynccontextmanager
 async def _impostor(context: FaultContext, target: str, directory: Path) -> AsyncIterator[None]:
-    """Run a non-member node from the directory, on its own ports, within the block."""
+    """Run a non-member node from the directory, on its own ports, inside the `with` block."""
     peer, http = context.site.two_ports()
     document = {"name": target, "http_port": http, "peer_bind": f"{LOOPBACK}:{peer}"}
     write_atomically(directory / NODE_FILE, dump_toml(document))

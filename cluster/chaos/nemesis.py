@@ -63,7 +63,7 @@ class Nemesis:
         self.active: dict[int, Injection] = {}
 
     async def carry_out(self, plan: Iterable[Injection]) -> None:
-        """Start each fault at its offset from now. Return once the last fault has started."""
+        """Start each fault at its planned offset from now, and return once all have started."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         for injection in plan:

@@ -4,8 +4,9 @@ The harness moves into a new namespace that contains a bridge, with one veth pai
 namespace. The namespaces are anonymous, so they disappear with their last process, and the host's
 network is never modified.
 
-A cut link drops every packet, and TCP has to detect the failure. Delays require the proxy network,
-because not every kernel supports them. Requires Linux, root, `ip`, `nft`, `nsenter` and `unshare`.
+A cut link drops every packet, and TCP has to detect the failure. Delay faults require the proxy
+network, because not every kernel can delay packets. Requires Linux, root, `ip`, `nft`, `nsenter`
+and `unshare`.
 """
 
 from __future__ import annotations
@@ -153,7 +154,7 @@ class NamespaceLinks:
         self._change({pair: self._cuts.get(pair, set()) - {fault} for pair in chosen})
 
     def reset(self, pairs: Iterable[Pair]) -> None:
-        """Fail, because only proxies can reset connections."""
+        """Always fail, because only proxies can reset connections."""
         raise AssertionError(f"namespaces cannot reset connections: {pairs}")
 
     def _change(self, wanted: dict[Pair, set[int]]) -> None:
@@ -206,7 +207,7 @@ class NetnsSite(Site):
         return join_address(host, _PORT), join_address(host, _PORT + 1)
 
     async def place(self, member: Member) -> SiteNode:
-        """Set up a node, and point the observer at its address on the uncut subnet."""
+        """Set up a node, and give the observer its address on the subnet that faults never cut."""
         node = await super().place(member)
         _, port = split_address(member.http)
         node.watched = join_address(self.links.watched_host(member.name), port)

@@ -66,7 +66,7 @@ class Observer:
             self.news.notify_all()
 
     def leader(self) -> str | None:
-        """Return the node that claimed leadership with the highest term in the last poll."""
+        """Return the leader with the highest term in the last poll, or None if there was none."""
         claims = [
             (seen.term, name)
             for name, seen in self.latest.items()
@@ -75,7 +75,7 @@ class Observer:
         return max(claims)[1] if claims else None
 
     def seen(self) -> Cluster | None:
-        """Return the leader's latest status or, without a leader, the most advanced node's."""
+        """Return the status of the leader or, without a leader, of the most up-to-date node."""
         leader = self.leader()
         known = [seen for seen in self.latest.values() if seen is not None]
         if leader is not None:

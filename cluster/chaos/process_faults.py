@@ -28,7 +28,7 @@ _CAUGHT_UP_S: Final = 10.0
 _SERVING_S: Final = 30.0
 """How long a fault waits for a restarted node to respond before it counts as healed anyway."""
 _FREE_BYTES: Final = (0, 8 << 20, 64 << 20)
-"""The free space on a full disk: none, enough for a term and vote, or too little for blocks."""
+"""The possible free space on a full disk. Some values still allow saving the term and vote."""
 _SHORTEST_LIFE_S: Final = 0.05
 _NAME: Final = "postgres"
 _AGAIN_S: Final = 0.2

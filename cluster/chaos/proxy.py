@@ -1,4 +1,4 @@
-"""TCP proxies that can cut, slow and reset the links between nodes, and to clients.
+"""TCP proxies that can cut, slow and reset the links between nodes and to clients.
 
 A proxy listens on a node's advertised address and forwards to the address that the node binds.
 CURVE passes through unchanged, because it authenticates keys and not addresses. The kernel
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from random import Random
 
 _HELD_BYTES: Final = 256 * 1024
-"""The bytes that a slow or cut flow buffers before it stops reading from the sender."""
+"""The bytes that a slow or cut link buffers before the proxy stops reading from the sender."""
 _PIECE_BYTES: Final = 16 * 1024
 _PROBE_S: Final = 0.05
 _BACKLOG: Final = 512
@@ -219,7 +219,7 @@ class _Flow:
             self.connection.finish(sink)
 
     def _pace_source(self) -> None:
-        """Pause or resume reading. A cut link pauses too, so that it hides the source's EOF."""
+        """Pause or resume reading. Reading pauses on a cut link too, to hide the source's EOF."""
         source = self.source
         if source is None or source.is_closing():
             return
@@ -296,7 +296,7 @@ class _Connection:
         self._proxy.keep(self._opening)
 
     def _is_wanted(self) -> bool:
-        """Return whether the initiator is still connected. A cut link does not read its EOF."""
+        """Return whether the initiator is still connected, because no EOF is read on a cut link."""
         (near,) = self.transports
         try:
             info = near.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
@@ -363,7 +363,10 @@ class Proxy:
         target: str,
         links: Callable[[tuple[str, int]], tuple[Link, Link] | None],
     ) -> None:
-        """`links` maps a source address to its (forward, backward) links, or None to reject it."""
+        """Create a proxy. `links` maps a source address to its (forward, backward) links.
+
+        If `links` returns None, the connection is rejected.
+        """
         self.address = address
         self.target = target
         self._links = links
@@ -431,7 +434,7 @@ class Proxy:
             self._acceptor = None
 
     def accept(self, source: tuple[str, int]) -> _Connection | None:
-        """Create a connection for `source`. Return None if its owner is unknown."""
+        """Create a connection for `source`. Return None if the connecting process is unknown."""
         links = None if self._is_closed else self._links(source)
         if links is None:
             return None

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.testbed import ClusterHistory, ClusterNemesis, LedgerCluster
 
 CLUSTER: pytest.StashKey[LedgerCluster] = pytest.StashKey()
-"""Set by our fixture only. An application may have its own fixture named `ledger_cluster`."""
+"""Set only by this plugin's fixture, because an application may define its own `ledger_cluster`."""
 MARKER = "ledger(nodes, postgres, seed, settings): configure the cluster for this test"
 REPORT_FILE = "report.html"
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from bitnexus.node.input.identifiers import IdLike
 
 ANY_NODE: Final = "any"
-"""The node name in recorded lines, because the client fails over between nodes automatically."""
+"""The placeholder node name in history lines, because the client may fail over to any node."""
 ATTEMPT_TIMEOUT_S: Final = 1.0
 """A short timeout per attempt, so that the client fails over as quickly as the cluster."""
 
@@ -200,7 +200,7 @@ class RecordingLedger(Ledger):
     """A blocking `Ledger` that records its calls, for Flask, Django and other synchronous code."""
 
     def __init__(self, urls: Sequence[str], make: Callable[[], LedgerClient]) -> None:
-        """`make` creates the `RecordingClient` that performs the calls."""
+        """Create a blocking client. `make` creates the underlying `RecordingClient`."""
         super().__init__(urls)
         self._make = partial(make)
         self._client = make()

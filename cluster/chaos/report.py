@@ -66,7 +66,7 @@ def write_report(verdict: Verdict, figures: Figures) -> str:
 
 
 def _excerpt(rule: RuleVerdict) -> str:
-    assert rule.excerpt is not None, "a violated rule has an excerpt"
+    assert rule.excerpt is not None, "a violated rule must have an excerpt"
     lines = escape("\n".join(excerpt_lines(rule.excerpt)))
     title = escape(rule_title(rule.rule))
     return f"<h2>Violated: {title} ({rule.breaches:,})</h2><pre>{lines}</pre>"

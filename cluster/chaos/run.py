@@ -54,7 +54,7 @@ LOG_FILE: Final = "events.log"
 _FIRST_LEADER_S: Final = 30.0
 _LOOK_S: Final = 0.2
 _HEAL_S: Final = 600.0
-"""A backstop timeout for healing, longer than any wait within it."""
+"""A backstop timeout for healing all faults, longer than the timeout of any single step."""
 _COMMIT_S: Final = Limits().commit_after_heal_us / 1_000_000 + 1.0
 """How long clients keep writing after healing: the recovery limit plus time to start a write."""
 
@@ -199,7 +199,7 @@ class Run:
             await client_group.stop()
 
     async def _quiet(self) -> None:
-        """Wait for the quiet time, and longer if nothing has committed since healing.
+        """Wait for the scenario's `quiet_s`, or longer if nothing has committed since healing.
 
         If the clients stopped too early, the checker could not detect a cluster that never
         recovers.

@@ -117,11 +117,11 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     duration_s: Positive = 30.0
     """The time from the first client call to the end of the last fault."""
     quiet_s: Annotated[float, Meta(ge=1)] = 5.0
-    """The time that clients continue after all faults are healed. Each node must commit in it."""
+    """How long clients continue after healing. Each node must commit during this time."""
     seed: int = 0
     postgres: bool = True
     queue_transactions: Annotated[int, Meta(ge=1)] | None = None
-    """Each node's queue limit. None means the node's default, or half a burst with `bursts`."""
+    """Each node's queue limit. None means the default, or half of `BURST` if `bursts` is used."""
     workload: list[Workload] = []
     """The workloads. If empty, `DEFAULT_WORKLOADS` applies."""
     fault: list[FaultSpec] = []
@@ -202,7 +202,7 @@ def plan(scenario: Scenario) -> tuple[Injection, ...]:
 
 
 def fitting(scenario: Scenario, possible: Collection[FaultKind], where: str) -> Scenario:
-    """Restrict the mix to `possible` kinds. Raise ValueError if a scheduled fault is not one."""
+    """Restrict the mix to `possible` kinds. Raise ValueError if any other kind is scheduled."""
     for number, fault in enumerate(scenario.fault):
         if fault.kind not in possible:
             known = ", ".join(sorted(possible))
@@ -302,7 +302,7 @@ def _check(scenario: Scenario) -> None:
 
 
 def _check_finite(value: object, key: str = "") -> None:
-    """Reject `inf` and `nan`, which TOML and the command line accept. The run would never end."""
+    """Reject `inf` and `nan`, which are valid in TOML and flags but would make a run endless."""
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{key}: {value} is not finite")
     if isinstance(value, dict):
@@ -377,5 +377,5 @@ def find_scenario(word: str) -> Scenario:
     if word in names():
         return load_scenario(FOLDER / f"{word}{SUFFIX}")
     like = get_close_matches(word, names(), n=3)
-    hint = f"did you mean {', '.join(like)}?" if like else "`bitnexus chaos scenarios` lists them"
+    hint = f"did you mean {', '.join(like)}?" if like else "see `bitnexus chaos scenarios`"
     raise ScenarioError(f"{word}: not a built-in scenario or a path to a TOML file; {hint}")

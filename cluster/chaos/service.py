@@ -49,7 +49,7 @@ class Recovery(msgspec.Struct, frozen=True, kw_only=True):
     heal_us: int | None = None
     """The time from the end of the fault to the next commit."""
     is_judged: bool = False
-    """True if that commit was required: a client was waiting and a majority was undisturbed."""
+    """True if a commit was required: a client was waiting and a majority stayed connected."""
     failover_us: int | None = None
     """The time from the start of the fault to the first commit of a write submitted after it.
 
@@ -163,7 +163,9 @@ def _check_period(tally: Tally, case: Case, work: _Work, period: Period) -> Gap 
         if longest is None or time_us - wanted_us > longest.length_us:
             longest = Gap(wanted_us, time_us - wanted_us)
         if work.pace.is_late(wanted_us, time_us, limit_us):
-            detail = f"no commit for {_seconds(time_us - wanted_us)} after {_seconds(wanted_us)}"
+            detail = (
+                f"no commit for {_seconds(time_us - wanted_us)}, starting at {_seconds(wanted_us)}"
+            )
             lines = _around(work, Gap(wanted_us, time_us - wanted_us))
             tally.breach(RunRule.GAP, detail, lines=lines)
     tally.looked[RunRule.GAP] += last - first

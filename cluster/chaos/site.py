@@ -83,7 +83,7 @@ class SiteNode:
     http: str
     client_bind: str
     world: World | None
-    """The control of the node's clock and free disk space, or None for an external node."""
+    """Controls the node's clock and free disk space. None for an external node."""
     process: Process
     proxies: tuple[Proxy, ...] = ()
     watched: str | None = None
@@ -142,7 +142,7 @@ class Site:
     """True if clients can use the nodes' client ports."""
 
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
-        """Send one line to `report` for each process event."""
+        """Prepare the cluster. `report` receives one line for each process event."""
         self.options = options
         self.links: LinkControl = Links(Random(f"{options.seed}/links"))
         self.nodes: dict[str, SiteNode] = {}
@@ -305,7 +305,7 @@ class Site:
             await proxy.close()
 
     def two_ports(self, *new: Member) -> list[int]:
-        """Return two free ports that are not assigned to any node, even a stopped or `new` one."""
+        """Return two free ports not assigned to any node, including stopped and `new` nodes."""
         addresses = [
             address for one in (*self.genesis.members, *new) for address in (one.peer, one.http)
         ]

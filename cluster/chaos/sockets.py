@@ -1,7 +1,8 @@
 """Reads process information from Linux: connection owners, memory, descriptors and CPU wait.
 
-A proxy uses it to identify the connecting node without the node's help. sock_diag(7) returns the
-inode of a single IPv4 socket without scanning all connections, and /proc/PID/fd shows its owner.
+A proxy uses this module to identify the connecting node without changes to the node. sock_diag(7)
+returns the inode of a single IPv4 socket without scanning all connections, and /proc/PID/fd shows
+its owner.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ def _holds(pid: int, wanted: str) -> bool:
                 if os.readlink(f"{directory}/{name}") == wanted:  # noqa: PTH115 - no path is needed
                     return True
             except OSError:
-                continue  # closed meanwhile
+                continue  # the descriptor was closed in the meantime
     except OSError:
         return False  # the process is gone
     return False

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _Result = TypeVar("_Result")
 
 _LONGEST_S: Final = 1_000_000.0
-"""The duration of a fault without `for_s`, which in effect lasts until it is healed."""
+"""The duration of a fault without `for_s`. It is so long that the fault lasts until healed."""
 _START_S: Final = 60.0
 _FINISH_S: Final = 180.0
 _BEGIN_S: Final = 60.0
@@ -232,8 +232,8 @@ class ClusterHistory:
 class LedgerCluster:
     """A cluster of real node processes, on a network into which tests can inject faults.
 
-    Code that has the cluster's URLs can write without being recorded. So reading `urls`,
-    `port_urls` or `url` turns off the rules that need a record of every write.
+    Code that has the cluster's URLs can write without being recorded. Reading `urls`, `port_urls`
+    or `url` therefore turns off the rules that need a record of every write.
 
     The cluster and its proxies run on their own thread, so a test may block its own event loop. All
     public members may be used from any thread.
@@ -261,7 +261,7 @@ class LedgerCluster:
         self._numbers = 0
         self._pid = os.getpid()
         self._has_unrecorded_clients = mmap.mmap(-1, 1)
-        """A flag in shared memory, so that a forked server of the application can set it."""
+        """A flag in shared memory, so that the application's forked server processes can set it."""
 
     @property
     def context(self) -> FaultContext:

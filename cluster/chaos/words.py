@@ -163,7 +163,7 @@ def place(where: tuple[int, int]) -> str:
 
 
 def short(text: str) -> str:
-    """Abbreviate an id or hash to its end, because time-ordered ids share their beginning."""
+    """Abbreviate an id or hash to its last characters, because time-ordered ids share a prefix."""
     return text if len(text) <= _SHORT else f"…{text[-_SHORT:]}"
 
 
@@ -221,7 +221,7 @@ def print_verdict(verdict: Verdict) -> None:
     ]
     print_table(("rule", "checked", "violations"), rows, right="checked violations")
     for rule in verdict.broken:
-        assert rule.excerpt is not None, "a violated rule has an excerpt"
+        assert rule.excerpt is not None, "a violated rule must have an excerpt"
         print_line("")
         print_line(f"violated: {rule_title(rule.rule)}")
         for line in excerpt_lines(rule.excerpt):

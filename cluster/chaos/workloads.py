@@ -38,7 +38,7 @@ _ACCOUNTS: Final = 6
 _OPENING: Final = 100
 _BANK: Final = "bank"
 _MOST_TRANSFERS: Final = 900
-"""A bank's history must fit in one page of 1,000 rows."""
+"""The maximum number of transfers per bank, so that its history fits in one page of 1,000 rows."""
 _PAGE_ROWS: Final = 1_000
 _BLOCKS_AT_ONCE: Final = 100
 _BY_PAGES: Final = 0.1
@@ -46,12 +46,12 @@ _STREAM_S: Final = 2.0
 """How long one round reads the event stream. The next round resumes after its last block."""
 TRANSFER_KIND: Final = "transfer"
 FIRST_OF_BURST: Final = 1_000
-"""The base of the client numbers for burst sessions, far above the other clients' numbers."""
+"""The first client number for burst sessions, far above the other clients' numbers."""
 FIRST_PULSE: Final = 800_000
 _PULSES_PER_S: Final = 10.0
 _PULSE_TIMEOUT_S: Final = 1.0
 _PULSE_GRACE_S: Final = 1.0
-"""A short grace time, so that a pulse client retries soon. Other clients check deadlines."""
+"""A short grace period, so that a `Pulse` client retries soon. Other clients check deadlines."""
 _PAUSE_S: Final = 0.05
 _REFUSED_PAUSE_S: Final = 0.2
 
@@ -98,7 +98,7 @@ class _Worker:
     async def read(
         self, user: str, *, limit: int = _READ_ROWS, consistency: Consistency | None = None
     ) -> list[HistoryItem]:
-        """Read a user's newest transactions from a random node. By default, 1 in 5 is local."""
+        """Read a user's newest transactions at a random node. By default, 1 read in 5 is local."""
         if consistency is None:
             is_local = self.random.random() < _LOCAL_READS
             consistency = Consistency.LOCAL if is_local else Consistency.LINEARIZABLE
@@ -110,7 +110,7 @@ class _Worker:
 
 
 class Registers(_Worker):
-    """Appends to its own user's history and reads it, or sometimes another client's."""
+    """Writes and reads the history of its own user, and sometimes uses another client's user."""
 
     async def turn(self) -> None:
         number = self.caller.number
@@ -143,7 +143,10 @@ class Retries(_Worker):
     """Submits each transaction several times through different nodes, then looks it up."""
 
     async def turn(self) -> None:
-        """Submit until the outcome is known, resubmit, look up, and sometimes cause a conflict."""
+        """Submit a transaction until its outcome is known, resubmit it and look it up.
+
+        Sometimes also reuse its id to cause a conflict.
+        """
         user = f"retries-{self.caller.number}"
         offer = self.offer(user, self.random.getrandbits(48))
         await self.settle(offer)
@@ -195,7 +198,7 @@ class Bank(_Worker):
         self._banks = banks
 
     async def turn(self) -> None:
-        """Open the accounts of a new bank. Otherwise make a transfer or read all balances."""
+        """Open the accounts if the bank is new. Otherwise make a transfer or read all balances."""
         bank = f"{self.site.realm}{_BANK}-{self._banks.number}"
         is_first = self._banks.transfers == 0
         accounts = [f"{bank}/{number}" for number in range(_ACCOUNTS)]

@@ -100,9 +100,9 @@ class Row(msgspec.Struct, frozen=True, gc=False):
 class Read(Operation, kw_only=True, gc=False):
     """A read of a user's newest transactions, newest first. `rows` is None without a response.
 
-    Fewer rows than `limit` mean that the user has no more. `read_index` is the block that the
-    response claims to include, and `min_index` is the block that the request required. A local read
-    may be stale within these bounds.
+    If there are fewer rows than `limit`, the user has no older transactions. `read_index` is the
+    block that the response claims to include, and `min_index` is the block that the request
+    required. A local read may be stale within these bounds.
     """
 
     user: str
@@ -122,7 +122,7 @@ class Lookup(Operation, kw_only=True, gc=False):
 
 
 class CommitObservation(Operation, kw_only=True, gc=False):
-    """Any other response that shows that block `index` was committed."""
+    """A response of any other type that shows that block `index` was committed."""
 
     index: int
 
@@ -158,7 +158,7 @@ class Tally:
         self.found[rule] += 1
 
     def is_full(self, rule: str) -> bool:
-        """Return whether further violations of `rule` are only counted, and need no witnesses."""
+        """Return whether `rule` has `MAX_KEPT` violations, so later ones are only counted."""
         return self.found[rule] >= MAX_KEPT
 
 
@@ -317,7 +317,7 @@ def _check_conflicts(tally: Tally, ledger: Ledger, conflicts: list[tuple[Write, 
     for write, number in conflicts:
         offer = ledger.offers[number]
         if offer is not None and offer.invoke_us > write.complete_us:
-            detail = f"the committed {shown(write.id)} was submitted after the conflict response"
+            detail = f"{shown(write.id)} caused a conflict before it was submitted"
             tally.breach(Rule.CONFLICT_FUTURE, detail, write, offer)
 
 
@@ -378,7 +378,7 @@ class ObservedRead(NamedTuple):
 def check_reads(
     tally: Tally, ledger: Ledger, writes: Sequence[Write], reads: Iterable[Read]
 ) -> list[ObservedRead]:
-    """Check that each read observed a prefix of its user's history, neither stale nor future."""
+    """Check that each read saw a prefix of its user's history, with no stale or future data."""
     seen: list[ObservedRead] = []
     for read in reads:
         length = _length_seen(ledger, read)
@@ -417,7 +417,7 @@ def check_indexes(
             tally.looked[Rule.READ_INDEX_STALE] += 1
             known = floor.before(read.invoke_us)
             if read_index < known:
-                detail = f"read index {read_index}, but block {known} was known to be committed"
+                detail = f"read index {read_index} is stale: block {known} was already committed"
                 witness = floor.witness(read.invoke_us)
                 tally.breach(Rule.READ_INDEX_STALE, detail, witness, read)
         if read.min_index is not None:
@@ -432,7 +432,8 @@ def check_sessions(
 ) -> None:
     """Check read-your-writes and monotonic reads for each session.
 
-    They apply to every linearizable read, and to a local read whose `min_index` is high enough.
+    These guarantees apply to every linearizable read, and to a local read whose `min_index` is high
+    enough.
     """
     known: dict[tuple[int, str, Rule], list[Observed]] = {}
     for user, each in _known_lengths(ledger, writes, seen):
@@ -449,7 +450,7 @@ def check_sessions(
                 continue
             tally.looked[rule] += 1
             if length < amount:
-                detail = f"client {read.client} observed {length} rows, but {amount} earlier"
+                detail = f"client {read.client} saw {length} rows after it had seen {amount}"
                 tally.breach(rule, detail, floor.witness(read.invoke_us), read)
 
 

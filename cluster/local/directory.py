@@ -63,7 +63,7 @@ _OWNER_ONLY: Final = 0o700
 _OWNER_ONLY_FILE: Final = 0o600
 _MAX_PORT: Final = 65_535
 _PEER_PORTS: Final = range(20_000, 32_768)
-"""Below the usual ephemeral range, so that an outgoing connection cannot take a saved port."""
+"""Peer ports lie below the usual ephemeral range, so outgoing connections cannot occupy them."""
 _LOOPBACK: Final = "127.0.0.1"
 _PORT_TRIES: Final = 200
 _NODE_DIRECTORY: Final = re.compile(r"node[1-9]")
@@ -179,7 +179,7 @@ class ClusterDirectory:
         return binds
 
     def _kept_client_binds(self, taken: set[int]) -> list[str] | None:
-        """Return the client addresses of the last run if all are still free and not in `taken`."""
+        """Return the previous run's client addresses if all are still free and not in `taken`."""
         binds = []
         for member in self.members:
             try:
@@ -385,7 +385,7 @@ def _http_ports(toml: _ClusterToml) -> list[int]:
 def _ports_from(first: int, count: int, what: str) -> list[int]:
     last = first + count - 1
     if not 1 <= first <= last <= _MAX_PORT:
-        words = f"{what} {first} to {last} are not within 1 to {_MAX_PORT}"
+        words = f"{what} {first} to {last} must be between 1 and {_MAX_PORT}"
         raise ClusterError(words, ExitCode.USAGE)
     return list(range(first, last + 1))
 

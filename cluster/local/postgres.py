@@ -116,7 +116,7 @@ class PostgresMissingError(PostgresUnavailableError):
 
 
 class Account(NamedTuple):
-    """The user and group that run the server. `is_other` is True if they are not our own."""
+    """The user and group that run the server. `is_other` is False for the current user."""
 
     uid: int
     gid: int
@@ -200,7 +200,7 @@ class RunDirectory:
 
     @classmethod
     def _make_in(cls, base: Path) -> RunDirectory:
-        """Create and lock a directory. Retry if another process swept it before it was locked."""
+        """Create and lock a directory. Retry if another process removes it before it is locked."""
         while True:
             path = Path(tempfile.mkdtemp(prefix=_RUN_DIRECTORY_PREFIX, dir=base))
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -527,7 +527,7 @@ def _directory_argument(account: Account) -> str:
 
 
 def _fits_socket(cluster: Path) -> bool:
-    """Return True if the socket path is short enough and has no comma, which libpq splits at."""
+    """Return True if the socket path is short enough and has no comma (a libpq separator)."""
     path = os.fsencode(cluster / _SOCKET)
     return len(path) <= _MAX_SOCKET_PATH_BYTES and b"," not in path
 

@@ -27,8 +27,10 @@ if TYPE_CHECKING:
 _KEPT_LOGS: Final = 5
 _MAX_LOG_BYTES: Final = 16 << 20
 AMPLE_OPEN_FILES: Final = 1 << 14
-"""An open-file limit that covers the most HTTP and ZeroMQ connections a node accepts. The hard
-limit is often 2³⁰, which is too high: Erlang allocates a table of that size."""
+"""An open-file limit that is enough for a node's maximum of HTTP and ZeroMQ connections.
+
+The hard limit, often 2³⁰, is too high because Erlang allocates a table of that size.
+"""
 
 
 @unique
@@ -43,7 +45,7 @@ class ProcessState(StrEnum):
 
 
 class Backoff:
-    """Exponential restart delay from `first_s` to `limit_s`, reset by an uptime of `healthy_s`."""
+    """A restart delay that grows from `first_s` to `limit_s`. Uptime of `healthy_s` resets it."""
 
     def __init__(
         self, *, first_s: float = 0.2, limit_s: float = 10.0, healthy_s: float = 60.0
@@ -71,7 +73,7 @@ class Program:
     log: Path
     restart: bool = True
     permanent_codes: Collection[int] = ()
-    """Exit codes which mean that a restart would fail in the same way."""
+    """Exit codes that mean a restart would fail in the same way."""
 
 
 class SupervisedProcess:
@@ -85,7 +87,10 @@ class SupervisedProcess:
         backoff: Backoff | None = None,
         on_end: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """`report` receives a line for each unrequested exit, and `on_end` its exit code."""
+        """Create a supervisor for `program`.
+
+        After each unexpected exit, `report` receives a message and `on_end` receives the exit code.
+        """
         self.program = program
         self.state = ProcessState.STOPPED
         self.exit_code: int | None = None

@@ -54,7 +54,7 @@ PERMANENT_CODES: Final = frozenset(
         ExitCode.LOST_CHAIN,
     }
 )
-"""Node exit codes that a restart cannot fix. A full or failing disk may recover."""
+"""Node exit codes that a restart cannot fix. Disk errors are excluded because they may clear."""
 
 _POLL_S: Final = 0.05
 _FETCH_TIMEOUT_S: Final = 1.0
@@ -97,7 +97,7 @@ class LocalCluster:
     def __init__(
         self, options: ClusterOptions, *, report: Callable[[str], None] = lambda _: None
     ) -> None:
-        """`report` receives one line for each event, such as a node's exit."""
+        """Prepare the cluster. `report` receives one line for each event, such as a node's exit."""
         self.options = options
         self._report = report
         self._directory: ClusterDirectory | None = None

@@ -60,7 +60,7 @@ class Administrator:
         self._queue.after(0, self._look)
 
     def finish(self) -> None:
-        """Repair the cluster quickly, now that all faults have ended."""
+        """Switch to fast reconciliation passes, because all faults have ended."""
         self._is_over = True
         for site in self.sites:
             if site.is_wanted:
@@ -120,7 +120,7 @@ class Administrator:
             self._queue.after(delay_us, partial(machine.call, self._ask))
 
     def is_at_rest(self, site: MemberSlot) -> bool:
-        """Return whether a site is a member as desired and listens on its advertised address."""
+        """Return whether a machine is a desired member and listens on its advertised address."""
         machine = site.machine
         return (
             site.is_wanted
@@ -219,7 +219,7 @@ class Administrator:
         site.switch_off_us = None
 
     def _set_up(self, site: MemberSlot) -> None:
-        """Give a machine a new data directory and key, because its old key lost its state."""
+        """Give a machine a new data directory and key, because the state of its old key is lost."""
         machine = site.machine
         if machine.in_service or not site.is_wanted:
             return
@@ -260,7 +260,7 @@ class Administrator:
                 self._give_up(site, "decommissioned")
 
     def _invite_lost(self) -> None:
-        """Give new seed addresses to a node that reaches no current member, or reinitialize it."""
+        """Give new seed addresses to a node that cannot reach any member, or reinitialize it."""
         present = self._watch.members.present
         for site in self.sites:
             machine = site.machine
@@ -282,8 +282,8 @@ class Administrator:
         """Restart each moved node on the address that its peers use for it.
 
         That address comes from the committed chain or, if later, from the peer with the most recent
-        log. The node's own log is ignored: no peer may have received its move, and without a leader
-        those peers may need its vote.
+        log. The node's own log is ignored, because its peers may not have received the address
+        change and may need its vote to elect a leader.
         """
         present, tip = self._watch.members.present, self._watch.committed[-1]
         up = [site.machine for site in self.sites if site.machine.replica is not None]

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 MAX_RUNS: Final = 100
 """The maximum number of runs spent on shrinking one failure."""
 MIN_NODES: Final = 3
-"""The smallest cluster that survives a crash."""
+"""The size of the smallest cluster that survives a crash."""
 MIN_SECONDS: Final = 0.06
 DECIMALS: Final = 3
 """The precision of a shrunk duration, low enough to be passed exactly on a command line."""
@@ -153,7 +153,7 @@ class _Search:
             self._fails(without=(*self._scenario.without, *kinds))
 
     def _fails(self, **smaller: object) -> bool:
-        """Run the best scenario with these fields changed. Keep it and return True if it fails."""
+        """Rerun the smallest scenario with these changes. If it fails, keep it and return True."""
         if not self.has_runs:
             return False
         self._runs += 1

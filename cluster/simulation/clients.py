@@ -30,7 +30,7 @@ USERS: Final = ("ada", "bob", "eve")
 THINK_S: Final = 0.7
 BURST_THINK_S: Final = 0.04
 BURST_US: Final = 1_200_000
-"""How long clients stay busy after a fault, when bugs are most likely to show."""
+"""How long clients send at a higher rate after a fault, when bugs are most likely to appear."""
 READ_AFTER_WRITE: Final = 0.3
 """The probability that a client reads from a random node right after its write completes."""
 TRAVEL_US: Final = 300
@@ -136,7 +136,7 @@ class Clients:
         _Attempt(self, client, machine, offers, tries).begin()
 
     def written(self, attempt: _Attempt) -> None:
-        """Retry an attempt's unknown outcomes at a random node, or start the next operation."""
+        """Retry writes with an unknown outcome at a random node, or start the next operation."""
         unknown = [
             offer
             for offer, write in zip(attempt.offers, attempt.writes, strict=True)

@@ -38,7 +38,7 @@ SAVE_US: Final = 400
 SLOW_SAVE_US: Final = 150_000
 _FLIPPED_BIT: Final = 1
 BEHIND: Final = 3
-"""An index batch lags the applied index by fewer than this many blocks."""
+"""The maximum number of blocks (exclusive) by which an index batch lags the applied index."""
 REPORT_US: Final = 2_000
 LATE_REPORT_US: Final = 500_000
 """The maximum delay of a late report from the indexer. `REPORT_US` is the usual maximum."""
@@ -143,7 +143,7 @@ class Disk:
         return durable_us
 
     def finish(self) -> None:
-        """Complete the save in progress now, as a stopping process waits for it."""
+        """Complete the save in progress immediately, because a stopping process waits for it."""
         if self._in_flight is not None:
             self._end(self._in_flight)
 
@@ -253,7 +253,7 @@ class IndexProcess:
         trace: Trace,
         crashes_at: Callable[[Boundary], bool],
     ) -> None:
-        """`crashes_at` triggers a crash planned at a boundary, and returns whether it did."""
+        """Create the indexer. `crashes_at` triggers a planned crash and returns True if it did."""
         self._disk = disk
         self._queue = queue
         self._random = random
@@ -261,7 +261,10 @@ class IndexProcess:
         self._crashes_at = crashes_at
 
     def catch_up(self, *, is_cut_short: bool) -> str:
-        """Index the committed blocks, or half if `is_cut_short`. Return an error name or ""."""
+        """Index the committed blocks, or only half of them if `is_cut_short` is set.
+
+        Return the name of the error, or an empty string on success.
+        """
         chain, index = self._disk.chain, self._disk.index
         target = chain.hard_state.commit_index
         through = (index.applied_index + target) // 2 if is_cut_short else target

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 IO_US: Final = 2_000
 """The longest duration of a read or a repair."""
 SCRUB_US: Final = 50_000
-"""The time between two slices of the scrubber."""
+"""The interval between two steps of the scrubber."""
 SCRUB_BYTES: Final = 4_096
 CHECK_SIGNED_ONCE: Final = lru_cache(maxsize=10_000)(check_signed)
 """A cached signature check, because every machine scrubs the same few blocks repeatedly."""
@@ -77,7 +77,7 @@ class DiskReads:
         self._later(SCRUB_US, partial(self._scrub, scrubber))
 
     def begin(self, effects: Effects) -> None:
-        """Start the reads and repairs that a pump requested."""
+        """Start the block reads and repairs that the driver requested."""
         for recorded in effects.recorded:
             self._start(partial(self._read_recorded, recorded))
         for serving in effects.servings:

@@ -23,8 +23,9 @@ MICROS_PER_SECOND: Final = 1_000_000
 class SimulatedFault(StrEnum):
     """A kind of random fault. The values seed random streams, so they must not change.
 
-    The first group affects single messages, and the second lasts for a time. No profile uses the
-    last group, because PostgreSQL is not simulated, but `--without` accepts it.
+    Faults in the first group affect single messages, and faults in the second group have a
+    duration. No profile uses the last group, because PostgreSQL is not simulated, but `--without`
+    accepts it.
     """
 
     LOSS = "loss"
@@ -171,7 +172,7 @@ class Scenario:
     """The scenario file or built-in scenario name from which `plan` was loaded."""
 
     def stream(self, purpose: str) -> Random:
-        """Return an independent random stream, so that one purpose cannot disturb another."""
+        """Return a random stream for one purpose, independent of all other streams."""
         return Random(f"{self.seed}/{purpose}")
 
     def rates(self) -> dict[SimulatedFault, float]:

@@ -1,4 +1,4 @@
-"""One simulated machine: a disk and a clock that survive crashes, and the shipped driver.
+"""One simulated machine: a disk and a clock that survive crashes, and the production driver.
 
 The machine is the `Host` of the `Driver` that real nodes run. Each input or callback is one
 event-loop iteration. The machine collects the driver's output during the iteration and emits it
@@ -55,9 +55,9 @@ SAVE_REPORT_US: Final = 200
 """The longest delay between the end of a save and its report to the event loop."""
 DISK_CHECK_US: Final = 1_000_000
 INBOX: Final = 1_000
-"""Messages that the sockets of a paused machine buffer. Further messages are lost."""
+"""The number of messages that a paused machine's sockets buffer. Further messages are lost."""
 DROPPED_AT_ONCE: Final = 3
-"""Transactions dropped from memory per iteration; small, so that a flush takes many."""
+"""Transactions evicted from memory per iteration. It is small so that a flush spans iterations."""
 QUEUE_WAIT_US: Final = 1_000_000
 
 
@@ -139,7 +139,7 @@ class Machine:
 
     @property
     def running(self) -> Replica:
-        """The replica; the machine must be up."""
+        """The running replica. The machine must be up."""
         assert self.replica is not None, f"{self.name} is down"
         return self.replica
 
@@ -181,7 +181,7 @@ class Machine:
         self.in_service = True
 
     def invite(self, seeds: Mapping[MemberId, Member], seeds_index: int) -> None:
-        """Set the seeds for the next start: the members as of block `seeds_index`."""
+        """Set the seed nodes for the next start to the members as of block `seeds_index`."""
         self.seeds = seeds
         self.seeds_index = seeds_index
 
@@ -422,7 +422,7 @@ class Machine:
         self._output = output = _Output()
         try:
             action()
-        except DamagedBlockError as error:  # it stops a real node too
+        except DamagedBlockError as error:  # this error also stops a real node
             self._stop(error)
             return
         finally:
@@ -462,7 +462,7 @@ class Machine:
             self._crashes_at(Boundary.ACKNOWLEDGED)
 
     def transmit(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
-        """Put a message on the network. Like the real transport, drop it if `target` is no peer."""
+        """Send a message. Like the real transport, drop it if `target` is not a peer."""
         address = self.peers.get(target)
         if address is None:
             self._world.trace.coverage["messages to unknown peers"] += 1

@@ -2,8 +2,8 @@
 
 It parses membership transactions independently of `consensus.membership.history`, and tracks the
 membership in effect after every block in any log (dissertation §4.1). Each node's roster must
-match. Changes must be made one at a time, only after a commit in the leader's own term, for one
-member each, and without reusing a key. A violation raises AssertionError.
+match. Changes must be made one at a time, only after a commit in the leader's own term, must each
+affect one member, and must not reuse a key. A violation raises AssertionError.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ class Watched(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class MembershipState:
-    """The membership in effect from the block at `index` on."""
+    """The membership in effect starting at block `index`."""
 
     index: int
     members: tuple[Member, ...]
     learners: frozenset[MemberId]
     electors: frozenset[MemberId]
-    """The keys that may seal the next block: members of this and of the previous membership."""
+    """The keys in this or the previous membership, which may seal the next block."""
     ever: frozenset[MemberId]
     """Every key that has been a member so far."""
 
@@ -121,7 +121,7 @@ class MembersWatch:
         return form
 
     def committed_through(self, block: Block) -> None:
-        """Record a newly committed block, and drop the pending changes that it decides."""
+        """Record a committed block, and drop the pending changes that it commits or supersedes."""
         form = self._forms[block.hash]
         if form.index == block.index:
             self._count(form, self._forms[block.previous_hash], block)
@@ -134,7 +134,7 @@ class MembersWatch:
     def is_survivable(self, lost: set[MemberId]) -> bool:
         """Return whether every possible membership keeps a majority without the disks of `lost`.
 
-        Dead learners count as voters, because a leader may still promote them.
+        Learners whose disk is lost count as voters, because a leader may still promote them.
         """
         gone = self.dead | lost
         for form in self.possible:
@@ -168,7 +168,7 @@ class MembersWatch:
         )
 
     def _check_sealed(self, machine: Watched, form: MembershipState) -> None:
-        """Check that the leader was allowed to make a change that is seen for the first time."""
+        """Check that the leader was allowed to make a newly observed membership change."""
         raft = machine.running.raft
         block = raft.log.block(form.index)
         before = self._forms[block.previous_hash]

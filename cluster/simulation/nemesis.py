@@ -67,7 +67,7 @@ class Nemesis:
         self._maybe_crash(SimulatedFault.CRASH_FRESH, [leader])
 
     def on_change(self, leader: Machine, member: bytes) -> None:
-        """Sometimes crash the leader, or the member that its change or transfer concerns."""
+        """Sometimes crash the leader, or the member affected by a membership change or transfer."""
         concerned = [machine for machine in self._world.machines if machine.member == member]
         self._maybe_crash(SimulatedFault.CRASH_AMID, [leader, *concerned])
 

@@ -87,7 +87,7 @@ class Network:
                 self._cuts[link] -= 1
 
     def hinder(self, hindrance: LinkSlowdown) -> None:
-        """Add delay or a bandwidth limit to some links."""
+        """Add delay or a bandwidth limit to the specified links."""
         self._hindrances.append(hindrance)
 
     def ease(self, hindrance: LinkSlowdown) -> None:

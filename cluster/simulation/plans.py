@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.scenario import Scenario as ScenarioFile
 
 MAX_CLIENTS: Final = 12
-"""More clients slow a run down and find nothing new."""
+"""The maximum number of clients. More clients slow a run down without finding more bugs."""
 MINUTE_S: Final = 60
 ONE: Final = ("leader", "random")
-"""One node. Half of the time it is the leader, whose failure has the most consequences."""
+"""Targets one node. Half of the time it is the leader, whose failure has the most impact."""
 USUALLY_ONE: Final = (*ONE * 9, "majority", "all")
-"""One node, or sometimes several at once, as in a power failure."""
+"""Targets one node, or sometimes several nodes at once, as in a power failure."""
 
 
 class RandomInjection(Injection, frozen=True, kw_only=True):
@@ -116,7 +116,7 @@ def name_of(injection: Injection) -> SimulatedFault | FaultKind:
 
 
 def from_file(file: ScenarioFile, *, seed: int, source: str) -> Scenario:
-    """Return the run that injects a file's faults; `source` is its name on the command line.
+    """Build a simulation from a scenario file. `source` is the file's name on the command line.
 
     The file's workloads set only the number of clients. The simulator has its own workload.
     """

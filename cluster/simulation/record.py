@@ -20,7 +20,7 @@ MAX_LINES: Final = 100_000
 
 class Trace:
     def __init__(self, *, columns: Callable[[], list[str]] | None = None) -> None:
-        """Keep a readable log only if `columns` is given. It returns each node's state."""
+        """Create a trace, with a readable log if `columns` is given to return the node states."""
         self.faults: Counter[str] = Counter()
         self.coverage: Counter[str] = Counter()
         self._hash = blake2b(digest_size=16)

@@ -41,12 +41,12 @@ RESET_US: Final = 5_000
 """How long a link stays down after a connection reset."""
 SHORTEST_LIFE_US: Final = 50_000
 MAX_DAMAGED: Final = 12
-"""The most blocks that one fault damages."""
+"""The maximum number of blocks that one fault damages."""
 MAX_MEMBERS: Final = 7
 
 
 class Injector(Protocol):
-    """The part of the nemesis that strikes use."""
+    """The nemesis interface that the fault functions use."""
 
     is_over: bool
     supervisor: Supervisor
@@ -243,7 +243,8 @@ def flap(world: Stage, injection: Injection) -> Undo:
 def swizzle(world: Stage, injection: Injection) -> Undo:
     """Isolate the targets one by one, then reconnect them in another order.
 
-    This is FoundationDB's "swizzle-clogging", which reaches rare states while only some are back.
+    This is FoundationDB's "swizzle-clogging", which reaches rare states while only some nodes are
+    reconnected.
     """
     random = injection.random
     victims = _victims(world, injection, random)
@@ -278,7 +279,7 @@ def swizzle(world: Stage, injection: Injection) -> Undo:
 
 
 def hinder(world: Stage, injection: Injection) -> Undo:
-    """Delay messages. A narrow link also drops the messages that exceed its queue."""
+    """Delay messages. A bandwidth-limited link also drops messages when its queue is full."""
     links = _links(world, injection)
     numbers = injection.numbers
     hindrance = LinkSlowdown(
@@ -424,7 +425,7 @@ ONLY_REAL: Final = frozenset(FaultKind) - STRIKES.keys()
 
 
 def strike_for(injection: Injection) -> Strike:
-    """Return the function that injects a fault; raises SkippedError if there is none."""
+    """Return the function that injects a fault. Raise SkippedError if it cannot be simulated."""
     if isinstance(injection, RandomInjection) and injection.fault in RANDOM_STRIKES:
         return RANDOM_STRIKES[injection.fault]
     if injection.kind in ONLY_REAL:
@@ -451,7 +452,7 @@ def _targets(world: Stage, injection: Injection, random: Random) -> tuple[str, .
 
 
 def _victims(world: Stage, injection: Injection, random: Random) -> list[Machine]:
-    """Select and trace the machines that a fault targets now; raises SkippedError."""
+    """Select and trace the machines that a fault targets now, or raise SkippedError."""
     names = _targets(world, injection, random)
     _note(world, injection, ", ".join(names))
     by_name = {machine.name: machine for machine in world.machines}
@@ -459,7 +460,7 @@ def _victims(world: Stage, injection: Injection, random: Random) -> list[Machine
 
 
 def _links(world: Stage, injection: Injection) -> list[Link]:
-    """Select and trace the links that a fault affects now; raises SkippedError."""
+    """Select and trace the links that a fault affects now, or raise SkippedError."""
     random = injection.random
     names = _targets(world, injection, random)
     pairs = pairs_of(injection, _names(world), names, random)
@@ -477,7 +478,7 @@ def _micros(injection: Injection) -> int:
 
 
 def _nothing() -> None:
-    """Undo a fault that needs no undoing."""
+    """Do nothing. This is the undo function of faults that need no cleanup."""
 
 
 def _crash(victim: Machine, why: str) -> None:
@@ -516,7 +517,7 @@ def _transfer_leadership(world: Stage, leader: Machine, target: bytes | None) ->
 
 
 def _disconnect(world: Stage, one: Machine, other: Machine) -> None:
-    """Report a broken connection to `one`, and a new connection shortly afterwards."""
+    """Report a broken connection to machine `one`, and a reconnection shortly afterwards."""
     if one.replica is None or other.member not in one.peers:
         return
     one.hint_unreachable(other.member)
@@ -530,7 +531,7 @@ def _reconnect(one: Machine, other: Machine, life: int) -> None:
 
 
 def _count(world: Stage, victims: list[Machine], by: int, *, is_calls: bool) -> None:
-    """Adjust the number of faults that drop responses and, if `is_calls`, requests."""
+    """Adjust the count of faults that drop responses, and also requests if `is_calls` is set."""
     clients = world.clients
     for victim in victims:
         clients.muted[victim.number] += by

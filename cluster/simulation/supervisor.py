@@ -52,7 +52,7 @@ class Supervisor:
     def release(self, machine: Machine) -> None:
         """Undo one `hold`, and start the machine if no other hold remains."""
         self._held[machine.number] -= 1
-        assert self._held[machine.number] >= 0, "each release has a matching hold"
+        assert self._held[machine.number] >= 0, "each release must match an earlier hold"
         self.start(machine)
 
     def is_held(self, machine: Machine) -> bool:

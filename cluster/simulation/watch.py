@@ -142,16 +142,16 @@ class Watch:
             self._forms[machine.number] = self.members.look(machine)
 
     def does_nothing(self, machine: Watched, effects: Effects, applied_index: int) -> None:
-        """Check that a pump that a real node would skip does nothing but announce a commit."""
+        """Check that a skippable driver pump has no effect other than announcing a commit."""
         others = [
             one.message
             for one in effects.envelopes
             if not isinstance(one.message, Heartbeat) or one.message.round != NO_REPLY
         ]
         done = (others, effects.save, effects.recorded, effects.servings, effects.repairs)
-        assert not any(done), f"{machine.name} did work in a pump that it may skip: {done}"
+        assert not any(done), f"{machine.name} did work in a skippable pump: {done}"
         applied = machine.running.applied_index
-        assert applied == applied_index, f"{machine.name} applied {applied} in a pump it may skip"
+        assert applied == applied_index, f"{machine.name} applied {applied} in a skippable pump"
 
     def _compare(self, machine: Watched, raft: Raft) -> None:
         check_cluster((raft,), self._leaders)
@@ -162,7 +162,8 @@ class Watch:
     def _check_counted(self, machine: Watched, raft: Raft) -> None:
         index = raft.log.commit_index
         assert raft.log.term_at(index) == raft.term, (
-            f"{machine.name} committed block {index} of an older term by counting (paper §5.4.2)"
+            f"{machine.name} committed block {index} of an older term by counting "
+            "replicas (paper §5.4.2)"
         )
 
     def _record_commits(self, machine: Watched) -> None:
@@ -268,7 +269,7 @@ class Watch:
     # Outgoing messages
 
     def leaves(self, machine: Watched, target: MemberId, message: AnyMessage) -> None:
-        """Check that the state behind a message is durable when it is sent (paper, figure 2)."""
+        """Check that the state a message depends on is durable before sending (paper, figure 2)."""
         assert machine.member not in self.members.dead, (
             f"{machine.name} sends a message with the key of a wiped disk"
         )
@@ -315,7 +316,7 @@ class Watch:
         assert is_held, f"{machine.name} acknowledged a block that is not on its disk"
 
     def _check_candidate(self, machine: Watched, term: int, candidate: MemberId) -> None:
-        """Check that a candidate's log is at least as up to date as its voter's (paper §5.4.1).
+        """Check that a candidate's log is at least as up to date as the voter's (paper §5.4.1).
 
         Neither log changes before the candidate is elected.
         """
@@ -391,7 +392,7 @@ class Watch:
     # Client responses
 
     def acknowledged(self, machine: Watched, raw: bytes, receipt: Receipt) -> None:
-        """Check that a receipt names the committed position of exactly these bytes.
+        """Check that a receipt points to a committed transaction with exactly the submitted bytes.
 
         The node that issues the receipt must also have applied the block.
         """
@@ -411,7 +412,8 @@ class Watch:
     def may_read(self, machine: Watched, index: int, known: int) -> None:
         """Check that a read covers every block that was committed when it reached the node.
 
-        It therefore includes all receipts and rows returned before it began (real-time order).
+        The read therefore reflects all receipts and rows returned before it began (real-time
+        order).
         """
         applied_index = machine.running.applied_index
         assert index >= known, f"a stale read at {machine.name}: index {index}, committed {known}"

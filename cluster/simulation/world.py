@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 KEY_BYTES: Final = 32
 HEAD_BYTES: Final = 2 * KEY_BYTES
-"""The length of a message's prefix, which holds the sender's and the receiver's key."""
+"""The length of a message's prefix, which holds the keys of the sender and the receiver."""
 ADMITTED_US: Final = 50_000
 SETTLE_MEMBERS_S: Final = 20
 PROGRESS_S: Final = 5
@@ -48,7 +48,7 @@ FLUSH_US: Final = 400_000
 SUPERVISED_S: Final = 0.3
 SETTLE_S: Final = 2
 SPARES: Final = 2
-"""Machines in addition to the initial members."""
+"""The number of spare machines in addition to the initial members."""
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
 FAILURES: Final = (
     AssertionError,
@@ -101,7 +101,7 @@ class World:
         self.genesis = genesis_of(scenario.nodes)
         self.machines: list[Machine] = []
         self.numbers: dict[MemberId, int] = {}
-        """The machine that has, or had, each key."""
+        """The number of the machine that has, or had, each key."""
         self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.watch = Watch(self.genesis, self.machines, self.queue, self.trace)
         # Some seeds use a queue small enough for clients to fill.
@@ -185,7 +185,7 @@ class World:
             self.trace.coverage["messages to an address without a listener"] += 1
 
     def admitted(self, machine: Machine, peer: MemberId) -> None:
-        """Tell a peer that was already dialing `machine` that it can now connect."""
+        """Notify a peer that was already dialing `machine` that it can now connect."""
         other = self.machines[self.numbers[peer]]
         if self.queue.now_us > 0 and other.member == peer and machine.member in other.peers:
             hint = partial(other.hint_reachable, machine.member)

@@ -140,7 +140,7 @@ def test_client_ports_stay_where_they_were(tmp_path):
         with pytest.raises(ClusterError, match=f"client port of node1, {first[1]}") as caught:
             folder.client_binds(split_address(first[1])[1])
         assert ExitCode.PORT_IN_USE == caught.value.code
-    with pytest.raises(ClusterError, match="not within 1 to 65535"):
+    with pytest.raises(ClusterError, match="must be between 1 and 65535"):
         folder.client_binds(65_534)
     folder.close()
 

@@ -114,8 +114,8 @@ def test_a_torn_last_line_is_left_out(tmp_path, torn):
     [
         ("", "has no complete line"),
         ("{", "has no complete line"),
-        (WRITE_TEXT, "line 1: the first line, and no other, must be the header"),
-        (HEADER_TEXT * 2, "line 2: the first line, and no other, must be the header"),
+        (WRITE_TEXT, "line 1: the header must be the first line and must appear only once"),
+        (HEADER_TEXT * 2, "line 2: the header must be the first line and must appear only once"),
         (HEADER_TEXT + "{\n", "line 2: Input data was truncated"),
         (HEADER_TEXT + WRITE_TEXT + "\n", "line 3: Input data was truncated"),
         (HEADER_TEXT + '{"type":"other"}\n', "line 2: Invalid value 'other' - at `\\$.type`"),
