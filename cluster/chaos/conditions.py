@@ -120,8 +120,8 @@ class EffectiveClock:
 
     Time limits apply to effective time, so that an overloaded host does not fail a run. The waiting
     time comes from the kernel's scheduler statistics. Without `Machine` lines, all time counts.
-    Waiting for a disk always counts. Time in which nodes compete with each other for a CPU is
-    excluded too. Longer limits would hide slow elections on idle hosts, and the load average does
+    Waiting for a disk always counts. Waiting for a CPU is excluded even if another node is
+    using it. Longer limits would hide slow elections on idle hosts, and the load average does
     not describe a single process.
     """
 
