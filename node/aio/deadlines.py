@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 Item = TypeVar("Item", bound="Hashable")
 
 GRAIN_S: Final = 0.01
-"""The timer resolution. An item expires at most this much late."""
+"""The timer resolution. An item may expire late by up to this interval."""
 LONGEST_S: Final = 1e8
 """The longest timeout, about three years. Longer timeouts are clamped to it."""
 
@@ -24,7 +24,7 @@ class Deadlines(Generic[Item]):
     """A set of items with deadlines. Use it from one event loop only."""
 
     def __init__(self, end: Callable[[Item], None]) -> None:
-        """`end` is called with each item that expires."""
+        """Create an empty set. The callback `end` is called with each item that expires."""
         self._end = end
         self._grain_of: dict[Item, int] = {}
         self._due: dict[int, dict[Item, None]] = {}
@@ -59,7 +59,7 @@ class Deadlines(Generic[Item]):
         self._timer = grain, timer
 
     def _end_due(self, grain: int) -> None:
-        """Expire all due items. If a callback raises, run the others before re-raising."""
+        """Expire all due items. An exception in a callback is re-raised after the others run."""
         through = max(grain, int(asyncio.get_running_loop().time() / GRAIN_S))
         grains = sorted(one for one in self._due if one <= through)
         due = [item for one in grains for item in self._due.pop(one)]

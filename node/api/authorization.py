@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 UNKNOWN_CLIENT: Final = ApiClient("an unauthenticated client", frozenset(), Users(frozenset(), ()))
-"""The client of a request without a valid token."""
+"""The placeholder client for requests that have no valid token."""
 _SLICE_TRANSACTIONS: Final = 256
-"""Transactions to check per event-loop iteration."""
+"""The number of transactions to check per event-loop iteration."""
 _OK: Final = 200
 _SHOWN_RIGHTS: Final = (Right.READ, Right.RECORD, Right.ADMINISTER)
 
@@ -58,11 +58,12 @@ async def require_own_ids(
     *,
     timeout_s: float,
 ) -> None:
-    """Raise ProblemError if a client with strict ids sends an id that may be another user's.
+    """Raise ProblemError if a `strict_ids` client sends an id that may belong to another user.
 
-    Anyone can compute the id behind a user's key, so a derived id is accepted only with its key
-    (`key` is the Idempotency-Key), or as a retry of a transaction of the client's own users. The
-    response is the same for an unused id and for the id of another user's transaction.
+    Anyone can compute the id that is derived from a user's idempotency key. A derived id is
+    therefore accepted only together with that key, or in a retry of a transaction within the
+    client's scope. `key` is the Idempotency-Key header. An unused id and the id of another user's
+    transaction get the same response.
     """
     client, node = request.client, api.node
     if client.users is None or not client.strict_ids:

@@ -49,7 +49,7 @@ _OK: Final = 200
 _CREATED: Final = 201
 _DEPTH_AROUND: Final = 1
 _PROBE: Final = Member("probe", bytes(32), "probe:1", "probe:1")
-"""A valid member, used to validate new addresses in isolation."""
+"""A valid placeholder member, used to validate new addresses on their own."""
 
 
 async def add_member(api: ApiContext, request: ApiRequest) -> Reply:
@@ -127,12 +127,12 @@ class _ChangeOptions(TypedDict):
 
 
 def _options(request: ApiRequest) -> _ChangeOptions:
-    """Return the timeout and the client name that every change takes as arguments."""
+    """Return the keyword arguments common to all cluster changes: timeout and client name."""
     return {"timeout_s": request.query.integer("timeout_ms") / 1000, "client": request.client.name}
 
 
 def _decode(body: bytes, shape: type[Shape]) -> Shape:
-    """Decode a body as strictly as a transaction. Raises ProblemError for the first error."""
+    """Decode a request body with strict JSON rules. Raises ProblemError for the first error."""
     located = locate(body, "$", _DEPTH_AROUND)
     if located is not None:
         raise located
@@ -169,7 +169,7 @@ def leader_reply(status: ClusterStatus, request: ApiRequest) -> Reply:
     if address is None:
         detail = f"the leader {leader.name} accepts HTTP only on loopback; retry on its machine"
     elif own is not None and share_http(leader, own):
-        shared = f"its address {address} is this node's own"
+        shared = f"it has the same address as this node ({address})"
         detail = f"{leader.name} is the leader, but {shared}; specify the leader with --node"
     if detail:
         return problem_reply(retryable_problem(ProblemKind.UNAVAILABLE, detail))
@@ -180,10 +180,10 @@ def leader_reply(status: ClusterStatus, request: ApiRequest) -> Reply:
 
 
 def _reachable(leader: Member, *, own: Member | None, reached_as: str | None) -> str | None:
-    """Return the leader's HTTP address for a client of this node, or None if it is unreachable.
+    """Return the leader's HTTP address as the client can reach it, or None if it cannot.
 
-    A leader whose peer address is loopback, or has this node's host, runs on this machine. A
-    wildcard host is replaced by a concrete name of the leader's machine.
+    The leader runs on this machine if its peer address is a loopback address or has the same host
+    as this node's. A wildcard host is replaced by a concrete name of the leader's machine.
     """
     host, port = split_address(leader.http)
     peer_host = split_address(leader.peer)[0]

@@ -44,7 +44,7 @@ class ApiContext:
     pages: FairSemaphore = field(default_factory=lambda: FairSemaphore(4))
     """Limits how many large read responses are built concurrently."""
     barriers: FairSemaphore = field(default_factory=lambda: FairSemaphore(64))
-    """Limits how many large reads wait for the leader, because they all resume at the same time."""
+    """Limits how many large reads wait for the leader, because they would all resume at once."""
 
 
 Handler: TypeAlias = Callable[[ApiContext, ApiRequest], Reply | Awaitable[Reply | StreamReply]]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 READING: Final = 2
-"""The most bodies to decode concurrently. Each decodes one slice per event-loop iteration."""
+"""The limit on concurrently decoded bodies. Each advances one slice per event-loop iteration."""
 FIRST_GUESS_BYTES: Final = 128
 """The initial estimate of body bytes per transaction."""
 _WEIGHT: Final = 0.1
@@ -26,7 +26,7 @@ _WEIGHT: Final = 0.1
 
 
 class BodyDecodeLimiter:
-    """Limits concurrent body decoding in one server, sharing it fairly among sources."""
+    """Limits concurrent body decoding in one server, and shares the slots fairly among clients."""
 
     def __init__(self) -> None:
         self._reading = FairSemaphore(READING)
@@ -36,8 +36,8 @@ class BodyDecodeLimiter:
     async def to_read(self, node: Node, size_bytes: int, source: str = "") -> AsyncIterator[None]:
         """Wait for a decoding slot and hold it for the duration of the `async with` block.
 
-        The body counts in `node.arriving` only while it waits. Otherwise a large body that is slow
-        to decode would make an idle node appear overloaded. It counts in `node.decoding`
+        The body is counted in `node.arriving` only while it waits. Otherwise a large body that is
+        slow to decode would make an idle node appear overloaded. It is counted in `node.decoding`
         throughout, because the leader may wait for it to fill a block.
         """
         guess = int(size_bytes / self._each_bytes)

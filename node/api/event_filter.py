@@ -1,6 +1,7 @@
 """Selects the transactions of a filtered event stream, by user prefix, kind and token scope.
 
-Each transaction is encoded once for all filtered streams. A stream joins the rows that match.
+Each transaction is encoded once for all filtered streams. Each stream concatenates the encoded
+transactions that match its filter.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ if TYPE_CHECKING:
 FILTER_PARAMETERS: Final = (
     TextParam(
         "user_prefix",
-        "Only transactions of users whose id starts with this text. If it is empty, all users that"
-        " the token may read",
+        "Only transactions of users whose id starts with this text. An empty prefix matches all"
+        " users that the token may read",
     ),
     TextParam("kind", "Only transactions of this kind"),
 )
 EVENT_END: Final = b"]}\n\n"
-"""Closes the list of transactions, the JSON object and the event."""
+"""The bytes that close the list of transactions, the JSON object and the event."""
 
 
 class EncodedTransaction(NamedTuple):
@@ -46,7 +47,7 @@ class EncodedTransaction(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TransactionFilter:
-    """The conditions that a transaction must all meet. None means no restriction."""
+    """The conditions that a transaction must meet. A condition that is None matches everything."""
 
     user_prefix: str
     kind: str | None
@@ -65,14 +66,14 @@ class TransactionFilter:
 
 
 def read_filter(request: ApiRequest) -> TransactionFilter | None:
-    """Return the filter of a request, or None for whole blocks. Raises ProblemError."""
+    """Return a request's event filter, or None if it is unfiltered. Raises ProblemError."""
     prefix, kind = request.query.text("user_prefix"), request.query.text("kind")
     if prefix is None and kind is None:
         if request.client.users is None:
             return None
         detail = (
-            f"{request.client.name} is scoped to some users, but whole blocks contain all users. "
-            "Set user_prefix, which may be empty, or kind. In Python, use filtered_events"
+            f"{request.client.name} is scoped to specific users and cannot stream whole blocks. "
+            "Set kind or user_prefix (which may be empty). In Python, use filtered_events"
         )
         raise ProblemError(make_problem(ProblemKind.FORBIDDEN, detail))
     if request.query.choice("transactions") == "false":
@@ -84,7 +85,7 @@ def read_filter(request: ApiRequest) -> TransactionFilter | None:
 
 
 def encode_start(block: Block) -> bytes:
-    """Return the event of a `FilteredBlock` up to its first transaction."""
+    """Encode the start of a `FilteredBlock` event, up to its first transaction."""
     empty = FilteredBlock(
         index=block.index,
         hash=block.hash.hex(),
@@ -95,7 +96,7 @@ def encode_start(block: Block) -> bytes:
 
 
 def encode_rows(block: Block) -> list[EncodedTransaction]:
-    """Return every transaction of a block as a row."""
+    """Encode each transaction of a block separately, so that streams can filter them."""
     items = (
         history_item(HistoryRow(Place(block.index, position), raw, block.timestamp_us))
         for position, raw in enumerate(block.transactions)

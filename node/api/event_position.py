@@ -1,4 +1,4 @@
-"""Reads where an event stream starts, and checks that the position belongs to this chain.
+"""Parses the start position of an event stream, and checks that it belongs to this chain.
 
 After a restore from backup, a subscriber may have received blocks that the chain no longer has.
 Continuing from its position would skip the blocks that replace them.
@@ -22,8 +22,8 @@ _MAX_INDEX: Final = (1 << 63) - 1
 _MAX_DIGITS: Final = 19
 _HASH: Final = re.compile(r"[0-9a-fA-F]{64}")
 POSITION_PARAMETERS: Final = (
-    IntParam("from", 0, _MAX_INDEX, None, "The first block. Defaults to the next new block"),
-    TextParam("previous_hash", "The hash of the block before `from`, in hex. A mismatch is 410"),
+    IntParam("from", 0, _MAX_INDEX, None, "The first block to send. Defaults to the next block"),
+    TextParam("previous_hash", "The hex hash of the block before `from`. A mismatch returns 410"),
 )
 
 
@@ -41,7 +41,7 @@ class StreamPosition:
         return max(self.first - 1, self.known_index)
 
     async def verify(self, node: Node, *, is_current: bool) -> bool:
-        """Return True if the position is in the chain, or False if the node may only be lagging.
+        """Return True if the position is in the chain, or False if this node may be behind.
 
         `is_current` means that the node has applied everything that was committed when the request
         arrived. Raises ProblemError if the position is not in the chain.
@@ -63,18 +63,18 @@ class StreamPosition:
 
 
 def read_position(request: ApiRequest, *, last_index: int) -> StreamPosition:
-    """Return the position of a request; the default follows `last_index`. Raises ProblemError."""
+    """Parse a stream's start position, by default `last_index + 1`. Raises ProblemError."""
     start = request.query.optional_integer("from")
     first = last_index + 1 if start is None else start
     name = LAST_EVENT_ID.lower().encode("ascii")
     if given := [value for key, value in request.headers if key == name]:
-        # A browser reconnects with its first URL and adds the header.
+        # A browser reconnects to the original URL and adds this header.
         first = _read_index(given) + 1
     previous_hash = request.query.text("previous_hash")
     if previous_hash is None:
         return StreamPosition(first)
     if not start or not _HASH.fullmatch(previous_hash):
-        detail = "must be 64 hex digits, and requires `from` of 1 or more"
+        detail = "must be 64 hex digits, and requires `from` to be at least 1"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.previous_hash", detail)
     return StreamPosition(first, start - 1, bytes.fromhex(previous_hash))
 

@@ -3,7 +3,7 @@
 An event's id is its block index, so a client can resume at any node with `Last-Event-ID`. If a
 block cannot be read, the stream ends with a `problem` event. Streams respect backpressure.
 
-A keep-alive implies that the node is current. While streams are open, the feed repeats a
+A keep-alive implies that the node is up to date. While streams are open, the feed repeats a
 linearizable read. If that read times out and no block arrives, each stream ends with a `problem`
 event after its backlog.
 
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 HEARTBEAT_S: Final = 3.0
 """An idle stream sends a keep-alive after 3 to 4 s. Clients time out after 7 s."""
 LEADER_TIMEOUT_S: Final = 5.0
-"""How long a node may be without a leader before its streams end: several elections."""
+"""How long a node may have no leader before its streams end. It allows for several elections."""
 DEFAULT_STREAMS: Final = 1_000
 KEPT_BYTES: Final = 16 << 20
 """The size of the event cache: about twenty pages of small events, including Python overhead."""
@@ -73,15 +73,15 @@ STOP_GRACE_S: Final = 0.5
 """How long a stream may take to finish its current event when the node shuts down."""
 
 _ENTRY_BYTES: Final = 512
-"""The memory of a cached event in addition to its data."""
+"""The memory overhead of a cached event, excluding its data."""
 _ROW_BYTES: Final = 256
-"""The memory of a cached row in addition to its text."""
+"""The memory overhead of a cached transaction, excluding its text."""
 _POSITION_WAIT_S: Final = 1.0
 """How long a response waits for the leader if the subscriber is ahead of this node."""
 _PAGE_BYTES: Final = 256 << 10
 _PAGES_AT_ONCE: Final = 2
 _CHUNKS_PER_ITERATION: Final = 16
-"""Chunks that all streams together may send per event-loop iteration, to protect heartbeats."""
+"""The limit on chunks sent per event-loop iteration, so that streams do not delay heartbeats."""
 EVENT_STREAM: Final = b"text/event-stream"
 _RETRY_MS: Final = 1_000
 _HEADERS: Final = (
@@ -137,11 +137,11 @@ class Stream:
         """`abort` closes the connection immediately and discards unsent data."""
         self.next = position.first
         self.unverified: StreamPosition | None = position
-        """The start position, until it is known to be in the chain."""
+        """The start position, kept until it is verified against the chain."""
         self.view = view
         self.opened_in_round = opened_in_round
         self.keep_alive = _HEARTBEAT
-        """A comment, or a progress event if the filter has skipped the latest block."""
+        """The keep-alive: an SSE comment, or a progress event if the filter skipped a block."""
         self.abort = abort
         self.wakeup = asyncio.Event()
         self.is_sending = False
@@ -182,9 +182,9 @@ class EventFeed:
         self._node = node
         self._source = node.applied_blocks
         self._round = self._confirmed_round = 0
-        """The numbers of the last linearizable read that started, and of the last to succeed."""
+        """Sequence numbers of the latest linearizable read and of the latest successful read."""
         self._stale: Problem | None = None
-        """Why this node may lack committed blocks, if the last read failed."""
+        """The problem to report if the last linearizable read failed and the node may be stale."""
         self._streams: dict[Stream, None] = {}
         self._admitted: ConnectionLimit[Stream] = ConnectionLimit(max_streams)
         self._watchers: list[asyncio.Task[None]] = []
@@ -211,7 +211,7 @@ class EventFeed:
         return self._source.commit_index
 
     async def verify(self, position: StreamPosition) -> None:
-        """Raise ProblemError if a position is certainly not in the chain.
+        """Raise ProblemError if a stream's start position is definitely not in the chain.
 
         If no leader responds in time, the stream repeats the check before its first event.
         """
@@ -254,7 +254,7 @@ class EventFeed:
         return stream
 
     def close(self, stream: Stream) -> None:
-        """Release the slot of a stream. The last stream stops the background tasks."""
+        """Release a stream's slot. Closing the last stream stops the background tasks."""
         del self._streams[stream]
         self._admitted.leave(stream)
         if not self._streams:
@@ -277,8 +277,7 @@ class EventFeed:
         """Return about one chunk of the stream's next events, or an empty list if it is caught up.
 
         The caller must `release` the events after sending them. Raises DamagedBlockError if the
-        next block is damaged, and ProblemError if the position is invalid or the node is not
-        current.
+        next block is damaged, and ProblemError if the position is invalid or the node may be stale.
         """
         if stream.unverified is not None:
             is_current = self._confirmed_round > stream.opened_in_round
@@ -339,7 +338,7 @@ class EventFeed:
     def _on_read(self, key: tuple[int, EventEncoding], done: asyncio.Task[None]) -> None:
         del self._reading[key]
         if not done.cancelled():
-            done.exception()  # Mark it as retrieved, in case no stream is waiting.
+            done.exception()  # Mark the exception as retrieved, in case no stream is waiting.
 
     def _put(self, key: tuple[int, EventEncoding], event: Event) -> None:
         if key in self._cache:
@@ -378,7 +377,7 @@ class EventFeed:
             stream.wakeup.set()
 
     async def _watch_blocks(self, seen: int) -> None:
-        """Wake all streams for each block beyond `seen`, and idle streams for a keep-alive."""
+        """Wake all streams on each block after `seen`, and wake idle streams for keep-alives."""
         while True:
             try:
                 async with asyncio.timeout(self.heartbeat_s / 3):
@@ -391,7 +390,7 @@ class EventFeed:
                 self._wake_all()
 
     async def _watch_leader(self) -> None:
-        """Repeat a linearizable read to detect that this node no longer receives blocks."""
+        """Run linearizable reads in a loop, to detect when this node stops receiving blocks."""
         while True:
             self._round += 1
             before = self.last_index
@@ -496,7 +495,7 @@ async def _send_events(feed: EventFeed, stream: Stream, events: list[Event], put
 async def _send_matches(
     feed: EventFeed, stream: Stream, wanted: TransactionFilter, events: list[Event], put: Write
 ) -> None:
-    """Send the matching transactions in chunks, so that a slow stream holds no copy of a block."""
+    """Send the matching transactions in chunks, to avoid copying the block for each stream."""
     chunk = bytearray()
     rows: list[bytes] = []
     try:

@@ -1,6 +1,6 @@
 """Serves the explorer from `node/web`, and the checker, a standalone page that verifies proofs.
 
-The page itself is always revalidated. Its assets have a hash of all assets in their URLs and are
+The page itself is always revalidated. Asset URLs contain a hash of all assets, so the assets can be
 cached for a year. Imports inside scripts are rewritten to those URLs. The Content Security Policy
 allows only this node as a source and no inline scripts, so ledger text can never run as code.
 
@@ -135,7 +135,7 @@ def read_file(api: HasExplorer, request: ApiRequest) -> Reply:
 
 
 def read_checker(_api: HasExplorer, _request: ApiRequest) -> Reply:
-    """Respond with the checker as a download, so that it does not run in this node's origin."""
+    """Serve the offline proof checker as a download, so it does not run in this node's origin."""
     headers = (
         (b"content-disposition", f'attachment; filename="{CHECKER_FILE}"'.encode()),
         (b"cache-control", b"no-cache"),

@@ -68,7 +68,7 @@ class _HistogramCollector(Collector):
         self._node = node
 
     def collect(self) -> Iterator[Metric]:
-        """Yield one family for each latency, and one for the round trips to all peers."""
+        """Yield a metric family for each latency histogram, and one for peer round-trip times."""
         for name, histogram in sorted(self._node.latencies.items()):
             yield HistogramMetricFamily(_PREFIX + name, _HELP, _buckets(histogram), histogram.sum_s)
         round_trips = HistogramMetricFamily(

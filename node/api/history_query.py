@@ -85,7 +85,7 @@ def parse_history_query(request: ApiRequest, *, newest_first: bool) -> HistoryQu
 def _check_user_id(user_id: str) -> None:
     if not user_id:
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, "the user id in the path is empty"))
-    # Index keys cannot hold a NUL or a longer id, so such a user cannot have transactions.
+    # The index cannot store an id that has a NUL or is too long, so such a user has no history.
     _check_text("path.user_id", user_id, MAX_USER_ID_BYTES)
 
 

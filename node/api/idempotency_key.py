@@ -1,8 +1,8 @@
 """Handles the `Idempotency-Key` header of a request that records one transaction.
 
 Following draft-ietf-httpapi-idempotency-key-header, the value is a quoted string (RFC 8941), and
-reusing a key with a different body gives 422. An unquoted value is also accepted. The transaction
-id is derived from the user and the key, so a retry at any node returns the first receipt.
+reusing a key with a different body returns 422. An unquoted value is also accepted. The transaction
+id is derived from the user and the key, so a retry at any node returns the original receipt.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from bitnexus.consensus.payload import MAX_PAYLOAD_DEPTH
 from bitnexus.node.input.exact_numbers import is_exact, precision_error
 
 MAX_TOKENS: Final = 1_000
-"""The scan limit, about 2 ms. It bounds the cost of a stream of invalid requests."""
+"""The limit on tokens per scan (about 2 ms), which bounds the cost of each invalid request."""
 MAX_TEXT_BYTES: Final = 512 * 1024
 """The largest document that is scanned."""
 
@@ -58,7 +58,7 @@ class _ViolationError(Exception):
 
 
 def find_violation(text: bytes, *, path: str = "$", depth_around: int = 1) -> JsonViolation | None:
-    """Return the first error in a JSON document, or None if none is within the scan limit.
+    """Return the first error in a JSON document, or None if the limited scan finds no error.
 
     `path` is the path of the document itself. `depth_around` is the number of containers around a
     payload, which may itself be nested MAX_PAYLOAD_DEPTH levels deep.

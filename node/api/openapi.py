@@ -39,14 +39,14 @@ _PART_SCHEMAS: Final[dict[str, dict[str, Any]]] = {
 _AUTH_ERRORS: Final = (
     error_response(HTTPStatus.UNAUTHORIZED, "The token is missing or invalid"),
     error_response(
-        HTTPStatus.FORBIDDEN, "The token lacks the right, or the user is outside its scope"
+        HTTPStatus.FORBIDDEN, "The token lacks the required right, or the user is outside its scope"
     ),
 )
 
 
 def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     """Return the OpenAPI document as JSON. `version` is the version of the API."""
-    # No route lists these: `BatchAnswer` has only a reference, and 401 and 403 are added below.
+    # No route lists these: `BatchEntry` is only referenced, and 401 and 403 are added below.
     named: set[type] = {BatchEntry, Problem}
     named.add(FilteredBlock)  # the data of an event, for which OpenAPI 3.1 has no field
     for route in routes:
@@ -175,9 +175,9 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
 
 
 def _schema_of(shapes: tuple[type, ...], schemas: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    """Return the schema of the last shape, which must extend the others.
+    """Return the schema of the last struct in `shapes`, which must subclass all the others.
 
-    There is no `oneOf`, because generated clients choose the wrong alternative or throw.
+    `oneOf` is avoided, because generated clients pick the wrong alternative or raise an error.
     """
-    assert all(issubclass(shapes[-1], shape) for shape in shapes), "one shape for each body"
+    assert all(issubclass(shapes[-1], shape) for shape in shapes), "the last must subclass the rest"
     return schemas[shapes[-1]]

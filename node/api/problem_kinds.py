@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 TYPE_PREFIX: Final = "urn:bitnexus:problem:"
 CLUSTER_ID_HEADER: Final = "bitnexus-cluster-id"
-"""A request header. A node rejects the request if the value is not its cluster id."""
+"""The request header for the expected cluster id. A node rejects the request on a mismatch."""
 
 
 class ProblemKind(StrEnum):
@@ -38,7 +38,7 @@ class ProblemKind(StrEnum):
     NOT_FOUND = "not-found", 404, "Not found"
     METHOD_NOT_ALLOWED = "method-not-allowed", 405, "Method not allowed"
     MISDIRECTED = "misdirected", 421, "Misdirected request"
-    CLUSTER_MISMATCH = "cluster-mismatch", 421, "The request names another cluster"
+    CLUSTER_MISMATCH = "cluster-mismatch", 421, "The request is for another cluster"
     VERSION = "http-version", 505, "HTTP version not supported"
     TOO_SLOW = "too-slow", 408, "Request timeout"
     CONFLICT = "conflict", 409, "The id belongs to a different transaction"
@@ -59,7 +59,7 @@ class ProblemKind(StrEnum):
 
 
 class ProblemError(Exception):
-    """Rejects a request with the given problem details."""
+    """An exception that rejects a request with the given problem details."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(f"{problem.status} {problem.detail}")

@@ -57,7 +57,7 @@ _KIND_OF_CHANGE: Final = {
     ChangeRefusal.UNKNOWN_MEMBER: ProblemKind.UNKNOWN_MEMBER,
     ChangeRefusal.INVALID: ProblemKind.INVALID_CHANGE,
 }
-"""Every other reason maps to CHANGE_REFUSED."""
+"""The problem type for each rejection reason. Unlisted reasons map to CHANGE_REFUSED."""
 assert set(_KIND_OF_REASON) == set(RefusalReason)
 
 _MAX_BACK_OFF_S: Final = 3

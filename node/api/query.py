@@ -32,7 +32,7 @@ class IntParam:
     default: int | None
     description: str
     is_required: bool = False
-    """Used only in the OpenAPI document. The handler must enforce it."""
+    """Marks the parameter as required in OpenAPI. The handler must enforce this itself."""
 
 
 @dataclass(frozen=True, slots=True)

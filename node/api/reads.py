@@ -63,15 +63,15 @@ if TYPE_CHECKING:
 
 MAX_PAGE_ROWS: Final = 1000
 MAX_PAGE_BYTES: Final = 4 << 20
-"""A page ends at this size even if it has few rows, because 1,000 rows can take 64 MiB."""
+"""The size limit for a page regardless of its row count, because 1,000 rows can take 64 MiB."""
 MAX_BLOCK_PAGE: Final = 100
 
 PIECE_ROWS: Final = 100
-"""Rows to look up or encode per event-loop iteration, which takes about a millisecond."""
+"""The number of rows to look up or encode per event-loop iteration (about a millisecond)."""
 MAX_PIECES: Final = 50
-"""The most look-ups per page. With a `kind` filter, they scan 200,000 transactions."""
+"""The limit on index look-ups per page. With a `kind` filter, they scan 200,000 transactions."""
 _SLICE_BYTES: Final = MAX_TRANSACTION_BYTES
-"""Transaction bytes to encode per event-loop iteration, which takes at most about 6 ms."""
+"""The number of transaction bytes to encode per event-loop iteration (up to about 6 ms)."""
 _OK: Final = 200
 _MAX_INDEX_DIGITS: Final = 19
 _HASH: Final = re.compile("[0-9a-fA-F]{64}")
@@ -114,7 +114,7 @@ HISTORY_PARAMETERS: Final[tuple[Parameter, ...]] = (
 )
 BLOCKS_PARAMETERS: Final[tuple[Parameter, ...]] = (
     IntParam(
-        "first", 0, (1 << 63) - 1, None, "The first index. By default, list the latest blocks"
+        "first", 0, (1 << 63) - 1, None, "The first block index. Defaults to the latest blocks"
     ),
     IntParam("limit", 1, MAX_BLOCK_PAGE, 20, "The maximum number of blocks"),
 )
@@ -126,7 +126,7 @@ USERS_PARAMETERS: Final[tuple[Parameter, ...]] = (
     *READ_PARAMETERS,
 )
 MAX_ADDED: Final = 50_000
-"""The most transactions to sum per response, which takes about two seconds in small steps."""
+"""The limit on transactions summed per response. Summing this many takes about two seconds."""
 MAX_SUMS: Final = 1_000
 """The limit on combinations of kind and currency per response. The last step may exceed it."""
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder()
@@ -140,7 +140,7 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
         MAX_ADDED,
         None,
         "The maximum number of transactions to sum. If there are more, follow `next`."
-        f" Without it, a range of more than {MAX_ADDED:,} transactions or {MAX_SUMS:,} sums is"
+        f" Without `limit`, a range of more than {MAX_ADDED:,} transactions or {MAX_SUMS:,} sums is"
         " rejected",
     ),
     AFTER,
@@ -149,12 +149,12 @@ TOTALS_PARAMETERS: Final[tuple[Parameter, ...]] = (
 HEAD_TYPE: Final = "text/plain; charset=utf-8"
 _MAX_SIZE: Final = (1 << 63) - 1
 _HOW: Final = "Defaults to all applied blocks. The node waits if it has applied fewer"
-_SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"The number of blocks in the head. {_HOW}")
+_SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"The number of blocks to cover. {_HOW}")
 HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, TIMEOUT)
 PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, *READ_PARAMETERS)
 CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
-    IntParam("from", 1, _MAX_SIZE, None, "The size of the older head", is_required=True),
-    IntParam("to", 1, _MAX_SIZE, None, f"The size of the newer head. {_HOW}"),
+    IntParam("from", 1, _MAX_SIZE, None, "The older chain size, in blocks", is_required=True),
+    IntParam("to", 1, _MAX_SIZE, None, f"The newer chain size, in blocks. {_HOW}"),
     TIMEOUT,
 )
 
@@ -209,7 +209,7 @@ async def read_transaction_by_key(api: ApiContext, request: ApiRequest) -> Reply
 async def _transaction_reply(
     api: ApiContext, request: ApiRequest, identifier: bytes, users: Users | set[str] | None
 ) -> Reply:
-    """Return a transaction of one of `users`. Any other id gets the response of an unused id."""
+    """Respond with a transaction if it belongs to one of `users`, or else with 404."""
     await barrier(api.node, request.query)
     receipt = (await api.node.receipt_status(identifier)).receipt
     if receipt is not None:
@@ -282,7 +282,7 @@ def read_members(api: ApiContext, _request: ApiRequest) -> Reply:
 
 
 async def barrier(node: Node, query: Query) -> int:
-    """Wait until the read meets the query's `consistency` and `min_index`. Return its index.
+    """Wait until this node satisfies `consistency` and `min_index`. Return the read index.
 
     Raises NoLeaderError or BehindError on timeout.
     """
@@ -301,14 +301,14 @@ async def barrier(node: Node, query: Query) -> int:
 def read_id(path: Mapping[str, str]) -> bytes:
     """Parse the transaction id in a request path. Raises ProblemError if it is not a UUID."""
     try:
-        # As strict as a submit. UUID() would accept braces, signs and non-ASCII digits.
+        # Be as strict as on submit. UUID() would accept braces, signs and non-ASCII digits.
         return msgspec.convert(path["id"], UUID).bytes
     except msgspec.ValidationError:
         raise fault_error(ProblemKind.INVALID_REQUEST, "path.id", "is not a UUID") from None
 
 
 async def refuse_other_spelling(node: Node, user_id: str) -> None:
-    """Raise ProblemError if a user id breaks the spelling rules and has no transactions."""
+    """Raise ProblemError if a user id is malformed, unless that user already has transactions."""
     fault = spelling_fault(user_id)
     if fault is None:
         return
@@ -372,9 +372,10 @@ async def _make_each(
     sources: Sequence[Source],
     raws: Sequence[bytes],
 ) -> list[Any]:
-    """Convert each source to a list item, yielding to the event loop if there are many.
+    """Convert each input to a list item, yielding to the event loop if there are many.
 
-    The items of a large list are encoded at once, because 64 kB of JSON can take 4.5 MB as objects.
+    The items of a large list are encoded immediately, because 64 kB of JSON can take 4.5 MB as
+    objects.
     """
     if len(raws) <= PIECE_ROWS and sum(map(len, raws)) <= _SLICE_BYTES:
         return [make(source) for source in sources]
@@ -538,7 +539,7 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     status = await api.node.receipt_status(identifier)
     status = await own_status(request.client, api.node, status)
     if status.receipt is None:
-        reject_scoped(request.client, "none of them has a committed transaction with this id")
+        reject_scoped(request.client, "no committed transaction in its scope has this id")
         detail = f"the transaction is not committed: its status is {status.state}"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     index = status.receipt.index
@@ -569,7 +570,7 @@ async def read_consistency(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 async def _size(api: ApiContext, request: ApiRequest, name: str, *, began_s: float) -> int:
-    """Wait until the size in parameter `name` is applied and return it. Default to the latest."""
+    """Return the chain size in parameter `name` (default: the latest), once it is applied."""
     size = request.query.optional_integer(name)
     latest = api.node.applied_index + 1
     if size is None:

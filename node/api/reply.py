@@ -33,9 +33,9 @@ class StreamReply:
 
     headers: tuple[tuple[bytes, bytes], ...]
     run: Callable[[Write], Awaitable[None]] | None
-    """None for HEAD."""
+    """The function that writes the body, or None for a HEAD request."""
     close: Callable[[], None] = lambda: None
-    """Releases its resources. The server calls it once, even if `run` was never called."""
+    """Releases the stream's resources. The server calls it once, even if `run` was never called."""
 
 
 def encode_json(value: msgspec.Struct) -> bytes:

@@ -9,7 +9,7 @@ from bitnexus.node.api.query import Query
 
 
 def _keep() -> None:
-    """Do nothing. The default for a request without a connection."""
+    """Do nothing. This is the default `abort` callback for a request without a connection."""
 
 
 class ApiRequest(msgspec.Struct, frozen=True):
@@ -20,7 +20,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     body: bytes = b""
     client: ApiClient = ANYBODY
     source: str = ""
-    """The client name or address under which fair scheduling and limits count this request."""
+    """The client name or address that identifies the sender for fair scheduling and limits."""
     method: str = "GET"
     target: bytes = b"/"
     """The raw path and query."""

@@ -65,7 +65,7 @@ TO_RECORD: Final = frozenset({Right.RECORD})
 TO_ADMINISTER: Final = frozenset({Right.ADMINISTER})
 TO_LOOK_UP: Final = TO_RECORD | TO_READ
 TO_KNOW: Final = frozenset(Right)
-"""Any authenticated client has one of these rights."""
+"""All rights. A route that accepts any of them is open to every authenticated client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ _change_route: Final = partial(Route, parameters=CHANGE_PARAMETERS, needs=TO_ADM
 
 
 def _changed(*own: ResponseSpec) -> tuple[ResponseSpec, ...]:
-    """Return `own` plus the error responses of every cluster change, sorted by status."""
+    """Return the responses in `own` plus those common to all cluster changes, sorted by status."""
     return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda spec: spec.status))
 
 
@@ -123,7 +123,9 @@ _NAME: Final = (("name", "The member's name"),)
 _BAD_REQUEST: Final = error_response(400, "A parameter is unknown, repeated or invalid")
 _NOT_FOUND: Final = error_response(404, "The resource does not exist")
 _NO_LEADER: Final = error_response(503, "No leader confirmed the read in time. See Retry-After")
-_NOT_NOW: Final = error_response(503, "The node is temporarily unavailable. `detail` has the cause")
+_NOT_NOW: Final = error_response(
+    503, "The node is temporarily unavailable. See `detail` for the cause"
+)
 _UNABLE: Final = "This node is behind, no leader confirmed the read, or a required block is damaged"
 _ONE_TRANSACTION: Final = (
     ResponseSpec(200, "The transaction", (shapes.HistoryItem,)),
@@ -142,11 +144,11 @@ _OF_ALL_CHANGES: Final = (
     error_response(403, "The request is cross-origin, or the token lacks the `administer` right"),
     _LATE_BODY,
     error_response(
-        409, "Rejected. `reason` has the cause. Retry-After is set if the cause is temporary"
+        409, "The change was rejected (see `reason`). Retry-After is set if a retry may succeed"
     ),
     error_response(413, "The body is too large"),
     _NO_JSON,
-    error_response(422, "The change is invalid. `reason` or `errors` has the cause"),
+    error_response(422, "The change is invalid. See `reason` or `errors` for the cause"),
     error_response(
         503,
         "The outcome is unknown (list the members to check), the cluster has no leader, or this "
@@ -160,7 +162,7 @@ def _read_openapi(api: ApiContext, _request: ApiRequest) -> Reply:
 
 
 def _submit_responses(problem: type, *successes: ResponseSpec) -> tuple[ResponseSpec, ...]:
-    """Return the responses of a submit route. `problem` is the shape of a failed outcome."""
+    """Return a submit route's documented responses. `problem` is the type of its error body."""
     return (
         *successes,
         _BAD_BODY,
@@ -171,7 +173,7 @@ def _submit_responses(problem: type, *successes: ResponseSpec) -> tuple[Response
         error_response(413, "The body, the batch or a transaction is too large"),
         _NO_JSON,
         error_response(
-            422, "The body is valid JSON but has an invalid field. `errors` has its path"
+            422, "The body is valid JSON but has an invalid field. See `errors` for its path"
         ),
         error_response(
             429,
@@ -208,7 +210,7 @@ SUBMIT_ROUTE: Final = Route(
     for_users=True,
     responses=_submit_responses(
         shapes.Problem,
-        ResponseSpec(201, "Committed. A retry returns the first receipt", (shapes.Receipt,)),
+        ResponseSpec(201, "Committed. A retry returns the original receipt", (shapes.Receipt,)),
         ResponseSpec(202, "Queued, with `wait=accepted`", (shapes.Pending,)),
     ),
 )
@@ -227,10 +229,10 @@ BATCH_ROUTE: Final = replace(
         shapes.BatchRefusal,
         ResponseSpec(
             201,
-            "All are committed. Receipts are in request order. A repeated id has its first receipt",
+            "All are committed. Receipts are in request order. Retries get the original receipt",
             (shapes.BatchAnswer,),
         ),
-        ResponseSpec(202, "All are queued, with `wait=accepted`", (shapes.BatchAnswer,)),
+        ResponseSpec(202, "All transactions are queued (`wait=accepted`)", (shapes.BatchAnswer,)),
         ResponseSpec(
             207,
             "Some transactions failed, or all failed for different reasons. Their entries have a"
@@ -256,7 +258,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         read_history,
         (
             ResponseSpec(
-                200, "One page, empty if the user has no transactions", (shapes.HistoryPage,)
+                200, "A page of transactions, empty if the user has none", (shapes.HistoryPage,)
             ),
             _BAD_REQUEST,
             _NOT_FOUND,
@@ -307,9 +309,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "List users in pages, optionally filtered by prefix",
         read_users,
         (
-            ResponseSpec(
-                200, "One page. A scoped token gets only its own users", (shapes.UserPage,)
-            ),
+            ResponseSpec(200, "A page of users, limited to the token's scope", (shapes.UserPage,)),
             _BAD_REQUEST,
             error_response(
                 503, "The user index is not ready, or no leader confirmed the read in time"
@@ -363,7 +363,9 @@ ROUTES: Final[tuple[Route, ...]] = (
                 EVENT_STREAM.decode("ascii"),
             ),
             error_response(400, "A parameter or the Last-Event-ID header is invalid"),
-            error_response(403, "The token lacks the `read` right, or is scoped and has no filter"),
+            error_response(
+                403, "The token lacks the `read` right, or is scoped and the request has no filter"
+            ),
             error_response(
                 410, "The position is past the end of the chain, or `previous_hash` differs"
             ),

@@ -81,12 +81,12 @@ def receipt_shape(receipt: _ReceiptFields) -> shapes.Receipt:
 
 
 def receipt_bodies(receipts: Sequence[Receipt]) -> list[bytes]:
-    """Encode each receipt as its own response body, identical to an encoded `shapes.Receipt`."""
+    """Encode each receipt as its own response body, in the format of `shapes.Receipt`."""
     return "".join(_receipt_parts(receipts, after="\n")).encode("ascii").splitlines()
 
 
 def receipts_body(receipts: Sequence[Receipt]) -> bytes:
-    """Encode a batch's receipts as one response body, identical to a `shapes.BatchAnswer`."""
+    """Encode a batch's receipts as one response body, in the format of `shapes.BatchAnswer`."""
     parts = ['{"receipts":[', *_receipt_parts(receipts, after=",")]
     parts[-1] = parts[-1].removesuffix(",") + "]}"
     return "".join(parts).encode("ascii")

@@ -137,13 +137,13 @@ class BatchAnswer(Shape, frozen=True, kw_only=True):
 
 
 class BatchRefusal(Problem, frozen=True, kw_only=True, omit_defaults=True):
-    """The response if all transactions of a batch failed for the same reason."""
+    """The response body that is sent if all transactions of a batch fail for the same reason."""
 
     receipts: list[Problem] = []  # noqa: RUF012 - msgspec copies it
 
 
 class RecordedTransaction(Shape, frozen=True, kw_only=True):
-    """A transaction within its block."""
+    """A transaction as it is listed in a block."""
 
     id: TransactionId
     user_id: UserId
@@ -160,7 +160,7 @@ class HistoryItem(RecordedTransaction, frozen=True, kw_only=True):
 
 
 class HistoryPage(Shape, frozen=True, kw_only=True):
-    """A page of a user's transactions. Pass `next` as `after`. It is null on the last page."""
+    """A page of a user's transactions. Pass `next` as `after` until `next` is null."""
 
     transactions: list[HistoryItem]
     next: str | None
@@ -248,7 +248,7 @@ class BlockDetail(BlockSummary, frozen=True, kw_only=True):
 
 
 class FilteredBlock(Shape, frozen=True, kw_only=True):
-    """The transactions of one block that match a filter. A progress mark has no transactions."""
+    """The transactions of one block that match a filter. The list is empty in a progress event."""
 
     index: Index
     hash: Hash
@@ -281,11 +281,13 @@ class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
     silent_s: Annotated[int, Meta(ge=0, description="Seconds since last contact")] | None = None
     applied_index: Annotated[int, Meta(ge=0, description="Last reported value")] | None = None
     behind_blocks: (
-        Annotated[int, Meta(ge=0, description="Missing blocks that are over a second old")] | None
+        Annotated[int, Meta(ge=0, description="Lag in blocks, ignoring the last second")] | None
     ) = None
     disk_free_bytes: Annotated[int, Meta(ge=0)] | None = None
     disk_total_bytes: Annotated[int, Meta(ge=0)] | None = None
-    alarms: Annotated[list[str], Meta(description="Its last reported alarms")] | None = None
+    alarms: Annotated[list[str], Meta(description="The member's last reported alarms")] | None = (
+        None
+    )
     version: str | None = None
 
 
@@ -324,7 +326,7 @@ class MembersChanged(Shape, frozen=True, kw_only=True):
 
 
 class Handover(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A leadership transfer to the voter `to`, by default to the most up-to-date voter."""
+    """A request to transfer leadership to `to`, which defaults to the most up-to-date voter."""
 
     to: MemberName | UnsetType = UNSET
 
@@ -336,14 +338,14 @@ class NewLeader(Shape, frozen=True, kw_only=True):
 
 
 class Checkpoint(Shape, frozen=True, kw_only=True):
-    """The progress of the PostgreSQL copy, as reported by this node."""
+    """The progress of copying blocks to PostgreSQL, as reported by this node."""
 
     index: Annotated[int, Meta(ge=-1, description="The last block copied, or -1")]
     lag_blocks: Annotated[int, Meta(ge=0, description="Applied blocks not yet known to be copied")]
     rows_per_second: Annotated[
-        int, Meta(ge=0, description="Transactions copied per second; 0 if another node copies")
+        int, Meta(ge=0, description="Transactions copied per second; 0 if another node is copying")
     ]
-    last_error: Annotated[str, Meta(description="Cleared by the next success")] | None
+    last_error: Annotated[str, Meta(description="The last error; null after a success")] | None
 
 
 class Verdict(Shape, frozen=True, kw_only=True):
@@ -375,7 +377,7 @@ class Cluster(Shape, frozen=True, kw_only=True):
     members: list[MemberState]
     alarms: list[str]
     checkpoint: Checkpoint | None = None
-    version: Annotated[str, Meta(description="The node's version; null for 0.1")] | None = None
+    version: Annotated[str, Meta(description="The node's version; null on 0.1 nodes")] | None = None
     verdict: Verdict | None = None
     transactions_per_second: Annotated[
         list[Annotated[float, Meta(extra_json_schema={"format": "double"})]],

@@ -90,7 +90,7 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 async def record_batch(api: ApiContext, request: ApiRequest) -> Reply:
-    """Record a batch. Unlike `record_transactions`, reject a single transaction."""
+    """Record a batch. Unlike `record_transactions`, reject a body that is not a batch."""
     if _OBJECT_OTHER_THAN_BATCH.match(request.body):
         detail = (
             'must be the only field of the body. Send {"transactions": [...]}, or send a single'
@@ -101,7 +101,7 @@ async def record_batch(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 def refuse_while_full(node: Node) -> None:
-    """Raise ProblemError if the queue is full, so that no time is spent reading the body."""
+    """Raise ProblemError if the queue is full, to avoid spending time on the request body."""
     if node.is_full:
         raise ProblemError(full_problem())
 
@@ -142,8 +142,8 @@ def _single_reply(outcome: Outcome) -> Reply:
 def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
     """Build a batch's response: 201 or 202 if no transaction failed, otherwise 207.
 
-    If all failed for the same reason, respond with that problem and list each transaction's
-    problem.
+    If all transactions failed for the same reason, respond with that problem and list each
+    transaction's problem.
     """
     if _are_receipts(outcomes):
         return Reply(_CREATED, receipts_body(outcomes))

@@ -79,14 +79,14 @@ class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class _PlainSlice(NamedTuple):
-    """The canonical bytes of a slice, and its expected quote count if no key is duplicated."""
+    """The encoded transactions of a slice, and the number of quotes expected in their JSON."""
 
     transactions: list[bytes]
     quotes: int
 
 
 class _RawBatch(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A batch, split but not decoded."""
+    """A batch that is split into transactions, each of which is still raw JSON."""
 
     transactions: list[msgspec.Raw]
 
@@ -253,7 +253,7 @@ def count_quotes(text: bytes) -> int:
 
 
 def _may_have_nul(text: bytes) -> bool:
-    """Return whether JSON may contain an escaped NUL. The one-byte search is ten times faster."""
+    """Return whether JSON may contain an escaped NUL. A fast search for a backslash runs first."""
     return b"\\" in text and _NUL_ESCAPE in text
 
 
@@ -332,7 +332,7 @@ def check_batch(count: int, size_bytes: int = 0) -> None:
     if not count:
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", "must not be empty")
     if count > MAX_BATCH_TRANSACTIONS:
-        detail = f"has {count} transactions; at most {MAX_BATCH_TRANSACTIONS}"
+        detail = f"has {count} transactions; the limit is {MAX_BATCH_TRANSACTIONS}"
         raise _too_large("$.transactions", detail)
     if size_bytes > MAX_BODY_BYTES:
         raise _too_large("$.transactions", f"has more than {MAX_BODY_BYTES} bytes")
@@ -388,7 +388,7 @@ def _slices(texts: list[msgspec.Raw], body_bytes: int) -> Iterator[tuple[int, li
     for position, text in enumerate(texts):
         text_bytes = len(memoryview(text))
         if text_bytes > MAX_TEXT_BYTES:
-            detail = f"has {text_bytes} bytes of JSON; at most {MAX_TEXT_BYTES}"
+            detail = f"has {text_bytes} bytes of JSON; the limit is {MAX_TEXT_BYTES}"
             raise _too_large(f"$.transactions[{position}]", detail)
         size_bytes += text_bytes
         if size_bytes >= _SLICE_BYTES or position - first + 1 >= _SLICE_TRANSACTIONS:
@@ -499,7 +499,9 @@ def without_repeats(transactions: list[bytes]) -> SubmitBody:
         if place == len(unique):
             unique.append(raw)
         elif unique[place] != raw:
-            detail = f"is also the id of $.transactions[{ids.index(identifier)}], which differs"
+            detail = (
+                f"is also used by $.transactions[{ids.index(identifier)}], whose content differs"
+            )
             path = f"$.transactions[{position}].id"
             raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
         order.append(place)
@@ -507,7 +509,7 @@ def without_repeats(transactions: list[bytes]) -> SubmitBody:
 
 
 def _find_duplicate(texts: list[msgspec.Raw]) -> ProblemError:
-    """Build the error for a duplicate key, in a transaction or else in the batch object."""
+    """Build the error for a duplicate JSON key in a transaction or in the batch object."""
     for position, text in enumerate(texts):
         raw = bytes(text)
         if count_quotes(_ENCODER.encode(_ONE_DECODER.decode(raw))) != count_quotes(raw):

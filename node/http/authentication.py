@@ -46,8 +46,9 @@ class Authentication:
         realm: str = "",
         clients: Callable[[], Mapping[bytes, ApiClient] | None] = lambda: None,
     ) -> None:
-        """`listening_on` is the bind address, and `allowed_hosts` are the server's other names.
+        """Configure the token and Host checks.
 
+        `listening_on` is the bind address, and `allowed_hosts` are the server's other host names.
         `clients` returns the current clients by token digest. `realm` is the cluster id.
         """
         self._is_local = is_loopback(listening_on)
@@ -100,7 +101,7 @@ class Authentication:
         return b"www-authenticate", text.encode("ascii")
 
     def _is_own(self, host: bytes) -> bool:
-        """Return whether a Host value is accepted. Tokens make the rebinding check unnecessary."""
+        """Return whether a Host header is allowed. Any host is allowed if tokens are required."""
         match = HOST.fullmatch(host.decode("latin-1"))
         if match is None:
             return False

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 ARRIVAL_TIMEOUT_S: Final = 30
 """How long a request may take to arrive, so that a stalled request cannot hold memory."""
 KEEP_ALIVE_S: Final = 75
-"""The idle timeout. It is longer than that of common clients, so that the client closes first."""
+"""The idle timeout. It exceeds that of common clients, so that the client closes first."""
 FIRST_REQUEST_S: Final = 2
 """How long a new connection counts as busy while it waits for its first request."""
 LINGER_S: Final = 5.0
@@ -47,9 +47,9 @@ UNREAD_TIMEOUT_S: Final = 60
 memory, and a graceful close would wait for the client indefinitely.
 """
 SMALL_BODY_BYTES: Final = MAX_AT_ONCE_BYTES
-"""The largest body that is not charged to the memory budget. The connection limit bounds these."""
+"""Bodies up to this size bypass the memory budget, because the connection limit bounds them."""
 MAX_KEPT_BYTES: Final = 64 << 10
-"""Reading pauses if more pipelined input is buffered. A disconnect is not detected while paused."""
+"""Reading pauses above this much buffered input. A disconnect is not detected while paused."""
 
 _BODY_TOO_LARGE: Final = make_problem(
     ProblemKind.TOO_LARGE, f"only a POST may have a body of over {SMALL_BODY_BYTES} bytes"
@@ -69,24 +69,24 @@ class HttpConnection(asyncio.Protocol):
     host: str = ""
     """The client's IP address."""
     source: str = ""
-    """The fair-scheduling source for that address. See `sources`."""
+    """The key under which the client's address is scheduled. See `sources`."""
     is_proxy: bool = False
     """True if the peer is a trusted proxy, whose X-Forwarded-For header is used."""
     job: Job | None = None
     """The job that is handling the current request."""
     unread_since: float | None = None
-    """When the client stopped reading or the close began. None while the client reads."""
+    """The time at which the client stopped reading or closing began. None while it is reading."""
 
     _head: RequestHead | None = None
     """The head of the request whose body is still arriving."""
     _chunks: ChunkedBody | None = None
-    """The decoder of that body, if it is chunked."""
+    """The decoder for the current request body, if the body is chunked."""
     _begun_at: float | None = None
     """When the current incomplete request began. None between requests."""
     _idle_since: float | None = None
-    """When the last response was sent, if no input has arrived since."""
+    """The time of the last response, or None if input has arrived since then."""
     _lingering_since: float | None = None
-    """When a final response was sent. All later input is discarded."""
+    """The time at which the final response was sent. All later input is discarded."""
     _is_stopping: bool = False
     _has_eof: bool = False
     """True if the client has closed its sending side."""
@@ -97,7 +97,7 @@ class HttpConnection(asyncio.Protocol):
     _connection: bytes = b""
     """The encoded Connection header of the current response."""
     _cors: bytes = b""
-    """The CORS header fields of that response."""
+    """The CORS header fields of the current response."""
     _is_head_only: bool = False
     _is_streaming: bool = False
     """True while a streaming response is in progress."""
@@ -197,7 +197,7 @@ class HttpConnection(asyncio.Protocol):
             self._limit_buffer()
         elif not self._is_due and self._buffer:
             self._is_due = True
-            # Defer it, because the node may be calling this method in the middle of a step.
+            # Defer the call, because the node may be in the middle of a step.
             self._loop.call_soon(self._service.api.fair.run, self.source, self._process_buffer)
 
     def _limit_buffer(self) -> None:
@@ -239,7 +239,7 @@ class HttpConnection(asyncio.Protocol):
             self._service.reading.join_again(self)
 
     def _take(self, data: bytes | bytearray) -> int:
-        """Parse a head, a body or both. Return the number of bytes consumed."""
+        """Parse a request head, a body or both. Return the number of bytes consumed."""
         with Guard(self._fail):
             try:
                 return self._take_step(data)
@@ -276,7 +276,7 @@ class HttpConnection(asyncio.Protocol):
         self._respond_and_close(problem_reply(INTERNAL))
 
     def _await_body(self, head: RequestHead, *, is_alone: bool) -> None:
-        """Prepare to receive a body. `is_alone` is true if only the head has arrived."""
+        """Prepare to receive a body. `is_alone` is true if only the headers have arrived."""
         self._service.refuse_while_full(head)
         self._head = head
         self._idle_since = None
@@ -322,7 +322,7 @@ class HttpConnection(asyncio.Protocol):
             self._service.refuse(self, head, head.rejection)
 
     def _note_beginning(self, data: bytes | bytearray) -> None:
-        """Start the arrival timeout for a partial head. Raises ProblemError if it is not HTTP."""
+        """Start the timeout for a partial request. Raises ProblemError if the data is not HTTP."""
         if self._idle_since is not None or self._begun_at is None:
             self._idle_since = None
             self._begun_at = self._loop.time()
@@ -330,7 +330,7 @@ class HttpConnection(asyncio.Protocol):
             check_beginning(bytes(data))
 
     def _reserve(self, head: RequestHead, size_bytes: int) -> None:
-        """Reserve memory for a large body until its response. Raises ProblemError on failure."""
+        """Reserve memory for a large body until the response is sent. Raises ProblemError."""
         if size_bytes <= SMALL_BODY_BYTES:
             return
         if head.call.line.method != "POST":
@@ -373,7 +373,7 @@ class HttpConnection(asyncio.Protocol):
         if reply.run is not None and not self._connection:
             headers = (*headers, _CHUNKED)
         elif reply.run is not None:
-            self._connection = CLOSE  # The close marks the end of the body.
+            self._connection = CLOSE  # Closing the connection marks the end of the body.
         self.transport.write(service.responses.encode_start(headers, self._connection + self._cors))
         if reply.run is not None:
             is_chunked = self._connection is not CLOSE
@@ -492,7 +492,7 @@ class HttpConnection(asyncio.Protocol):
             self._respond_and_close(problem_reply(STOPPING))
 
     def _check_closing(self, now: float) -> None:
-        """Abort a closing connection if its client stalls the close.
+        """Abort a connection that is taking too long to close.
 
         Many TLS clients never acknowledge close_notify.
         """

@@ -1,8 +1,8 @@
 """Loads and reloads the HTTP server's access file and TLS certificate.
 
 The operator may replace these files while the node runs, and `refresh` reloads them. An unusable
-file prevents start-up. Later it raises an alarm, and the previous contents stay in effect. Files
-that other users can read or write also raise the alarm.
+file prevents start-up. If a file becomes unusable later, the node raises an alarm and keeps using
+the previous contents. Files that other users can read or write also raise the alarm.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _Value = TypeVar("_Value")
 
 
 class Credentials:
-    """A node's current clients and TLS context."""
+    """The API clients and the TLS context that a node currently uses."""
 
     def __init__(self, config: NodeConfig, *, now_s: Callable[[], float] = time.time) -> None:
         """Load the files. Raises ConfigError if a file is unusable."""
@@ -41,9 +41,9 @@ class Credentials:
         )
         self._now_s = now_s
         self.clients = self._clients.value
-        """The clients whose tokens have not expired, by token digest. None allows everyone."""
+        """The clients with unexpired tokens, by token digest. None if authentication is off."""
         self.access_digest = b""
-        """The digest of the access file in force, or empty if the node has no access file."""
+        """The digest of the loaded access file, or empty if the node has no access file."""
         self._drop_expired()
         if self._clients.value is not None:
             self.access_digest = clients_digest(self._clients.value)

@@ -87,7 +87,7 @@ class _PendingHandshake(_BufferingProtocol):
     def note_end(self, handshake: asyncio.Task[asyncio.Transport | None]) -> None:
         """Wake the waiting task, because the handshake has completed or failed."""
         if not handshake.cancelled():
-            handshake.exception()  # Mark it as retrieved, in case the client is gone.
+            handshake.exception()  # Mark the exception as retrieved, in case the client is gone.
         self._wakeup.set()
 
     async def wait_for_data(self) -> None:
@@ -99,7 +99,7 @@ class _PendingHandshake(_BufferingProtocol):
             raise ConnectionResetError
 
     async def refuse(self, response: bytes) -> NoReturn:
-        """Send a final response. Always raises OSError, on disconnect or timeout."""
+        """Send an error response, then raise OSError when the client disconnects or times out."""
         self.wire.write(response)
         self.wire.write_eof()
         async with asyncio.timeout(_LINGER_S):
@@ -166,7 +166,8 @@ class HandshakeLimiter:
     ) -> None:
         """Complete the handshake and attach the HTTP protocol. Raises OSError.
 
-        A plain HTTP client gets an error response, so that its request has a definite outcome.
+        A client that sends plain HTTP gets an error response, so that it can see that its request
+        was not processed.
         """
         wire, early = client.wire, _BufferingProtocol()
         try:
@@ -182,7 +183,7 @@ class HandshakeLimiter:
             assert client.tls is not None
             protocol.wire = wire
             transport.set_protocol(protocol)
-            wire.set_protocol(client.tls)  # It receives the flow-control callbacks from now on.
+            wire.set_protocol(client.tls)  # The TLS layer now receives the flow-control callbacks.
             protocol.connection_made(transport)
             if early.buffered and not transport.is_closing():
                 protocol.data_received(early.buffered)

@@ -6,7 +6,7 @@ read barrier and one look-up. Each client gets its own response as soon as it is
 that does not fit the fast path runs individually. There is no batching delay, because it would slow
 down a single client.
 
-A connection's `job` attribute changes as soon as it has its response or is closed.
+A connection's `job` attribute changes as soon as its response is sent or the connection closes.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
     ReplyFactory = Callable[[], Awaitable[Reply | StreamReply]]
 
 MAX_REQUESTS: Final = 256
-"""The most requests per batch, which takes a few milliseconds."""
+"""The maximum number of requests per batch. A full batch takes a few milliseconds."""
 MAX_BYTES: Final = 256 << 10
-"""The most body bytes per batch. Decoded bodies can take thirty times as much memory."""
+"""The limit on body bytes per batch. Decoded bodies can take thirty times as much memory."""
 TURN_S: Final = 0.005
 """The time per event-loop iteration for starting batches. The last batch may exceed it."""
 FIRST_STEP_S: Final = 0.0001
@@ -63,12 +63,12 @@ FIRST_STEP_S: Final = 0.0001
 STOPPING: Final = make_problem(ProblemKind.UNAVAILABLE, "this node is stopping", retry_after_s=1)
 STOPPING_SUBMIT: Final = make_problem(
     ProblemKind.UNKNOWN,
-    "unknown: this node is stopping, and the request may be recorded; retry with the same id",
+    "unknown: this node is stopping and the request may have committed; retry with the same id",
     retry_after_s=1,
 )
 STOPPING_CHANGE: Final = make_problem(
     ProblemKind.UNKNOWN,
-    "unknown: this node is stopping, and the change may be applied; list the members to check",
+    "unknown: this node is stopping and the change may have committed; list the members to check",
 )
 INTERNAL: Final = make_problem(
     ProblemKind.INTERNAL,
@@ -168,7 +168,7 @@ class BatchJob(Job):
         """Start the batch. No request may join afterwards."""
 
     def leave(self, connection: Requester) -> None:
-        """Remove a connection and its item, to free the memory while the others wait."""
+        """Remove a connection and its item from the batch, to free the item's memory early."""
         slot = self._connections.index(connection)
         del self._connections[slot], self._items[slot]
 
@@ -182,7 +182,7 @@ class SubmitBatch(BatchJob):
         super().__init__(service, query)
         self._call: Submission | None = None
         self._callers: list[Requester | None] = []
-        """The connection for each transaction, or None once it has its response or is closed."""
+        """The connection for each transaction, or None after it is answered or closed."""
 
     def begin(self) -> None:
         """Submit the fast-path transactions in one call, and run the others individually."""
@@ -257,7 +257,7 @@ class ReceiptBatch(BatchJob):
             self._task = asyncio.get_running_loop().create_task(self._read())
 
     def leave(self, connection: Requester) -> None:
-        """Remove a connection, and cancel the read if it was the last."""
+        """Remove a connection, and cancel the read if no other connection is waiting."""
         super().leave(connection)
         if not self._connections and self._task is not None:
             self._task.cancel()
@@ -297,7 +297,7 @@ class SingleJob(Job):
         *,
         stopping: Problem = STOPPING,
     ) -> None:
-        """Make this the connection's current job. `source` is its fair-scheduling source."""
+        """Make this the connection's current job. `source` identifies the client for scheduling."""
         super().__init__(service)
         self.stopping = stopping
         self._source = source
@@ -367,7 +367,7 @@ class Batcher:
         self._waiting: deque[tuple[int, BatchJob]] = deque()
         """The batches that have not started, oldest first, with the `id()` of each query."""
         self._joinable: dict[int, BatchJob] = {}
-        """The newest batch of each query that has not started."""
+        """For each query, the newest batch that has not started yet."""
         self._is_due = False
 
     def join(self, kind: type[BatchJob], connection: Requester, query: Query, item: bytes) -> None:
@@ -384,7 +384,7 @@ class Batcher:
         """Start at least one batch. Stop after a full batch or when the time slice ends."""
         self._is_due = False
         if len(self._waiting) > 1:
-            self._schedule()  # Schedule ahead of the node, so that it handles both at once.
+            self._schedule()  # Run before the node does, so that it handles both batches together.
         end = time.monotonic() + TURN_S
         has_time = True
         while self._waiting and has_time:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _BACKLOG: Final = 2_048
 """The length of the kernel's queue of connections that are not accepted yet."""
 _AT_ONCE: Final = 64
-"""Connections to accept per event-loop iteration. Each takes about 0.1 ms."""
+"""The number of connections to accept per event-loop iteration. Each takes about 0.1 ms."""
 _REFUSED: Final = {
     errno.EADDRINUSE: "is in use by another process",
     errno.EADDRNOTAVAIL: "is not an address of this machine",
@@ -88,7 +88,7 @@ class Acceptor:
         self._loop = asyncio.get_running_loop()
         self._connect = connect or self._loop.connect_accepted_socket
         self._can_cancel = connect is not None
-        """Cancelling uvloop's own connect, which is fast anyway, leaks a half-open connection."""
+        """False for uvloop's own connect, because cancelling it leaks a half-open connection."""
         self._pause: asyncio.TimerHandle | None = None
         self._arriving: set[asyncio.Task[object]] = set()
         self._loop.add_reader(listener, self._accept)

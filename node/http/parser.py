@@ -169,7 +169,7 @@ class ChunkedBody:
 
     @property
     def size_bytes(self) -> int:
-        """How many bytes of the body are decoded."""
+        """The number of body bytes decoded so far."""
         return len(self._body)
 
     @property

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from bitnexus.node.limits.fair_scheduling import FairScheduler
 
 MAX_ACTIVE_READERS: Final = 256
-"""The most connections that the event loop reads from directly."""
+"""The maximum number of connections that the event loop reads from directly."""
 READ_S: Final = 0.000_05
 """The estimated time to read from one connection and start its request."""
 assert MAX_ACTIVE_READERS > 2 * TURN_S / READ_S, (

@@ -11,12 +11,12 @@ if TYPE_CHECKING:
 
 CLOSE: Final = b"connection: close\r\n"
 KEEP_ALIVE: Final = b"connection: keep-alive\r\n"
-"""Sent to HTTP/1.0 clients, whose connections close by default."""
+"""The header sent to HTTP/1.0 clients, whose connections close by default."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _CACHE_CONTROL: Final = b"cache-control"
 _NO_STORE: Final = b"cache-control: no-store\r\n"
-"""The default, because the next block can change any response."""
+"""The default Cache-Control header, because the next block can change any response."""
 _STATUS_LINES: Final = {
     int(status): f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode("ascii")
     for status in HTTPStatus

@@ -62,7 +62,7 @@ class _PathRoutes:
         self.routes: dict[str, tuple[Route, Callable[[bytes], Query]]] = {}
 
     def add(self, route: Route) -> None:
-        """Add a route. Parsed queries are cached, and batching groups requests by that identity."""
+        """Add a route. Parsed queries are cached, because batches are keyed by `id(query)`."""
         read_query = lru_cache(maxsize=64)(partial(parse_query, parameters=route.parameters))
         self.routes[route.method] = route, read_query
         if route.method == "GET":
@@ -79,7 +79,7 @@ class Router:
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._places: dict[tuple[str, str], _PathRoutes] = {}
-        """Keyed by the text before and after the path parameter."""
+        """The routes, keyed by the text before and after the path parameter."""
         for route in routes:
             before, _, rest = route.path.partition("{")
             parameter, _, after = rest.partition("}")

@@ -32,7 +32,7 @@ UNREAD_TOTAL_BYTES: Final = 64 << 20
 """The limit on unsent response bytes over all connections. One page can take megabytes."""
 
 _CHECK_S: Final = 1.0
-"""The interval in which every connection is checked once."""
+"""The interval between two timeout checks of the same connection."""
 _PARTS: Final = 10
 _FEW: Final = 100
 """Up to this many connections are checked in one step, so an idle node wakes once per second."""
@@ -68,9 +68,9 @@ class HttpServer:
         only from `trusted_proxies`. Web pages of `cors_origins` may call the API.
 
         `on_failure` receives an error that stops the whole server. `on_fault` receives each
-        internal error in a request, which is also logged and gives a 500 response. `more_metrics`
-        adds values to `/metrics`. `max_streams` limits the event streams, which end after
-        `leader_timeout_s` without a leader.
+        internal error in a request, which is also logged and results in a 500 response.
+        `more_metrics` adds values to `/metrics`. `max_streams` limits the event streams, which end
+        after `leader_timeout_s` without a leader.
         """
         self.host = host
         self.port = port
@@ -149,10 +149,10 @@ class HttpServer:
         self.service.reading.close()
 
     def check_timeouts(self, now: float, part: int = 0, parts: int = 1) -> None:
-        """Check the timeouts of one part of the connections. Part 0 also reloads the credentials.
+        """Check the timeouts of a subset of the connections. Part 0 also reloads the credentials.
 
-        Checking thousands of connections takes milliseconds, hence the parts. A connection may be
-        skipped if the set changes between parts. It is then checked a second later.
+        The work is split into `parts` because checking thousands of connections takes milliseconds.
+        A connection that is skipped because the set changed is checked a second later.
         """
         connections = list(self.connections)
         for connection in connections[part::parts]:
@@ -165,7 +165,7 @@ class HttpServer:
             connection.transport.abort()
 
     async def _close_connections(self) -> None:
-        """Close all connections after flushing them. Abort those that are not read in time."""
+        """Flush and close all connections. Abort a connection if its client reads too slowly."""
         connections = list(self.connections)
         for connection in connections:
             if not connection.transport.is_closing():

@@ -68,7 +68,7 @@ if TYPE_CHECKING:
 
 API_VERSION: Final = "1.0.0"
 BUDGET_BYTES: Final = 64 << 20
-"""The memory budget for the large bodies of all requests in progress. Exceeding it gives 429."""
+"""The memory budget for all large request bodies. A request that exceeds it gets a 429."""
 BUDGET_SHARE_BYTES: Final = 32 << 20
 """The part of the memory budget that one source may use."""
 MAX_CHANGE_BYTES: Final = 16 << 10
@@ -76,7 +76,7 @@ EARLY_REJECT_BYTES: Final = 256 << 10
 assert BUDGET_SHARE_BYTES > MAX_BODY_BYTES
 
 _REMEMBERED: Final = 1024
-"""The size of each cache: heads, request lines and header blocks. They take a few MiB at most."""
+"""The capacity of each cache (heads, request lines, header blocks). They use a few MiB at most."""
 _MAX_REMEMBERED_BYTES: Final = 2048
 """The largest request head that is cached."""
 _LINE_END: Final = b"\r\n"
@@ -105,7 +105,7 @@ class RequestContext(msgspec.Struct, frozen=True):
     has_key: bool
     """True if the request has an `Idempotency-Key` header."""
     cors: bytes
-    """The encoded CORS header fields of its response."""
+    """The encoded CORS header fields for the response."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):
@@ -160,7 +160,7 @@ class Service:
         leader_timeout_s: float = LEADER_TIMEOUT_S,
         cors_origins: Iterable[str] = (),
     ) -> None:
-        """Internal errors are logged and passed to `on_fault`, if it is set."""
+        """Create the service. Internal errors are logged, and passed to `on_fault` if it is set."""
         feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
         self.api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
         self.connections: set[ServedConnection] = set()
@@ -198,7 +198,7 @@ class Service:
         return self._find_head(bytes(data[:end]))
 
     def renew(self, head: RequestHead) -> RequestHead:
-        """Authenticate a head again, because its token may be revoked while the body arrives."""
+        """Re-authenticate a request, because its token may be revoked while the body arrives."""
         return self._find_head(head.text)
 
     def refuse_while_full(self, head: RequestHead) -> None:
@@ -212,7 +212,7 @@ class Service:
             raise ProblemError(full_problem())
 
     def dispatch(self, connection: Requester, head: RequestHead, body: bytes) -> None:
-        """Dispatch a complete request that has passed the checks of its head."""
+        """Dispatch a complete request whose request line and headers have passed validation."""
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
         assert route is not None
@@ -262,7 +262,7 @@ class Service:
             self._on_fault(fault)
 
     def _source(self, connection: Requester, sender: RequestContext) -> str:
-        """Return a request's fair-scheduling source: its authenticated client, else its address."""
+        """Return a request's scheduling key: the client name if authenticated, or the address."""
         if sender.name is None and not connection.is_proxy:
             return connection.source
         forwarded = b",".join(sender.fields.values(b"x-forwarded-for"))
@@ -274,7 +274,7 @@ class Service:
         return RequestHead(call, sender, self._rejection(call, sender), text)
 
     def _rejection(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
-        """Return the error response if the head alone rejects the request, else None."""
+        """Return an error response if the request line or headers are unacceptable, or None."""
         line, route, fields = call.line, call.route, sender.fields
         host_error = sender.rejection
         if line.authority is not None or line.is_http_1_0:

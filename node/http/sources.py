@@ -1,4 +1,4 @@
-"""Determines a request's source for fair scheduling: its authenticated client, else its address.
+"""Determines a request's source for fair scheduling: the authenticated client or its address.
 
 Behind a reverse proxy all clients share the proxy's address, so the operator lists the proxy in
 `trusted_proxies`. Each proxy appends its peer's address to `X-Forwarded-For`. A client can forge
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 _Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _MAX_HOPS: Final = 16
-"""The most `X-Forwarded-For` entries that are read."""
+"""The maximum number of `X-Forwarded-For` entries to read."""
 _CLIENT: Final = "client "
-"""The prefix of a client's source. It cannot collide with an address, which has no space."""
+"""The prefix for sources that are client names. Its space prevents collisions with addresses."""
 
 
 class SourceResolver:

@@ -45,5 +45,5 @@ def _unreadable(name: str, file: Path, error: OSError) -> ConfigError:
 
 
 def _refuse_to_ask() -> NoReturn:
-    """Reject an encrypted key, for which OpenSSL would block on a passphrase prompt."""
+    """Reject an encrypted key, because OpenSSL would block while prompting for its passphrase."""
     raise ConfigError(file=None, key="tls_key", detail="is encrypted: remove its passphrase")

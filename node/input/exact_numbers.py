@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _SHORT_DIGITS: Final = 15
-"""Numbers with at most this many significant digits round-trip through a float, unless tiny."""
+"""A normal 64-bit float preserves any number with at most this many significant digits."""
 _KINDS_OF_BYTES: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 _LONG_NUMBER: Final = b"0" * (_SHORT_DIGITS + 1)
 _TINY_NUMBER: Final = b"e-000"
@@ -35,8 +35,8 @@ class ChangedNumberError(ValueError):
 def is_exact(number: str) -> bool:
     """Return whether a JSON number survives conversion to a 64-bit float.
 
-    It does if it equals the float's exact value, shortest form or 17-digit form. Programs print
-    floats in the last two forms. The number must be within the range of a float.
+    A number survives if it equals the float's exact value, shortest form or 17-digit form. Programs
+    print floats in the last two forms. The number must be within the range of a float.
     """
     value = float(number)
     if value == 0:
@@ -64,7 +64,7 @@ def have_floats(transactions: Sequence[bytes]) -> bool:
 
 
 def are_exact(text: bytes) -> bool:
-    """Return whether every number in valid JSON would be recorded with its written value."""
+    """Return whether every number in a valid JSON text can be recorded without precision loss."""
     try:
         check_numbers(text)
     except ChangedNumberError:

@@ -1,4 +1,4 @@
-"""Converts ids, hashes and keys from every form in which the ledger returns them.
+"""Parses ids, hashes and keys in any of the forms in which the ledger returns them.
 
 HTTP and the command line return text. Proofs and the embedded node return bytes.
 """

@@ -1,4 +1,4 @@
-"""Applies the rules for new transactions, from which retries are exempt.
+"""Enforces the validation rules that apply to new transactions but not to retries.
 
 An earlier release may have recorded a user id or a number that is invalid today. A retry with the
 same id must still get its receipt. Such a transaction is therefore rejected only if a linearizable

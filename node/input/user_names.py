@@ -1,4 +1,4 @@
-"""Validates the user ids of new transactions, so that similar ids do not mix up users.
+"""Validates the user ids of new transactions, so that look-alike ids cannot be confused.
 
 A history is looked up by the exact bytes of the id. An id that looks like another id, or that a
 browser cannot put in a URL, is rejected and never silently normalized. These rules are not part of
@@ -41,7 +41,7 @@ def spelling_fault(user_id: str) -> str | None:
 
 
 def are_valid_names(user_ids: Sequence[str]) -> bool:
-    """Return whether all user ids are valid for new transactions. Has a fast path for ASCII."""
+    """Return whether all user ids are valid for new transactions, with a fast path for ASCII."""
     text = "".join(user_ids)
     if text.isascii() and text.isprintable() and " " not in text:
         return _SPECIAL.isdisjoint(user_ids)

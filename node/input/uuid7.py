@@ -63,7 +63,7 @@ class Uuid7Source:
         else:
             self._counter += 1
             if self._counter > _COUNTER_MASK:
-                # The counter overflowed. Run ahead of the clock to preserve the order.
+                # The counter overflowed. Advance the timestamp to preserve the order.
                 self._last_ms += 1
                 self._counter = 0
         head = self._last_ms << 16 | _HEAD_VERSION | self._counter
@@ -72,7 +72,7 @@ class Uuid7Source:
     def many_bytes(self, count: int) -> list[bytes]:
         """Return the next `count` ids. `count` must be at least 1.
 
-        All use the timestamp of the first id, which is incremented if the counter overflows.
+        The ids share one timestamp, which is incremented if the counter overflows.
         """
         ids = [self.next_bytes()]
         if count == 1:  # The common case. The bulk path below costs five times as much.
@@ -120,7 +120,7 @@ def uuid7() -> uuid.UUID:
 
 
 def id_bytes(transaction_id: IdLike) -> bytes:
-    """Return the 16 bytes of a caller's id. Raises InvalidTransactionError if it is not a UUID."""
+    """Convert a caller-supplied UUID to 16 bytes. Raises InvalidTransactionError if invalid."""
     try:
         return to_uuid(transaction_id).bytes
     except ValueError as error:
@@ -128,9 +128,9 @@ def id_bytes(transaction_id: IdLike) -> bytes:
 
 
 def choose_id(given: IdLike | None, *, user_id: str, key: str | None) -> uuid.UUID:
-    """Return the id that `key` derives, else the given id, else a new UUIDv7.
+    """Return the id derived from `key` if it is set, otherwise `given` or a new UUIDv7.
 
-    Raises InvalidTransactionError if either is invalid, or if they contradict each other.
+    Raises InvalidTransactionError if `key` or `given` is invalid, or if they do not match.
     """
     if key is None:
         return uuid7() if given is None else uuid.UUID(bytes=id_bytes(given))
@@ -143,7 +143,9 @@ def choose_id(given: IdLike | None, *, user_id: str, key: str | None) -> uuid.UU
     except UnicodeEncodeError:
         raise InvalidTransactionError("key", "the key and the user must be valid UTF-8") from None
     if given is not None and id_bytes(given) != derived:
-        raise InvalidTransactionError("id", "differs from the id of `key`: pass only one of them")
+        raise InvalidTransactionError(
+            "id", "is not the id derived from `key`: pass only one of them"
+        )
     return uuid.UUID(bytes=derived)
 
 

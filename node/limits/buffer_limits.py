@@ -1,8 +1,9 @@
 """Limits the memory that all connections hold in large requests and unsent responses.
 
-A client that announces a large body and sends it slowly would block memory for other clients. Each
-source therefore has a share of the budget (`ByteBudget`), and each large request has a minimum rate
-(`is_too_slow`). Clients that do not read their responses are disconnected (`unread_beyond`).
+A client that announces a large body and sends it slowly would tie up memory that other clients
+need. Each source therefore has a share of the budget (`ByteBudget`), and each large request has a
+minimum rate (`is_too_slow`). Clients that do not read their responses are disconnected
+(`unread_beyond`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class BufferedConnection(Protocol):
     """A connection that buffers responses until its client reads them."""
 
     unread_since: float | None
-    """When the client stopped reading; None while it reads."""
+    """The time at which the client stopped reading, or None while it is reading."""
 
     @property
     def unsent_bytes(self) -> int:
@@ -38,7 +39,7 @@ class ByteBudget:
     """A memory budget with a limit per source. Waiting holders are served in FIFO order."""
 
     def __init__(self, limit_bytes: int, *, share_bytes: int) -> None:
-        """`limit_bytes` is the total. `share_bytes` is per source and must exceed any request."""
+        """Set the total limit and the per-source limit, which must exceed any single request."""
         self._limit_bytes = limit_bytes
         self._share_bytes = share_bytes
         self._held: dict[object, tuple[str, int]] = {}
@@ -62,10 +63,11 @@ class ByteBudget:
         *,
         kept_bytes: int = 0,
     ) -> bool:
-        """Like `take`, but on False, queue the request and call `on_granted` when it fits.
+        """Reserve memory, or return False, queue the request and call `on_granted` later.
 
         A repeated call keeps its position in the queue. While waiting, the holder retains at most
-        `kept_bytes`, which it must be able to free without more memory, or holders would deadlock.
+        `kept_bytes`, which it must be able to free without reserving more memory. Otherwise holders
+        could deadlock.
         """
         held_bytes = self._held_bytes(holder)
         if size_bytes > held_bytes and (
@@ -124,7 +126,7 @@ class ByteBudget:
         passed_over: set[str] = set()
         for holder, (source, size_bytes, on_granted) in list(self._waiting.items()):
             if holder not in self._waiting or source in passed_over:
-                continue  # Granted by an earlier callback, or not first in its source.
+                continue  # Already granted, or queued behind a request from the same source.
             if self._fits(holder, source, size_bytes):
                 del self._waiting[holder]
                 self._set(holder, source, size_bytes)
@@ -141,7 +143,7 @@ def is_too_slow(received_bytes: int, seconds: float) -> bool:
 
 
 def source_of(host: str) -> str:
-    """Return the source of an IP address: the IPv4 address, or the IPv6 /64 network."""
+    """Return the key under which an IP address is limited: the IPv4 address or the IPv6 /64."""
     address = ipaddress.ip_address(host)
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is None:
@@ -153,8 +155,8 @@ def source_of(host: str) -> str:
 def unread_beyond(connections: Iterable[_Connection], limit_bytes: int) -> list[_Connection]:
     """Return the connections to abort so that at most `limit_bytes` of responses stay buffered.
 
-    The connections that have stalled longest come first. Choosing by size would hit large responses
-    that have only just started.
+    The connections that have stalled longest come first. Choosing by size would penalize large
+    responses that have only just started.
     """
     unsent = {one: size for one in connections if (size := one.unsent_bytes)}
     total = sum(unsent.values())

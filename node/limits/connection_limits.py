@@ -1,9 +1,9 @@
 """Limits connections and shares them among sources, so that no source locks the others out.
 
 Below the limit every connection is admitted, because all clients of a reverse proxy share one
-address. At the limit, a source that has its equal share is rejected. Any other source evicts a
-connection of the source that has the most, preferring idle connections. Event streams use the same
-rule.
+address. At the limit, a new connection is rejected if its source already has an equal share.
+Otherwise it evicts a connection, preferably idle, from the source with the most connections. Event
+streams use the same rule.
 """
 
 from __future__ import annotations

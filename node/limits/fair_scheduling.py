@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 TURN_S: Final = 0.005
 """The time slice per event-loop iteration. The last step may exceed it."""
 MAX_STEPS: Final = 16
-"""The most coroutine steps per event-loop iteration, even if recent steps were short."""
+"""The limit on coroutine steps per event-loop iteration, even if recent steps were short."""
 
 _DECAY: Final = 0.9
-"""The decay of the step-time estimate after each shorter step."""
+"""The factor by which the estimated step time decays after each shorter step."""
 _KEPT_SOURCES: Final = 1_024
-"""Above this many sources, idle sources that are not ahead of the fair share are dropped."""
+"""Above this many sources, idle sources are forgotten unless they exceeded their fair share."""
 
 Item = TypeVar("Item")
 _Work: TypeAlias = "tuple[Callable[[], object], float] | asyncio.Future[None]"
@@ -93,7 +93,7 @@ class FairQueue(Generic[Item]):
             known = self._sources[source]
             if known.used_s <= used_s:
                 break
-            self._push(source, known)  # It was charged after it was pushed.
+            self._push(source, known)  # The source was charged after it was pushed.
         item = known.items.popleft()
         self._count -= 1
         if known.items:
@@ -130,7 +130,7 @@ class FairScheduler:
     def __init__(
         self, *, turn_s: float = TURN_S, clock: Callable[[], float] = time.thread_time
     ) -> None:
-        """`clock` returns this thread's CPU seconds, so time in other threads is not charged."""
+        """Create a scheduler. `clock` returns per-thread CPU seconds, to exclude other threads."""
         self._turn_s = self._left_s = turn_s
         self._clock = clock
         self._queue: FairQueue[_Work] = FairQueue()
@@ -252,7 +252,7 @@ class FairSemaphore:
                 self._serve()
             if isinstance(error, TimeoutError):
                 self.refused += 1
-                raise NoSlotError(f"no slot was free for {timeout_s:g} s") from None
+                raise NoSlotError(f"no slot became free within {timeout_s:g} s") from None
             raise
         began_s = self._clock()
         try:

@@ -22,7 +22,7 @@ class StepLimiter:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     async def take(self) -> None:
-        """Wait for a step. Return immediately if this iteration still has one left."""
+        """Wait until a step may run. Return at once if this iteration is below its limit."""
         loop = asyncio.get_running_loop()
         if not self._is_due:
             self._is_due = True

@@ -77,13 +77,14 @@ class ProofBuilder:
     async def transaction(self, receipt: Receipt, size: int) -> Proof:
         """Return a proof that the receipt's transaction is in the first `size` blocks.
 
-        Raises the errors of `head`, and UnprovenError if this node was not a member at that size.
+        Raises the same errors as `head`, and UnprovenError if this node was not a member at that
+        size.
         """
         assert receipt.index < size, "the head must cover the transaction's block"
         return await self._in_thread(partial(self._prove, receipt, size))
 
     async def consistency(self, old_size: int, new_size: int) -> Consistency:
-        """Return a consistency proof between two chain sizes. Raises the errors of `head`."""
+        """Return a consistency proof between two chain sizes. Raises the same errors as `head`."""
         assert 0 < old_size <= new_size, "the sizes must be positive and in order"
         return await self._in_thread(partial(self._compare, old_size, new_size))
 

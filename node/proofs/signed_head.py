@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
 MAX_NOTE_BYTES: Final = 64 << 10
-"""The size limit for a note. It has space for 16 signatures of the largest type."""
+"""The size limit for a signed note, which allows for 16 signatures of the largest type."""
 
 _ORIGIN: Final = "bitnexus-ledger/"
 _ED25519: Final = b"\x01"
@@ -77,7 +77,7 @@ class SignedHead:
     text: str
     """The signed text, including any extension lines after the root."""
     signatures: tuple[tuple[str, bytes], ...]
-    """For each signature line, the key name and the key id followed by the signature."""
+    """One pair per signature line: the key name, and the key id plus signature bytes."""
 
     def verify(self, keys: Iterable[HashLike]) -> bytes:
         """Return the public key among `keys` that signed the head, or raise HeadError.

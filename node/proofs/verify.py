@@ -85,9 +85,9 @@ class ProvedTransaction:
 def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> ProvedTransaction:
     """Verify a transaction's inclusion proof. Raises ProofError for the first invalid part.
 
-    Without `cluster_id`, the proof is verified against the id that it states. That shows only that
-    it is self-consistent, so the caller must then compare the result's `cluster_id` with a trusted
-    id.
+    Without `cluster_id`, the proof is verified against the cluster id that it contains. This shows
+    only that the proof is self-consistent, so the caller must then compare the result's
+    `cluster_id` with a trusted id.
     """
     if len(raw) > MAX_PROOF_BYTES:
         raise ProofError("$", f"the proof is larger than {MAX_PROOF_BYTES} bytes")

@@ -64,11 +64,11 @@ _ADVICE: Final = encode_answers([(0, (problem_fields(_NO_DEALER),))])
 """The error message sent to a socket that is not a DEALER."""
 SLICE_TRANSACTIONS: Final = 256
 MAX_EARLY_BYTES: Final = 4 << 10
-"""The most input to buffer before authentication. A whole handshake is smaller."""
+"""The limit on input buffered before authentication. A complete handshake fits within it."""
 TAKE_BYTES: Final = 16 << 10
-"""Bytes to decrypt per time slice (at most about 400 frames), or the rest of a large frame."""
+"""The bytes to decrypt per time slice (up to about 400 frames). A large frame is not split."""
 SLICE_BYTES: Final = 256 << 10
-"""Transaction bytes to validate per time slice, which takes about a millisecond."""
+"""The number of transaction bytes to validate per time slice (about a millisecond)."""
 
 
 class PortConnection(asyncio.Protocol):
@@ -88,7 +88,7 @@ class PortConnection(asyncio.Protocol):
         self._received_at = self._begun_at = self._pinged_at = port.now
         self._frames_seen = self._expected = 0
         self.unread_since: float | None = None
-        """When the client stopped reading; None while it reads."""
+        """The time at which the client stopped reading, or None while it is reading."""
         self._is_paused = self._is_stopping = False
         self._paused_at = port.now
         self._has_reservation = self._is_waiting_for_memory = False
@@ -167,7 +167,9 @@ class PortConnection(asyncio.Protocol):
         """Process one slice of input. Return whether more can be processed right away."""
         if self._may_take():
             self._take(self._next_arrived())
-        is_full = self._port.node.is_full  # Check once per slice, which has only a few requests.
+        is_full = (
+            self._port.node.is_full
+        )  # One check per slice is enough, because a slice has only a few requests.
         singles: dict[tuple[Wait, int], list[tuple[int, bytes]]] = {}
         left = SLICE_TRANSACTIONS
         left_bytes = SLICE_BYTES
@@ -180,7 +182,7 @@ class PortConnection(asyncio.Protocol):
                 self._queue_look_up(request)
                 left -= 1
             elif self._validator is None and is_full:
-                # Reject it without validation, which would delay the queued transactions.
+                # Skip validation, because it would delay the queued transactions.
                 self._requests.popleft()
                 self._respond(request.number, (problem_fields(full_problem()),))
                 left -= 1
@@ -355,7 +357,7 @@ class PortConnection(asyncio.Protocol):
         return True
 
     def _refuse_message(self, message: bytes, error: Exception) -> bool:
-        """Reject each request of an invalid message, or drop the client if that is impossible."""
+        """Reject each request in an invalid message. Drop the client if they cannot be parsed."""
         try:
             numbers = decode_numbers(message)
         except DECODE_ERRORS:
@@ -425,7 +427,7 @@ class PortConnection(asyncio.Protocol):
     def _offer(
         self, wait: Wait, timeout_ms: int, transactions: tuple[bytes, ...], numbers: tuple[int, ...]
     ) -> None:
-        """Submit transactions that are either one per request or all from one request."""
+        """Submit the transactions of one batch, or of several single-transaction requests."""
         self._last_call += 1
         place = self._last_call
         try:
@@ -487,7 +489,7 @@ class PortConnection(asyncio.Protocol):
             self._look_up_task = None
 
     async def _settle(self, deferred: DeferredRequest) -> None:
-        """Submit a request if its deferred errors concern only retries. Otherwise reject it."""
+        """Submit a request if all its invalid transactions are retries. Otherwise reject it."""
         request = deferred.request
         problem = await find_refusal(self._port.node, deferred)
         if problem is None:

@@ -85,7 +85,7 @@ class CurveServer:
     def welcome(self, hello: bytes) -> bytes:
         """Verify a HELLO and return the WELCOME. Raises CurveError."""
         if len(hello) != HELLO_BYTES or not hello.startswith(HELLO + _HELLO_VERSION):
-            raise CurveError("not a HELLO of CurveZMQ 1.0")
+            raise CurveError("expected a CurveZMQ 1.0 HELLO command")
         transient, nonce, box = hello[80:112], hello[112:120], hello[120:]
         shared = _shared_key(transient, self._keys.secret)
         if _opened(box, b"CurveZMQHELLO---" + nonce, shared) != _HELLO_SIGNATURE:
@@ -104,7 +104,7 @@ class CurveServer:
     def initiation(self, initiate: bytes) -> tuple[bytes, bytes]:
         """Verify an INITIATE and return the client's key and metadata. Raises CurveError."""
         if len(initiate) < INITIATE_OVERHEAD_BYTES or not initiate.startswith(INITIATE):
-            raise CurveError("not an INITIATE")
+            raise CurveError("expected an INITIATE command")
         cookie, nonce, box = initiate[9:105], initiate[105:113], initiate[113:]
         transient, own_secret = self._open_cookie(cookie)
         self._note_nonce(nonce)
@@ -140,7 +140,7 @@ class CurveServer:
         return MESSAGE + nonce + self._sealed(content, b"CurveZMQMESSAGES" + nonce)
 
     def _open_cookie(self, cookie: bytes) -> tuple[bytes, bytes]:
-        """Return the client's transient public key and our transient secret key. Works once."""
+        """Return the client's transient public key and our transient secret key. Call only once."""
         assert len(cookie) == _COOKIE_BYTES
         key, self._cookie_key = self._cookie_key, b""
         nonce = b"COOKIE--" + cookie[:_LONG_NONCE_BYTES]
@@ -169,7 +169,7 @@ def _shared_key(public: bytes, secret: bytes) -> bytes:
     try:
         return crypto_box_beforenm(public, secret)
     except nacl.exceptions.CryptoError as error:  # a point of small order
-        raise CurveError("not a public key") from error
+        raise CurveError("the client's public key is invalid") from error
 
 
 def _opened(box: bytes | memoryview, nonce: bytes, shared: bytes) -> bytes:

@@ -14,7 +14,7 @@ class PortLimits:
 
     connections: int = 1_024
     connections_per_source: int = 512
-    """The limit per IPv4 address or IPv6 /64 network."""
+    """The connection limit per IPv4 address or IPv6 /64 network."""
     handshake_s: float = 2.0
     arrival_s: float = 30.0
     """How long a message may take to arrive, so that a stalled message cannot hold memory."""
@@ -22,15 +22,15 @@ class PortLimits:
     """The server sends a PING (ZMTP 3.1) after this much silence."""
     silent_s: float = 45.0
     unpinged_silent_s: float = 600.0
-    """Replaces `silent_s` for ZMTP 3.0 clients, which do not support PING."""
+    """The idle timeout that replaces `silent_s` for ZMTP 3.0 clients, which do not support PING."""
     unread_s: float = 30.0
     """How long a client may leave responses unread while its socket buffer is full."""
     unanswered_requests: int = 1_024
     """Reading from a connection pauses while it has this many requests in flight."""
     unanswered_transactions: int = 20_000
-    """Reading also pauses at this many transactions in flight, which is two maximum batches."""
+    """Reading also pauses at this many transactions in flight, the size of two full batches."""
     large_bytes: int = 64 << 10
-    """A larger message must reserve memory from the `large_total_bytes` budget."""
+    """A message above this size must reserve memory from the `large_total_bytes` budget."""
     large_total_bytes: int = 64 << 20
     large_source_bytes: int = 32 << 20
     """The part of the budget that one source may use."""
@@ -43,7 +43,7 @@ class PortLimits:
     turn_s: float = 0.005
     """The port's time slice per event-loop iteration. Heartbeats are due every 50 ms."""
     stop_s: float = 5.0
-    """How long shutdown waits for requests in progress. Their outcome is then "unknown"."""
+    """How long shutdown waits for requests in progress before reporting an unknown outcome."""
 
     def __post_init__(self) -> None:
         assert self.large_source_bytes > MAX_MESSAGE_BYTES + self.large_bytes
@@ -55,7 +55,7 @@ class PortLimits:
 
 @unique
 class DropReason(StrEnum):
-    """Why a connection was dropped, other than for a `ZmtpViolation`."""
+    """The reasons for dropping a connection, excluding protocol violations (`ZmtpViolation`)."""
 
     HANDSHAKE_TIME = "handshake_time"
     """The handshake timed out."""

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 MAX_REQUESTS: Final = 1_024
-"""The most requests in one message."""
+"""The maximum number of requests in one message."""
 MAX_BATCH_BYTES: Final = MAX_BODY_BYTES
 """The limit on the total size of the transactions in one message."""
 MAX_MESSAGE_BYTES: Final = MAX_BATCH_BYTES + (128 << 10)
@@ -50,8 +50,10 @@ million objects, taking 0.1 s and 130 MiB.
 """
 
 CLUSTER_ID_LOOK_UP: Final = b"bitnexus-cluster"
-"""A look-up of this id returns a receipt for block 0, whose hash is the cluster id. Nodes before
-0.3 find nothing. A new kind of request would make 0.1 close the connection."""
+"""The reserved id that clients look up to get the cluster id, which is the hash of block 0.
+
+Nodes before 0.3 report it as not found. A new request type would make 0.1 nodes disconnect.
+"""
 
 _RECEIPT: Final = 0
 _ACCEPTED: Final = 1
@@ -115,7 +117,7 @@ class ProblemResult(_Part, tag=_REFUSED, frozen=True):
 
 
 class NotFoundResult(_Part, tag=_NOTHING, frozen=True):
-    """A look-up did not find the id on this node."""
+    """The outcome of a look-up that did not find the id on this node."""
 
 
 PortOutcome: TypeAlias = ReceiptResult | AcceptedResult | ProblemResult | NotFoundResult
@@ -136,7 +138,7 @@ class RequestMessage(_Part, frozen=True):
 
 
 class _NumberedRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The start of a request of any version: enough to address an error response to it."""
+    """The leading fields of a request in any protocol version, needed for an error response."""
 
     kind: int
     number: Number

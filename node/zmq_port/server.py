@@ -159,7 +159,7 @@ class ClientPort:
         return True
 
     def _evict_unauthenticated(self) -> bool:
-        """Drop the oldest connection that is still in its handshake. Return False if none is."""
+        """Drop the oldest connection that is still in its handshake. Return whether one existed."""
         for connection in self._connections:
             if connection.is_unauthenticated:
                 connection.drop(DropReason.CROWDED_OUT)

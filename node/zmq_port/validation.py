@@ -68,7 +68,7 @@ class BatchValidator:
         return self.problem is not None or self._next == len(self._transactions)
 
     def advance(self, count: int, size_bytes: int) -> tuple[int, int]:
-        """Validate up to `count` transactions or `size_bytes`. Return the count and bytes done."""
+        """Validate up to `count` transactions or `size_bytes`. Return the count and bytes used."""
         start = self._next
         seen_bytes = 0
         part = self._transactions[start : start + count]
@@ -86,7 +86,8 @@ class BatchValidator:
                 self.deferred_errors.append(deferred)
         if self.is_done and self.problem is None:
             try:
-                # One id with two contents in a batch is a client error, not a conflict.
+                # Two different transactions with one id in a batch are a client error, not a
+                # conflict.
                 without_repeats(list(self._transactions))
             except ProblemError as error:
                 self.problem = error.problem
@@ -94,7 +95,7 @@ class BatchValidator:
 
 
 def pass_fast_check(transactions: Sequence[bytes]) -> bool:
-    """Return True if all transactions pass the fast check. False requires full validation."""
+    """Return True if all transactions pass the fast check, or False if they need a full check."""
     user_ids = plain_user_ids(transactions)
     return user_ids is not None and are_valid_names(user_ids)
 
@@ -131,7 +132,7 @@ class DeferredRequest(NamedTuple):
 
 
 async def find_refusal(node: Node, deferred: DeferredRequest) -> Problem | None:
-    """Check a request's deferred errors. Return the problem, or None if they are all retries."""
+    """Return the problem for a request's first deferred error that is not a retry, or None."""
     try:
         timeout_s = deferred.request.timeout_ms / 1_000
         await check_deferred_errors(node, deferred.deferred_errors, timeout_s=timeout_s)

@@ -147,7 +147,7 @@ class Session:
 
     @property
     def buffered_bytes(self) -> int:
-        """The number of bytes received of an incomplete frame."""
+        """The number of bytes received so far for an incomplete frame."""
         return len(self._buffer)
 
     def receive(self, data: bytes) -> list[bytes]:
@@ -219,7 +219,7 @@ class Session:
         if len(view) >= _SIGNATURE_BYTES and view[_SIGNATURE_BYTES - 1] != GREETING[9]:
             raise ZmtpError(ZmtpViolation.GREETING, "no ZMTP signature")
         if len(view) > _SIGNATURE_BYTES and view[_SIGNATURE_BYTES] < _MAJOR:
-            raise ZmtpError(ZmtpViolation.GREETING, "older than ZMTP 3")
+            raise ZmtpError(ZmtpViolation.GREETING, "the client's ZMTP version is older than 3")
         if len(view) < _GREETING_BYTES:
             return 0
         if view[12:32] != _MECHANISM:
@@ -247,7 +247,7 @@ class Session:
         else:
             header, size = _LONG_HEADER, int.from_bytes(view[start + 1 : start + 9], "big")
         if size > self._max_frame_bytes():
-            raise ZmtpError(ZmtpViolation.TOO_LARGE, f"a frame of {size} bytes")
+            raise ZmtpError(ZmtpViolation.TOO_LARGE, f"a frame of {size} bytes exceeds the limit")
         return header, size, flags
 
     def _max_frame_bytes(self) -> int:
@@ -266,7 +266,7 @@ class Session:
             # RFC 26 defines MESSAGE as a command, but libzmq omits the flag. Accept both.
             self._take_message(body, messages)
         elif not flags & _COMMAND:
-            raise ZmtpError(ZmtpViolation.FRAME, "a message before the handshake is done")
+            raise ZmtpError(ZmtpViolation.FRAME, "received a message during the handshake")
         elif self._state is _State.HELLO:
             self._take_hello(bytes(body))
         else:
@@ -274,7 +274,7 @@ class Session:
             self._take_initiate(bytes(body))
 
     def _advise(self, *envelope: bytes) -> None:
-        """Send the wrong-socket-type message so that the peer can read it. Raises ZmtpError."""
+        """Send the peer an error message about its socket type, then raise ZmtpError."""
         for part in envelope:
             self._queue_inner(_MORE, part)
         self._queue_inner(0, self._advice)
@@ -329,7 +329,7 @@ class Session:
             self._take_command(content[1:])
         else:
             fault = ZmtpViolation.MULTIPART if flags == _MORE else ZmtpViolation.FRAME
-            raise ZmtpError(fault, f"flags {flags:#04x} in a MESSAGE")
+            raise ZmtpError(fault, f"invalid flags {flags:#04x} in a MESSAGE")
 
     def _take_command(self, body: bytes) -> None:
         """Handle PING and PONG (RFC 37). A DEALER sends no other command."""

@@ -83,7 +83,7 @@ async def test_no_redirect_to_the_nodes_own_address(stage):
     """Where the leader has this node's own address the client would come back at once."""
     lead_elsewhere(stage, http=stage.node.member.http)
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
-    expected = "node2 is the leader, but its address 127.0.0.1:8001 is this node's own"
+    expected = "node2 is the leader, but it has the same address as this node (127.0.0.1:8001)"
     expected += "; specify the leader with --node"
     assert expected == problem["detail"]
 

@@ -112,7 +112,7 @@ async def test_a_call_that_tells_of_all_users_is_refused(http, route):
 async def test_the_refusal_of_a_stream_or_a_block_names_the_reason(http):
     for path in ("events", "events?transactions=false"):
         response = await http.get(f"/api/v1/ledger/{path}", headers=HELD)
-        assert "Set user_prefix" in problem_of(response, 403, "forbidden")["detail"]
+        assert "Set kind or user_prefix" in problem_of(response, 403, "forbidden")["detail"]
     for path in ("blocks", "blocks/latest", "blocks/0"):
         detail = forbidden(await http.get(f"/api/v1/ledger/{path}", headers=HELD))
         assert "may not use this endpoint" in detail
@@ -219,7 +219,7 @@ async def test_a_proof_is_of_its_users_transactions_or_tells_nothing(http):
     paths += [f"{path}?size=1" for path in paths]
     answers = [await http.get(path, headers=HELD) for path in paths]
     assert 1 == len({answer.content for answer in answers})
-    assert "none of them has a committed transaction with this id" in forbidden(answers[0])
+    assert "no committed transaction in its scope has this id" in forbidden(answers[0])
 
 
 @pytest.mark.asyncio

@@ -175,7 +175,7 @@ BAD_BODIES = [
         "$.transactions",
         "duplicate",
     ),
-    (batch(*[b"1"] * (MAX_BATCH_TRANSACTIONS + 1)), 413, "$.transactions", "at most 10000"),
+    (batch(*[b"1"] * (MAX_BATCH_TRANSACTIONS + 1)), 413, "$.transactions", "the limit is 10000"),
     # So many that they are not even counted.
     (batch(*[b"1"] * (MAX_TEXT_BYTES // 2)), 422, "$.transactions[0]", "Expected object"),
     (b" " * MAX_BODY_BYTES + b"1", 413, "$", "bytes"),
@@ -253,7 +253,7 @@ def test_one_id_with_two_contents_in_a_batch_is_refused():
     """Both places are named."""
     with_id = {"id": f'"{ID}"'.encode()}
     body = batch(single(), single(b"1", **with_id), single(b"2", **with_id))
-    expected = (422, "$.transactions[2].id", "is also the id of $.transactions[1]")
+    expected = (422, "$.transactions[2].id", "is also used by $.transactions[1]")
     status, path, detail = refusal(body)
     assert expected == (status, path, detail.partition(",")[0])
 

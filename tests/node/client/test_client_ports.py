@@ -177,7 +177,7 @@ async def test_a_batch_that_is_too_large_is_refused_before_it_is_sent(stage):
         with pytest.raises(RejectedError, match="more than 8388608 bytes") as caught:
             await ledger.record_transactions([new(payload="x" * 60_000) for _ in range(150)])
         assert 413 == caught.value.problem.status
-        with pytest.raises(RejectedError, match="at most 10000"):
+        with pytest.raises(RejectedError, match="the limit is 10000"):
             await ledger.record_transactions([new() for _ in range(10_001)])
         with pytest.raises(RejectedError, match=r"transactions\[1\].kind"):
             await ledger.record_transactions(
