@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 PARTIAL_SUFFIX: Final = ".partial"
 """The suffix of a sibling staging directory, and the full name of a nested one."""
 _MOVING: Final = ".moving"
-"""Marks a staging directory from which some entries may already have been moved up."""
+"""The marker file that shows that some staged entries may already have been moved into place."""
 _LOST_AND_FOUND: Final = "lost+found"
 _OWNER_ONLY: Final = 0o700
 
@@ -66,7 +66,7 @@ def staged_directory(
         except BlockingIOError as error:
             raise DataFolderInUseError(building, "") from error
         if is_within and (building / _MOVING).exists():
-            # A killed run has moved some entries up. They are those missing from `building`.
+            # An interrupted run moved some entries into `final`: those missing from `building`.
             moved = set(contents) - {last} - names_in(building)
             _empty(final, moved, but=(PARTIAL_SUFFIX, _LOST_AND_FOUND))
             (building / _MOVING).unlink()

@@ -28,7 +28,7 @@ _WITHOUT_BOM: Final = {
     (False, True, False, True): "utf-16-le",
     (True, False, True, False): "utf-16-be",
 }
-"""UTF-16 without a BOM, by which of the first four bytes are zero. Assumes an ASCII start."""
+"""Maps the pattern of zeros in the first four bytes to a UTF-16 encoding. Assumes ASCII text."""
 _LIKELY: Final = ("cp1252", "cp850", "cp1250", "cp1251", "mac-roman", "cp932", "gb18030")
 _SHOWN_READINGS: Final = 4
 _SHOWN_CHARACTERS: Final = 12
@@ -136,7 +136,7 @@ class _Decoder:
 
 
 def _readings(part: bytes) -> dict[str, list[str]]:
-    """Decode `part` with the most likely code pages, and map each result to their names."""
+    """Decode `part` with the likeliest code pages, and group the code pages by decoded text."""
     readings: dict[str, list[str]] = {}
     for name in _LIKELY:
         text = part.decode(name, "replace")

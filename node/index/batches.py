@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _PAUSE_S: Final = 5.0
 BATCH_TRANSACTIONS: Final = 40_000
-"""The target size of one LMDB commit. A transaction costs a sixth less than at half this size."""
+"""Target transactions per LMDB commit. Each costs a sixth less than in a batch half this size."""
 BATCH_BYTES: Final = 64 << 20
 """The memory limit of a batch, which applies when transactions are large."""
 
@@ -47,7 +47,7 @@ class IndexWriter(Protocol):
 
 
 class ChecksummedChain:
-    """Reads blocks, verifying a body by the node's checksum if the node supplied one."""
+    """A block reader that verifies each body against the node's checksum, if one was supplied."""
 
     def __init__(self, chain: ChainStore, first: int, sums: Sequence[int]) -> None:
         """`sums` are the body checksums of consecutive blocks, starting at index `first`."""
@@ -97,7 +97,7 @@ def apply_through(
 
 
 class UserListBuilder:
-    """Adds users to the user list in the background, for blocks indexed without them at startup."""
+    """Completes the user list in the background for blocks whose users were skipped at startup."""
 
     def __init__(self, chain: ChainStore, index: IndexStore) -> None:
         self._chain = chain
@@ -150,7 +150,7 @@ def check_index(
 def _find_doubled(
     chain: ChainStore, index: IndexStore, blocks: Sequence[Block]
 ) -> DuplicateTransactionError | None:
-    """Return an error for an id in `blocks` that also occurs at its indexed location, or None."""
+    """Return an error if an id in `blocks` is also recorded elsewhere in the chain, else None."""
     for block in blocks:
         ids = ids_of(block)
         for position, (wanted, place) in enumerate(zip(ids, index.places(ids), strict=True)):
@@ -175,7 +175,7 @@ def _next_blocks(chain: BlockSource, first: int, target: int) -> list[Block | St
             block = chain.block(number)
         except DamagedBlockError:
             if blocks:
-                break  # index the intact blocks before it
+                break  # index the intact blocks before the damaged block
             raise
         transactions += count_of(block)
         size_bytes += block.size_bytes

@@ -57,10 +57,10 @@ if TYPE_CHECKING:
 DISK_FAILED: Final = 2
 """The index process's exit code for a disk error. It is unrelated to the node's exit codes."""
 KEYED: Final = "keyed"
-"""The argument that indicates that standard input begins with the index's secret."""
+"""The command-line argument that indicates that standard input begins with the index's secret."""
 SECRET_BYTES: Final = 32
 MANY_BLOCKS: Final = 1_000
-"""With a larger backlog at startup, the user list is built later, while the node serves."""
+"""If more blocks than this are unindexed at startup, the user list is built in the background."""
 _FAILED: Final = 1
 _LOCK_FILE: Final = "index.lock"
 _STANDARD_INPUT: Final = 0
@@ -87,7 +87,7 @@ def main(
         _print_error(str(error))
         is_damaged = isinstance(error, DamagedStoreError) and error.path == index_dir
         if is_damaged or isinstance(error, IndexMismatchError | IndexUnusableError):
-            remove_index(index_dir)  # the next start rebuilds it
+            remove_index(index_dir)  # the index is rebuilt at the next start
         is_of_disk = isinstance(error, StorageFailedError | NoSpaceError)
         return DISK_FAILED if is_of_disk else _FAILED
     return 0
@@ -139,7 +139,7 @@ def _serve(
 
 
 def _scrubber_of(chain: ChainStore, index: IndexStore) -> Scrubber:
-    """Create a scrubber that reports on standard output. A wrong index row ends the process."""
+    """Create a scrubber that reports to stdout. An incorrect index row stops the process."""
     return Scrubber(
         chain,
         faults=chain.derived.faults,

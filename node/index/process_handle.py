@@ -50,12 +50,12 @@ if TYPE_CHECKING:
 PAUSE_S: Final = 0.2
 """The minimum time between flushes. An fsync per block would slow the chain's own writes."""
 BUSY_PAUSE_S: Final = 1.0
-"""The flush interval under load. A transaction costs half as much at 16,000 as at 4,000."""
+"""The flush interval under load. Four times larger flushes halve the cost per transaction."""
 ENOUGH_TRANSACTIONS: Final = 24_000
 """The backlog that triggers an immediate flush.
 
-Larger flushes are barely cheaper, and from 32,768 transactions on the node's event loop has to
-parse their users (`storage.index.recent`).
+Larger flushes are barely cheaper, and with a backlog of 32,768 or more, the node's event loop has
+to parse the transactions' user ids (`storage.index.recent`).
 """
 _QUIET_S: Final = 0.05
 """After this long without a new block, the flush is not delayed any further."""
@@ -64,7 +64,7 @@ RETRY_S: Final = 1.0
 CLOSE_TIMEOUT_S: Final = 10.0
 
 MAX_SUMS: Final = 256
-"""The limit on checksums per request, which keeps a line far shorter than the pipe's buffer."""
+"""The maximum checksums per request, which keeps a line far shorter than the pipe's buffer."""
 _SUM_KEY_BITS: Final = 128
 
 _PROJECT: Final = str(Path(__file__).absolute().parents[3])
@@ -100,13 +100,13 @@ class Indexer:
         self._on_applied = on_applied
         self._on_failure = on_failure
         self.block_in_memory: Callable[[int], Block | None] = lambda _: None
-        """Returns a verified block if the node has it in memory."""
+        """A callback that returns a verified block if the node has it in memory."""
         self._on_damage = on_damage
         self._on_rows = on_rows
         self.scrubbed = ScrubPass(0, 0, 0)
         """The scrubber's last reported progress."""
         self.reports = 0
-        """The number of lines received from the child. It rises while the child responds."""
+        """The number of lines received from the child. An increase shows that it is responsive."""
         self._pause_s = pause_s
         self._sum_key = secrets.randbits(_SUM_KEY_BITS)
         self._process: Process | None = None
@@ -154,7 +154,7 @@ class Indexer:
         of the disk free. Raises IndexerFailedError if the child exits, or IndexDiskFailedError if
         the cause is a disk error.
         """
-        assert self._process is None, "an indexer is started once"
+        assert self._process is None, "the indexer was already started"
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",  # do not import modules from the working directory
@@ -169,9 +169,9 @@ class Indexer:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             env=_child_environment(),
-            start_new_session=True,  # keep Ctrl-C away until it can ignore the signal
+            start_new_session=True,  # shield the child from Ctrl-C until it ignores SIGINT
         )
-        assert self._process.stdin is not None, "its standard input is a pipe"
+        assert self._process.stdin is not None, "the child's stdin must be a pipe"
         if secret is not None:
             assert len(secret) == index_process.SECRET_BYTES
             self._process.stdin.write(secret)
@@ -192,7 +192,7 @@ class Indexer:
         self._ask()
 
     def ping(self) -> None:
-        """Make an idle child report, by requesting a block that it has already indexed."""
+        """Trigger a report from an idle child by requesting an already indexed block."""
         if self._asked is None and self._wanted <= self.applied_index:
             self._send_request(self.applied_index)
 
@@ -215,7 +215,7 @@ class Indexer:
         self._is_closing = True
         if self._process is None or self._watch is None:
             return
-        assert self._process.stdin is not None, "its standard input is a pipe"
+        assert self._process.stdin is not None, "the child's stdin must be a pipe"
         with suppress(TimeoutError, IndexerFailedError):
             async with asyncio.timeout(timeout_s):
                 await self.catch_up(self._wanted)
@@ -230,9 +230,9 @@ class Indexer:
     # Reports from the child
 
     async def _follow(self, process: Process) -> None:
-        """Read the child's output until it exits. Raises IndexerFailedError unless closing."""
-        assert process.stdout is not None, "its standard output is a pipe"
-        assert process.stderr is not None, "its standard error is a pipe"
+        """Read the child's output until it exits. Raises IndexerFailedError on an early exit."""
+        assert process.stdout is not None, "the child's stdout must be a pipe"
+        assert process.stderr is not None, "the child's stderr must be a pipe"
         async with asyncio.TaskGroup() as group:
             group.create_task(self._read_reports(process.stdout))
             group.create_task(self._pass_on(process.stderr))
@@ -289,7 +289,7 @@ class Indexer:
 
     async def _wait_for_report(self) -> None:
         """Wait for the child's next report. Raises IndexerFailedError if the child has exited."""
-        assert self._watch is not None, "the child has been started"
+        assert self._watch is not None, "the index process must be started first"
         self._reported.clear()
         if not self._watch.done():
             await self._reported.wait()
@@ -311,8 +311,8 @@ class Indexer:
         self._send_request(self._wanted)
 
     def _send_request(self, index: int) -> None:
-        assert self._process is not None, "the child has been started"
-        assert self._process.stdin is not None, "its standard input is a pipe"
+        assert self._process is not None, "the index process must be started first"
+        assert self._process.stdin is not None, "the child's stdin must be a pipe"
         if self._process.stdin.is_closing():
             return  # uvloop would raise; `_follow` reports the exit of the child
         self._cancel_pause()
@@ -344,7 +344,8 @@ class Indexer:
     def _end_pause(self, last_wanted: int, busy_until_s: float) -> None:
         """Request the next flush, or extend the pause while new blocks keep arriving.
 
-        The backlog is limited because blocks that have left the node's memory have no checksums.
+        The backlog is limited because the node can supply checksums only for blocks that are still
+        in memory.
         """
         loop = asyncio.get_running_loop()
         has_few = self._wanted - self.applied_index < MAX_SUMS // 2

@@ -88,7 +88,7 @@ class IndexRequest:
 
 
 NO_REQUEST: Final = IndexRequest(-1, [])
-"""The result of `RequestReader.next` on a timeout."""
+"""The value that `RequestReader.next` returns on a timeout."""
 
 
 class RequestReader:
@@ -109,12 +109,12 @@ class RequestReader:
             self._text += read
         line, _, self._text = self._text.partition(b"\n")
         word, number, *sums = line.split()
-        assert word == b"apply", "apply is the only request"
+        assert word == b"apply", "expected an `apply` request"
         return IndexRequest(int(number), list(map(int, sums)))
 
 
 def text_of(row: Row) -> tuple[str, str]:
-    """Format a derived row as the two fields of a report."""
+    """Format a derived row as the two text fields of a `row` report line."""
     value = _NO_VALUE if row.value is None else row.value.hex()
     return row.database, f"{row.key.hex()} {value}"
 

@@ -1,6 +1,6 @@
 """The scrubber, which repeatedly reads and verifies the whole committed chain.
 
-Bit rot is undetected until the data is read, and a block that is not read for a year may have
+Bit rot goes undetected until the data is read, and a block that is not read for a year may have
 rotted on every member. The scrubber therefore verifies each block, its links, the history tree and
 the term runs, one slice at a time. It only reports damage. The node, which writes the chain,
 repairs it.
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.derived import Row
 
 SLICE_BYTES: Final = 256 << 10
-"""The bytes verified per slice. This delays a request from the node by about 5 ms."""
+"""The bytes verified per slice. One slice delays a request from the node by about 5 ms."""
 SLICE_BLOCKS: Final = 64
 
 
@@ -60,7 +60,7 @@ class Scrubber:
         check_index: Callable[[Sequence[Block]], None] = lambda _blocks: None,
         check_signature: Callable[[Block], None] = check_signed,
     ) -> None:
-        """`on_block` receives damaged blocks, and `on_rows` corrections for derived rows.
+        """`on_block` receives damaged blocks, and `on_rows` receives corrected derived rows.
 
         `check_index` receives all intact blocks, and raises if the index does not match them.
         """
@@ -120,7 +120,7 @@ class Scrubber:
         return 1
 
     def _take(self, blocks: Sequence[Block]) -> None:
-        """Check the links between individually valid blocks, then the data derived from them."""
+        """Verify the links between valid blocks, and then the data derived from the blocks."""
         self._checked += len(blocks)
         sound: list[Block] = []
         tip = self._tip
@@ -143,7 +143,7 @@ class Scrubber:
         self._next, self._tip, self._is_whole = first.index + 1, None, False
 
     def _stray(self, block: Block) -> int:
-        """Return the index of the wrong block at a broken link, judging by the following block."""
+        """Use the next block to decide which side of a broken link is wrong; return its index."""
         try:
             following = self._chain.blocks(block.index + 1, max_blocks=1, max_bytes=0)
         except DamagedBlockError:

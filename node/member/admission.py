@@ -8,9 +8,9 @@ is rejected. The queue is thus bounded by time, regardless of the cost of a tran
 Each request is checked once, before its body is read. Responses come in bursts, so the estimate
 fluctuates. A second check would reject requests that have already waited, which lowers the measured
 throughput and causes more rejections: in a test, twice the load then halved the goodput. While the
-node rejects requests, a full block is still waiting, so measurement continues and the node recovers
-within `MEMORY_US`. CoDel is not used because it measures the delay of the oldest transaction, and
-so reacts too late to a tenfold burst.
+node is rejecting requests, a full block is still waiting, so measurement continues and the node
+recovers within `MEMORY_US`. CoDel is not used because it measures the delay of the oldest
+transaction, and so reacts too late to a tenfold burst.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from bitnexus.node.member.effects import Load
 
 MEMORY_US: Final = 500_000
-"""Time constant of the decaying average, in busy time."""
+"""The time constant of the decaying average. Only time under load counts."""
 FIRST_US: Final = 100_000
-"""The busy time before the estimate is trusted, because the first response is slow."""
+"""The time under load before the estimate is trusted, because the first response is slow."""
 _MICROS_PER_S: Final = 1_000_000
 
 

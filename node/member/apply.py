@@ -42,7 +42,7 @@ class BlockApplier:
         return len(ids)
 
     def _settle_changes(self, applied: Block) -> None:
-        """Settle the changes up to this index. A change is lost if another block replaced it."""
+        """Settle membership changes up to this index. A change fails if its block was replaced."""
         settled = [change for change in self._changes if change[0].index <= applied.index]
         self._changes = [change for change in self._changes if change not in settled]
         for block, on_settled in settled:

@@ -29,7 +29,7 @@ ANSWER_TIMEOUT_US: Final = 2_000_000
 """The time after which a request counts as lost and another member is asked."""
 FIRST_PAUSE_US: Final = 500_000
 LONGEST_PAUSE_US: Final = 30_000_000
-"""The maximum of the exponential backoff between rounds of asking all members."""
+"""The maximum backoff between repair rounds. Each round asks every member for the block."""
 MAX_ASKED: Final = 4
 """The limit on concurrent repair requests, so that repairs do not slow normal traffic."""
 MAX_NAMED: Final = 8
@@ -51,7 +51,7 @@ class _Damage:
     """The members asked in the current round."""
     target: MemberId | None = None
     due_us: int = 0
-    """The response deadline or, without a `target`, the earliest time of the next request."""
+    """The response deadline, or the earliest time of the next request if `target` is None."""
     rounds: int = 0
     """The number of rounds in which no member supplied the block."""
     is_found: bool = False
@@ -68,7 +68,7 @@ class BlockRepair:
         held: Callable[[int], Block | None],
         random: Random,
     ) -> None:
-        """`expected_hash` returns the correct hash at an index; `held` a block still in memory."""
+        """`expected_hash` returns the correct hash for an index. `held` returns a cached block."""
         self.found = 0
         """The number of damaged blocks detected."""
         self.repaired = 0
@@ -101,7 +101,7 @@ class BlockRepair:
             return (
                 f"DAMAGED: no intact copy of {_names(missed)} was found on this node or any "
                 f"reachable source (asked: {', '.join(asked) or 'no other member'}). The chain is "
-                "not truncated and the node keeps asking. Start any sources that are down"
+                "not truncated and the node keeps retrying. Start any sources that are down"
             )
         if self._damaged:
             return f"DAMAGED: this node cannot read {_names(self.damaged)}. Repair is in progress"
@@ -181,7 +181,7 @@ class BlockRepair:
             self.repaired += is_repaired
 
     def unwritten(self, index: int, now_us: int) -> None:
-        """Schedule a later retry of a repair that failed because the disk is full."""
+        """Schedule a retry for a repair that failed because the disk is full."""
         damage = self._damaged.get(index)
         if damage is not None:
             damage.is_found = False

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 MAX_RANGE_BLOCKS: Final = 64
-"""The block limit of one reply. Verifying that many takes a few milliseconds."""
+"""The maximum number of blocks per reply. Verifying that many takes a few milliseconds."""
 MAX_RANGE_BYTES: Final = 1 << 20
 FIRST_RANGE_BLOCKS: Final = 4
 """The size of the first request, before the size of the blocks is known."""
@@ -38,7 +38,7 @@ RANGES_IN_FLIGHT: Final = 4
 ANSWER_TIMEOUT_US: Final = 2_000_000
 """The time after which a request counts as lost and another member is asked."""
 FIRST_TIMEOUT_US: Final = 500_000
-"""The timeout of a member's first reply. Many members in an invitation may be gone."""
+"""The timeout for a member's first reply. It is short, as an invitation may list dead members."""
 BACKOFF_US: Final = 1_000_000
 """The backoff for a member that does not have the requested blocks."""
 TIMEOUT_BACKOFF_US: Final = 2 * ANSWER_TIMEOUT_US
@@ -93,7 +93,7 @@ class CatchUp:
         self._orphan_since_us: int | None = None
 
     def is_idle(self, commit_index: int, fetch_through: int, leader: MemberId | None) -> bool:
-        """Return True if there is nothing to request or wait for, which is the usual case."""
+        """Return True if there is nothing to request or wait for. This is the usual case."""
         if leader is None or self._asked or self._arrived:
             return False
         self._orphan_since_us = None
@@ -147,13 +147,13 @@ class CatchUp:
         return True
 
     def back_off(self, member: MemberId, now_us: int) -> None:
-        """Avoid a member for a while because it sent no blocks or wrong blocks."""
+        """Temporarily stop querying a member because it sent no blocks or invalid blocks."""
         self._backoff_until[member] = now_us + BACKOFF_US
         for first in [first for first, one in self._arrived.items() if one.source == member]:
             del self._arrived[first]
 
     def mark_alive(self, member: MemberId) -> None:
-        """Record that a member is alive, so that it is preferred, and end its timeout backoff.
+        """Mark a member as alive, which makes it a preferred source, and end its timeout backoff.
 
         The backoff stays if the member sends messages but ignores requests, because this node may
         have an outdated address for it.
@@ -176,7 +176,7 @@ class CatchUp:
             del self._asked[first]
 
     def take(self, commit_index: int, max_bytes: int) -> FetchedRange | None:
-        """Return the blocks after `commit_index`, if received: up to about `max_bytes`."""
+        """Return the received blocks that follow `commit_index`, up to about `max_bytes`."""
         fetched = self._arrived.pop(commit_index + 1, None)
         if fetched is None:
             return None
@@ -193,7 +193,7 @@ class CatchUp:
     def _through(self, source: MemberId, first: int) -> int | None:
         """Return the end of the range requested from `source`, or None if no reply is needed.
 
-        Late replies are accepted, because on a slow link every reply is late.
+        Late replies are accepted, because every reply is late on a slow network.
         """
         asked = self._asked.get(first)
         if asked is not None and asked.target == source:
@@ -289,9 +289,9 @@ class CatchUp:
     ) -> MemberId | None:
         """Choose a member to ask: a live follower, else the leader, else any other member.
 
-        The leader is busy, but members that have sent nothing are probably gone. Members in backoff
-        are skipped. A member that has not replied yet gets one request at a time, so that several
-        are probed in parallel.
+        The leader is busy, but it is still a better source than members that have sent nothing,
+        which are probably down. Members in backoff are skipped. A member that has not replied yet
+        gets one request at a time, so that several are probed in parallel.
         """
         busy = {asked.target for asked in self._asked.values()} - self._answered
         willing = sorted(p for p in peers - busy if self._backoff_until.get(p, 0) <= now_us)
@@ -304,7 +304,7 @@ class CatchUp:
 def serve(
     chain: Chain, serving: ServeRequest, *, on_damage: Callable[[DamagedBlockError], None]
 ) -> BlocksReply:
-    """Read the blocks that a peer requested, up to the first block that is damaged here.
+    """Read the blocks that a peer requested, stopping at the first locally damaged block.
 
     `on_damage` receives the error. The damaged block can lie beyond the range, if it is needed to
     verify the requested blocks.

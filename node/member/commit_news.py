@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from bitnexus.node.member.loop_timer import Scheduler, Timer
 
 HOLD_US: Final = 4_000
-"""Longer than a sequential client takes from a response to the append of its next request."""
+"""How long an announcement is delayed. A sequential client's next append arrives sooner."""
 EAGER_US: Final = 1_000_000
 """A follower counts as having clients for this long after it forwards a write or a read."""
 
@@ -29,7 +29,7 @@ class CommitNews:
     """The commit announcements that a leader is holding back."""
 
     def __init__(self, send: Callable[[MemberId, Heartbeat], None], scheduler: Scheduler) -> None:
-        """`send` receives each announcement that nothing superseded in time."""
+        """`send` is called for each announcement that is not superseded before its delay ends."""
         self._send = send
         self._scheduler = scheduler
         self._held: dict[MemberId, Heartbeat] = {}
@@ -38,7 +38,7 @@ class CommitNews:
         self._timer: Timer | None = None
 
     def received(self, source: MemberId, message: AnyMessage, now_us: int) -> None:
-        """Record that a follower has clients, if its message shows that."""
+        """Record that a follower has clients if the message is a forwarded write or read."""
         if isinstance(message, Forward | ReadRequest):
             self._eager_until_us[source] = self._any_eager_until_us = now_us + EAGER_US
 
@@ -47,7 +47,7 @@ class CommitNews:
         return now_us < self._any_eager_until_us
 
     def holds(self, target: MemberId, message: AnyMessage, now_us: int) -> bool:
-        """Hold an outgoing message if it can wait. Returns False if the caller must send it."""
+        """Delay an outgoing message if possible. Return False if the caller must send it now."""
         if isinstance(message, Heartbeat) and self._may_wait(target, message, now_us):
             self._held[target] = message
             if self._timer is None:

@@ -38,7 +38,7 @@ class Deduplicator:
         self.unapplied: set[bytes] = set()
         """The ids in the leader's unapplied blocks. Empty on a follower."""
         self.retries: list[RecordedRetry] = []
-        """Retries that cannot be settled until their block has been read from disk."""
+        """Client retries that cannot be settled until the original block is read from disk."""
 
     def reset(self, *, is_leader: bool) -> None:
         """Rebuild `unapplied` after this member has gained or lost leadership."""

@@ -42,9 +42,9 @@ if TYPE_CHECKING:
 Value = TypeVar("Value")
 
 SUBMITTED_PER_PUMP: Final = 2_000
-"""Transactions admitted per pump, at about 2 µs each. A larger submission is not split."""
+"""The transactions admitted per pump, at about 2 µs each. A larger submission is not split."""
 MAX_DEFERRED_BLOCKS: Final = 4
-"""Committed blocks that a follower may leave for its timer: far fewer than make it unready."""
+"""The most committed blocks that a follower may defer applying. Far below the readiness limit."""
 
 
 class Host(Scheduler, Protocol):
@@ -61,11 +61,11 @@ class Host(Scheduler, Protocol):
         """Start a durable write, and later call `Driver.saved` or `Replica.refused`."""
 
     def on_pumped(self, effects: Effects, *, has_applied: bool) -> None:
-        """Start the reads and repairs of a pump. Its messages and save are already started."""
+        """Start the reads and repairs that a pump requested, after its messages and save."""
 
 
 class Driver:
-    """Feeds a replica its inputs and pumps it. Ignores all input unless it is running."""
+    """Passes inputs to a replica and pumps it. Ignores all input unless it is running."""
 
     def __init__(self, replica: Replica, host: Host, admission: Admission) -> None:
         self.is_running = False
@@ -122,7 +122,7 @@ class Driver:
             case Heartbeat() if self._only_follows and not self._replica.raft.has_committed:
                 self._respond_and_save()
                 self.timer.note_stall(self._now_us)
-                self.timer.set(self._now_us, work_us=self._replica.wake_us())  # a later election
+                self.timer.set(self._now_us, work_us=self._replica.wake_us())  # election postponed
             case HeartbeatReply() if self._only_waits:
                 pass
             case _:
@@ -137,7 +137,7 @@ class Driver:
             self._after_blocks()
 
     def flushed(self, index: int) -> bool:
-        """Drop from memory a slice of what the index store now has, through block `index`.
+        """Evict a batch of in-memory index entries that are now on disk, up to block `index`.
 
         Returns False if the host must call this again in a later event-loop iteration.
         """
@@ -173,7 +173,7 @@ class Driver:
 
     @property
     def _only_waits(self) -> bool:
-        """False while a follower has clients, because it needs each commit index at once."""
+        """True if this leader is only waiting for responses, and no follower has clients."""
         return self._replica.awaits_others and not self._news.is_awaited(self._now_us)
 
     def _after_blocks(self) -> None:
@@ -187,7 +187,7 @@ class Driver:
             self.wake()
 
     def _respond_and_save(self) -> None:
-        """Run the part of a follower's pump for which its leader waits."""
+        """Send a follower's responses and start its save, without running a full pump."""
         messages, save = self._replica.raft.take_urgent()
         for target, message in messages:
             self._host.send(target, channel_of(message), message)
@@ -204,8 +204,9 @@ class Driver:
     def _pump_once(self, *, has_read_sockets: bool = False) -> None:
         """Pump, but let the host read its sockets first if a timeout is about to fire.
 
-        After a stall, unread messages would otherwise look like silence from the peers. The pump
-        is postponed only once, or it would never run if every iteration outlasts the timeout.
+        After a stall, unread messages would otherwise look like silence from the peers. The pump is
+        postponed only once, because it would otherwise never run if every iteration took longer
+        than the timeout.
         """
         self._pump_scheduled = False
         if not self.is_running:

@@ -30,7 +30,7 @@ class Envelope(NamedTuple):
 
 
 class RecordedRetry(NamedTuple):
-    """A retry of a recorded transaction whose block must be read to settle it."""
+    """A client's retry of a recorded transaction. Settling it requires reading the block."""
 
     submission: Submission
     slot: int
@@ -48,15 +48,13 @@ class RecordedRetry(NamedTuple):
             submission.settle(slot, unreadable(transaction_id, place))
         elif [transaction_id] != [id_of(one) for one in block.transactions[place.position :][:1]]:
             submission.settle(slot, unreadable(transaction_id, place))
-            raise IndexMismatchError(
-                f"an id is indexed at {place}, which holds another transaction"
-            )
+            raise IndexMismatchError(f"the index maps an id to the wrong transaction, at {place}")
         else:
             submission.settle(slot, recorded_outcome(transaction_id, raw, block, place.position))
 
 
 class Load(msgspec.Struct, frozen=True):
-    """The transactions in the leader's mempool (`queued`) and of local clients (`waiting`)."""
+    """Transaction counts: `queued` in the leader's mempool, and `waiting` from local clients."""
 
     queued: int
     waiting: int

@@ -28,9 +28,9 @@ MAX_UNSAVED_BLOCKS: Final = MAX_RANGE_BLOCKS * RANGES_IN_FLIGHT
 MAX_SERVINGS: Final = RANGES_IN_FLIGHT
 """The limit on concurrent reads per peer. Further requests are dropped, and the peer retries."""
 SLICE_BYTES: Final = 256 << 10
-"""The bytes appended per event-loop iteration. Verifying them takes about 10 ms."""
+"""The bytes of blocks appended per event-loop iteration. Verifying them takes about 10 ms."""
 MAX_FORMER: Final = 9
-"""The number of most recently removed members that stay connected to learn of their removal."""
+"""How many recently removed members stay connected, so that they can learn of their removal."""
 
 
 class BlockFetcher:
@@ -89,7 +89,7 @@ class BlockFetcher:
         return self._memberships != before
 
     def step(self, now_us: int) -> bool:
-        """Append a slice of received blocks and request more. Return True if more may be ready."""
+        """Append some received blocks and request more. Return True if more may be ready."""
         log, catch_up = self._raft.log, self._catch_up
         if self._raft.alarm is not None or self._catch_up.is_idle(
             log.commit_index, self._raft.fetch_through, self._raft.leader
@@ -170,7 +170,7 @@ class BlockFetcher:
         self._reading[target] -= 1
 
     def on_reply(self, source: MemberId, reply: BlocksReply, now_us: int) -> None:
-        """Pass a reply to block repair or, if it is not a repair, to catch-up."""
+        """Pass a reply to block repair if it matches a repair request, else to catch-up."""
         if self.block_repair.arrived(source, reply):
             return
         self._catch_up.arrived(source, reply, now_us)
@@ -210,7 +210,7 @@ class BlockFetcher:
 
     @property
     def _members(self) -> frozenset[MemberId]:
-        """The latest and the committed members, since fetched blocks can undo a pending change."""
+        """Both the latest and committed members, as fetched blocks can undo a pending change."""
         log = self._raft.log
         return log.roster.latest.keys | log.roster.at(log.commit_index).keys
 

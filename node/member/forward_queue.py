@@ -41,7 +41,7 @@ class ForwardQueue:
         self._ids.clear()
 
     def take(self) -> Forward | None:
-        """Remove and return the oldest unsettled transactions that fit one message, or None."""
+        """Remove and return the oldest unsettled transactions that fit in one message, or None."""
         self._number += 1
         batch: list[bytes] = []
         size_bytes = taken = 0

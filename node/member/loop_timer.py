@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 WATCH_US: Final = 10_000
-"""The interval while blocks arrive. It is also the longest delay of deferred work."""
+"""The timer interval while blocks are arriving. It is also the longest delay of deferred work."""
 IDLE_US: Final = 120_000
-"""The interval without blocks. Heartbeats arrive more often, so it rarely causes a wake-up."""
+"""The timer interval while idle. Heartbeats are more frequent, so the timer rarely fires."""
 MICROS_PER_MILLI: Final = 1_000
 
 
@@ -48,7 +48,7 @@ class LoopTimer:
     """The timer of a member's driver."""
 
     def __init__(self, on_due: Callable[[], None], scheduler: Scheduler) -> None:
-        """`on_due` runs when work is due, and must lead to a call of `pumped`."""
+        """`on_due` is called when work is due. It must eventually cause a call to `pumped`."""
         self._on_due = on_due
         self._scheduler = scheduler
         self._work_us = NEVER_US
@@ -59,7 +59,7 @@ class LoopTimer:
         """True if a block was applied since the timer last fired."""
         self._handle: Timer | None = None
         self._due_us = NEVER_US
-        """When `_handle` should fire."""
+        """The time at which `_handle` should fire."""
         self._worst_stall_us = 0
 
     def set(self, now_us: int, *, work_us: int) -> None:

@@ -44,7 +44,7 @@ class Mempool:
 
     def add(self, transaction_id: bytes, raw: bytes) -> bool:
         """Queue a transaction with a new id. Return False if the queue is full."""
-        assert transaction_id not in self._queue, "ids in the queue are unique"
+        assert transaction_id not in self._queue, "the id is already in the mempool"
         if not self.has_room(len(raw)):
             return False
         self._queue[transaction_id] = raw
@@ -67,7 +67,7 @@ class Mempool:
         return not is_long and self.size_bytes + size_bytes <= limits.size_bytes
 
     def take_block(self) -> dict[bytes, bytes]:
-        """Remove and return the oldest transactions that fit one block, keyed by id."""
+        """Remove and return the oldest transactions that fit in one block, keyed by id."""
         if self._fits_block:
             taken, self._queue, self.size_bytes = self._queue, {}, 0
             return taken

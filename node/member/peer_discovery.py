@@ -30,7 +30,7 @@ class MembershipView(Protocol):
 def find_members(
     known: MembershipView, seeds: Mapping[MemberId, Member], seeds_index: int
 ) -> dict[MemberId, Member]:
-    """Return the members to contact by key: the latest and committed members, and the seeds.
+    """Return the members to contact, keyed by id: the latest and committed members and the seeds.
 
     An uncommitted change can be undone, so a member keeps its committed entry and address until the
     change commits. `seeds` are the members as of block `seeds_index`. They override the chain until
@@ -49,8 +49,9 @@ def former_places(roster: Roster, peers: Mapping[MemberId, Member]) -> dict[Memb
     """Return the previous addresses of the `peers` that have moved, most recent first.
 
     A moved member stays at its old address until it restarts, or permanently if the new address is
-    mistyped. If that cost the quorum, the cluster could not commit a correction. An
-    address that a current member uses is omitted. A removed member does not reserve its address.
+    mistyped. If losing contact with that member broke the quorum, the cluster could not commit a
+    correction. An address that a current member uses is omitted. A removed member does not reserve
+    its address.
     """
     removed = roster.former(roster.latest_index)
     taken = {member.peer for key, member in peers.items() if key not in removed}

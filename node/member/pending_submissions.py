@@ -55,7 +55,7 @@ class Submission:
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
         on_end: Callable[[Submission], None] | None = None,
     ) -> None:
-        assert transactions, "a submission is never empty"
+        assert transactions, "a submission must not be empty"
         self.transactions = transactions
         self.ids = transaction_ids(transactions)
         self.wait = wait
@@ -89,7 +89,7 @@ class Submission:
         end = slot + len(receipts)
         self._outcomes[slot:end] = receipts
         self._open -= len(receipts)
-        assert self._open >= 0, "each transaction has only one outcome"
+        assert self._open >= 0, "a transaction was settled twice"
         self._held -= len(receipts)
         self._next = end
         self._notify(slot, receipts)
@@ -110,7 +110,7 @@ class Submission:
             on_done([outcome for outcome in self._outcomes if outcome is not None])
 
     def slot_of(self, transaction_id: bytes) -> int:
-        """Return the slot of a unique id. The fast path is the slot after the last settled run."""
+        """Return the slot of a unique id, checking first the slot after the last settled run."""
         if self._next < len(self.ids) and self.ids[self._next] == transaction_id:
             return self._next
         if self._slots is None:
@@ -152,7 +152,7 @@ class Waiter(NamedTuple):
 
 @dataclass(slots=True)
 class _Entry:
-    """The waiters for one id, and how the id was sent to leaders.
+    """The submissions waiting for one transaction id, and how the transaction was forwarded.
 
     `forward` is the number of the batch that forwarded the id. `is_traceable` becomes False when
     the id is sent a second time or is queued by this member as leader. A single refusal then no
@@ -174,7 +174,7 @@ class PendingSubmissions:
     def __init__(self) -> None:
         self._entries: dict[bytes, _Entry | Submission] = {}
         self._forwards: dict[bytes, int | None] = {}
-        """The batch number of each traceable id that maps to a submission; None if unsent."""
+        """The forward batch number of each id that has a single submission; None if unsent."""
         self.size_bytes = 0
         """The total size of the held transactions."""
 
@@ -195,13 +195,13 @@ class PendingSubmissions:
         return fresh.keys().isdisjoint(self._entries.keys())
 
     def unsettled(self, ids: Sequence[bytes]) -> list[bytes]:
-        """Return the unsettled ids among `ids`. The fast path is an empty result."""
+        """Return the unsettled ids among `ids`. Optimized for an empty result."""
         if self._entries.keys().isdisjoint(ids):
             return []
         return [transaction_id for transaction_id in ids if transaction_id in self._entries]
 
     def may_join(self, transaction_id: bytes, submission: Submission) -> bool:
-        """Return True if the id has capacity for another waiter or `submission` already waits."""
+        """Return True if the id can take another waiter, or `submission` is already a waiter."""
         entry = self._entries.get(transaction_id)
         if not isinstance(entry, _Entry) or len(entry.waiters) < WAITERS_PER_ID:
             return True
@@ -238,7 +238,7 @@ class PendingSubmissions:
             waiter.submission.settle(waiter.slot, Accepted(transaction_id))
 
     def raw_of(self, transaction_id: bytes) -> bytes | None:
-        """Return the bytes of an id's first waiter, or None if the id is not pending."""
+        """Return the transaction bytes first submitted with an id, or None if it is not pending."""
         entry = self._entries.get(transaction_id)
         if isinstance(entry, Submission):
             return entry.transactions[entry.slot_of(transaction_id)]
@@ -264,7 +264,7 @@ class PendingSubmissions:
             self._forwards.pop(transaction_id, None)
 
     def settle_block(self, block: Block, ids: Sequence[bytes]) -> None:
-        """Settle the waiters for an applied block's ids with receipts or conflicts."""
+        """Settle the submissions that wait for an applied block, with receipts or conflicts."""
         if self._entries.keys().isdisjoint(ids):
             return
         position = 0
@@ -279,7 +279,7 @@ class PendingSubmissions:
     def _settle_run(
         self, submission: Submission, block: Block, ids: Sequence[bytes], position: int
     ) -> int:
-        """Settle the run of ids that the block and the submission share. Return its length."""
+        """Settle consecutive ids shared by the block and the submission, and return the count."""
         slot = submission.slot_of(ids[position])
         own_ids = submission.ids[slot : slot + len(ids) - position]
         end = position + len(own_ids)
@@ -329,7 +329,7 @@ class PendingSubmissions:
         self._keep(transaction_id, lambda waiter: waiter.submission.wait is Wait.ACCEPTED)
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
-        """Settle a submission, or one slot, as unknown. `cause` explains the delay."""
+        """Set the outcome of a submission, or one slot, to unknown. `cause` explains the delay."""
         slots = range(len(submission.ids)) if slot is None else range(slot, slot + 1)
         ids = submission.ids[slots.start : slots.stop]
         if submission.is_held:
@@ -346,7 +346,7 @@ class PendingSubmissions:
             submission.settle(open_slot, timed_out(submission.ids[open_slot], cause))
 
     def _keep(self, transaction_id: bytes, stays: Callable[[Waiter], bool]) -> None:
-        """Drop the waiters of an id for which `stays` returns False."""
+        """Keep only the waiters on an id for which `stays` returns True."""
         entry = self._pop(transaction_id)
         kept: list[Waiter] = []
         gone: list[Waiter] = []
@@ -372,7 +372,7 @@ class PendingSubmissions:
 
     def _pop(self, transaction_id: bytes) -> _Entry:
         entry = self._find(transaction_id)
-        assert entry is not None, "the id is pending"
+        assert entry is not None, "the transaction id must be pending"
         del self._entries[transaction_id]
         self.size_bytes -= _held_bytes(entry.waiters)
         return entry

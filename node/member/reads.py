@@ -1,8 +1,8 @@
 """Batches a member's linearizable reads, so that concurrent reads share one ReadIndex request.
 
-A read has three stages: waiting for the next request, asked under a request token, and behind until
-its read index is applied on this member. It survives leader changes until it completes or is
-cancelled. Tokens increase monotonically.
+A read first waits for the next request, then for the response to that request, which a token
+identifies, and finally for this member to apply the read index. It survives leader changes until it
+completes or is cancelled. Tokens increase monotonically.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class ReadBarriers:
             stage.pop(number, None)
 
     def confirmed_index(self, number: int) -> int | None:
-        """Return the index for which a confirmed read waits, or None if it is not confirmed."""
+        """Return the index that a confirmed read is waiting for, or None if it is unconfirmed."""
         behind = self._behind.get(number)
         return None if behind is None else behind.read_index
 

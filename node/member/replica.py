@@ -54,12 +54,12 @@ if TYPE_CHECKING:
 
 PIPELINE_BLOCKS: Final = 16
 SEALS_PER_PUMP: Final = 2
-"""The limit on blocks sealed per pump, at a few milliseconds each.
+"""The maximum number of blocks sealed per pump. Each takes a few milliseconds.
 
 A limit of one produces smaller blocks without shortening event-loop stalls.
 """
 RECENT_TRANSACTIONS: Final = 500_000
-"""The index backlog, in applied transactions, at which sealing and fetching pause."""
+"""Sealing and fetching pause when this many applied transactions are not yet indexed."""
 FORWARDS_PER_PUMP: Final = 4
 RESEND_US: Final = 1_000_000
 """The initial delay before an unsettled transaction is resent. It doubles each time."""
@@ -99,7 +99,7 @@ class Replica:
         self._resends = ResendSchedule()
         self._pace = SealingPace()
         self.seal_us = NEVER_US
-        """The time at which a waiting partial block must be sealed."""
+        """The time at which a pending partial block must be sealed."""
         self._decoding = decoding
         self._leadership: Leadership | None = None
         self._leader: MemberId | None = None
@@ -147,7 +147,7 @@ class Replica:
 
     @property
     def only_follows(self) -> bool:
-        """True if only the leader is waiting for this follower; see `Raft.take_urgent`."""
+        """True if this is a follower with no waiting clients; see `Raft.take_urgent`."""
         raft = self.raft
         if raft.leadership is not None or raft.leader is None:
             return False
@@ -286,7 +286,7 @@ class Replica:
         return offered
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
-        """Settle the open slots of a submission, or one slot, with an unknown outcome."""
+        """Set the outcome of a submission's unsettled slots, or of one slot, to unknown."""
         self._pending.expire(submission, slot, cause)
 
     def read(self, on_applied: Callable[[int], None]) -> int:
@@ -302,7 +302,7 @@ class Replica:
         self._barriers.forget(number)
 
     def confirmed_index(self, read_number: int) -> int | None:
-        """Return the index for which a confirmed read waits, or None if it is not confirmed."""
+        """Return the index that a confirmed read is waiting for, or None if it is unconfirmed."""
         return self._barriers.confirmed_index(read_number)
 
     def is_pending(self, transaction_id: bytes) -> bool:
@@ -401,7 +401,7 @@ class Replica:
         self._offer_again(list(self._pending), wait_us=RESEND_US)
 
     def _has_room(self, size_bytes: int, count: int = 1) -> bool:
-        """Return True if this member can hold `count` more transactions of its own clients.
+        """Return True if this member can accept `count` more transactions from its own clients.
 
         A leader's limit also includes the capacity of its pipeline of uncommitted blocks.
         """
@@ -436,7 +436,7 @@ class Replica:
             return
         for transaction_id in unsettled:
             raw = self._pending.raw_of(transaction_id)
-            assert raw is not None, "an unsettled transaction has its bytes"
+            assert raw is not None, "the bytes of an unsettled transaction are missing"
             if not self._dedup.is_in_flight(transaction_id):
                 self._mempool.add(transaction_id, raw)
             self._pending.note_queued(transaction_id)

@@ -1,4 +1,4 @@
-"""Schedules when a node resends its clients' unsettled transactions to the leader."""
+"""Schedules the resending of unsettled client transactions to the leader."""
 
 from __future__ import annotations
 

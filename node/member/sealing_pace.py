@@ -4,9 +4,10 @@ Every block costs the cluster several milliseconds of CPU regardless of its size
 clients should share a block. With few clients, a transaction is sealed immediately, even if one
 earlier block is uncommitted. With many clients, only one block is in flight. After it commits, the
 leader waits for the clients that just received responses, because most submit again immediately. It
-waits no longer than that block took to commit, and backs off exponentially from waiting if the
-clients do not return in time. With 64 clients this halves the number of blocks and saves 25 % of
-the CPU time per transaction. A large batch also waits for another batch that is being decoded.
+waits no longer than that block took to commit, and it waits less often, with exponential backoff,
+if the clients do not submit again in time. With 64 clients this halves the number of blocks and
+saves 25 % of the CPU time per transaction. A large batch also waits for another batch that is being
+decoded.
 """
 
 from __future__ import annotations
@@ -18,17 +19,17 @@ SMALL_PIPELINE_BLOCKS: Final = 2
 MANY_WAITING: Final = 4
 """The number of waiting or just-served clients at which batching starts."""
 APART_US: Final = 20_000
-"""The longest wait for an in-flight block. A longer commit means slow disks or networks."""
+"""The longest wait for an in-flight block to commit. Only slow disks or networks exceed it."""
 GATHER_US: Final = 20_000
-"""The longest wait for returning clients."""
+"""The longest time that the leader waits for clients to submit again after a commit."""
 ENOUGH: Final = 32
 """Waiting ends when at most 1/`ENOUGH` of the expected clients are still missing."""
 LARGE_BATCH: Final = 500
-"""A block with more transactions comes from a few bulk senders, which are not waited for."""
+"""Above this many transactions, a block is assumed to be a bulk load, and no client is awaited."""
 FILL_US: Final = 80_000
 """How long after the last block a large batch may wait for batches that are being decoded."""
 MOST_SKIPPED: Final = 64
-"""The maximum backoff, in blocks, before the leader waits for returning clients again."""
+"""The maximum number of blocks sealed without waiting for clients after a wait has failed."""
 
 
 class SealingPace:
@@ -37,7 +38,7 @@ class SealingPace:
     def __init__(self) -> None:
         self._sealed_us = 0
         self._expected = self._due_back = 0
-        """The number of clients expected to return, and how many have not returned yet."""
+        """The number of clients expected to submit again, and how many have not done so yet."""
         self._gather_until_us = 0
         self._skipped = self._to_skip = 0
         """The current backoff in blocks, and how many of those blocks remain."""
@@ -66,10 +67,10 @@ class SealingPace:
             return
         if 2 * self._due_back <= self._expected:
             self._skipped = 0
-        elif now_us >= self._gather_until_us:  # most clients did not return in time
+        elif now_us >= self._gather_until_us:  # most clients did not submit again in time
             self._skipped = self._to_skip = min(2 * self._skipped + 1, MOST_SKIPPED)
         else:
-            return  # the clients may still return
+            return  # the clients may still submit again
         self._expected = self._due_back = 0
 
     def due_us(

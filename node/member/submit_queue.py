@@ -39,7 +39,7 @@ class SubmitQueue:
 
     @property
     def wait_us(self) -> int:
-        """The estimated delay of a new transaction, or 0 if less than a block is waiting."""
+        """The estimated delay of a new transaction, or 0 if less than a full block is queued."""
         return self._admission.wait_us(self._load)
 
     def add(self, submission: Submission) -> None:
@@ -58,7 +58,7 @@ class SubmitQueue:
         return bool(self._waiting)
 
     def measure(self, now_us: int) -> None:
-        """Report the responses since the last pump to admission control."""
+        """Pass the number of responses since the last pump to admission control."""
         if not self._is_under_load:
             return
         before, self._answered = self._answered, self._replica.transactions_answered

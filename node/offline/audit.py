@@ -52,10 +52,10 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.store import IndexStore
 
 SLICE_TRANSACTIONS: Final = 256
-"""Transactions per fast-path check. If one fails it, the whole slice takes the slow path."""
+"""The transactions per fast-path check. If the check fails, they are validated one by one."""
 _READ_BLOCKS: Final = 64
 _READ_BYTES: Final = 4 << 20
-"""Blocks are read in batches, because reading small blocks singly is seven times slower."""
+"""The size of one batched read. Reading small blocks one at a time is seven times slower."""
 IN_MEMORY: Final = 500_000
 
 
@@ -71,7 +71,7 @@ class AuditFailure:
 
 
 _Examined = tuple[Block | AuditFailure, str | None]
-"""A block with its standalone error (if any), or the failure to read that block."""
+"""A block and the result of its standalone checks, or the error from reading that block."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class MemberChange:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The result of auditing one block. A step with a finding is the last step."""
+    """The result of auditing one block. The audit ends at the first step that has a finding."""
 
     index: int
     transactions: int
@@ -131,7 +131,7 @@ class ChainAuditor:
         )
 
     def check_next(self, block: Block, fault: str | None) -> AuditFailure | None:
-        """Verify the next block, given the result `fault` of its standalone checks."""
+        """Verify the next block. `fault` is the result of its standalone checks."""
         index = self.next_index
         try:
             if self.tip is None:
@@ -406,8 +406,9 @@ def check_served_block(auditor: ChainAuditor, detail: BlockDetail) -> AuditFailu
 def _was_replaced(chain: Chain, commit_index: int, good: Tip | None, index: int) -> bool:
     """Return True if a new leader replaced the uncommitted tail after `commit_index` was read.
 
-    In that case the last verified block, `good`, is gone, or the chain ends before `index`. The
-    current commit index is not used, because it may refer to the replacement blocks.
+    In that case the last verified block, `good`, is no longer in the chain, or the chain ends
+    before `index`. The current commit index is not used, because it may refer to the replacement
+    blocks.
     """
     if commit_index < index and chain.last_index < index:
         return True

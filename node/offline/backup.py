@@ -42,7 +42,7 @@ _CONTENTS: Final = frozenset(
 )
 MANIFEST_MISMATCH: Final = "the last block of the backup does not match its manifest"
 LAST_PART: Final = CHAIN_DIRECTORY
-"""Moved into place last. Without it, `verify` and restore do not accept the directory."""
+"""The entry that is moved into place last. `verify` and restore reject a backup without it."""
 _READ_BLOCKS: Final = 1_000
 _READ_BYTES: Final = 4 << 20
 

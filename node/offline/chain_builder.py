@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _SAVE_BLOCKS: Final = 1_000
 _SAVE_BYTES: Final = 8 << 20
-"""A batch is saved, with an fsync, when it reaches either limit."""
+"""The batch size limits. A batch is saved, with an fsync, when it reaches either limit."""
 
 
 class ChainRefusedError(Exception):

@@ -1,8 +1,8 @@
 """Exports a chain as JSON Lines, and resumes interrupted exports.
 
 Each line is one object in the format of the HTTP API, so a given chain always produces the same
-bytes. A proof file (`node.offline.export_proof`) is written alongside the export. On resume, the
-lines that no mark in the proof covers are compared with the chain before anything is written. Data
+bytes. A proof file (`node.offline.export_proof`) is written alongside the export. On resume, any
+lines after the last mark in the proof are compared with the chain before anything is written. Data
 lost in a power failure reads as NUL bytes, which no valid line contains, so everything from the
 first NUL byte on is discarded.
 """
@@ -43,12 +43,12 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
 
 MARKED_BYTES: Final = 32 << 20
-"""The number of exported bytes between marks. A resumed export is checked from the last mark."""
+"""The number of bytes exported between marks, the points from which an export can be resumed."""
 _STEP_BYTES: Final = 1 << 20
 _ENCODER: Final = msgspec.json.Encoder()
 _LOST_START: Final = (
-    "its first line contains NUL bytes. If a power failure caused this, the export cannot be "
-    "resumed. Delete the file and export again"
+    "its first line contains NUL bytes. If a power failure caused this, delete the file and "
+    "export again"
 )
 _WITHOUT_PROOF: Final = "delete the proof file so that --resume compares every line with the chain"
 
@@ -199,8 +199,8 @@ class _ExportRun:
         if valid_bytes is None:
             valid_bytes = size_bytes
         elif _find(self._stream, b"\n", 0, valid_bytes) is None:
-            # NUL bytes in later lines are truncated, but this may be an unrelated binary file.
-            raise ExportError(f"{self._file} is not the start of this export: {_LOST_START}")
+            # NUL bytes in later lines are truncated, but here they may indicate an unrelated file.
+            raise ExportError(f"{self._file} cannot be resumed: {_LOST_START}")
         self._existing_bytes = valid_bytes
         try:
             marks = [one for one in self._proof.find_marks() if one[0].bytes <= valid_bytes]
@@ -326,9 +326,10 @@ class _ExportRun:
 
 
 def _known_head(chain: LinkedChain, note: str) -> str | None:
-    """Return `note` if a member signed it, else None. A read-only restored node is not a member.
+    """Return the signed head `note` if a member signed it, else None.
 
-    Raises BrokenChainError if the head does not match the exported blocks.
+    A read-only restored node is not a member. Raises BrokenChainError if the head does not match
+    the exported blocks.
     """
     try:
         if parse_head(note).head != chain.head:

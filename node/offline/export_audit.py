@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 _JSON: Final = msgspec.json.Encoder()
 _MODIFIED: Final = (
-    "the export or its proof was modified at or before this line, so the signed block differs"
+    "the export or its proof was modified at or before this line, so the block fails verification"
 )
 _BLOCK_DECODER: Final = msgspec.json.Decoder(BlockDetail)
 _ITEM_DECODER: Final = msgspec.json.Decoder(HistoryItem)

@@ -176,7 +176,7 @@ class ProofFile:
     """
 
     def __init__(self, path: Path, opening: ProofHeader, *, secret: bytes | None) -> None:
-        """Marks are authenticated if `secret` is given. The file is not opened yet."""
+        """Prepare to write, without opening the file. `secret`, if set, authenticates marks."""
         self.path = path
         self._opening = opening
         self._secret = secret
@@ -222,7 +222,7 @@ class ProofFile:
             self._digest = digest_of(stream, size_bytes)
 
     def add_block(self, block: Block, lines: Sequence[bytes]) -> None:
-        """Add the header fields that the block's transaction lines lack."""
+        """Add the block header fields that cannot be derived from its transaction lines."""
         header, parent = block.header, self._parent
         rest: list[object] = [header.nonce, header.timestamp_us, "".join(map(checksum_of, lines))]
         term, sealer = (0, ZERO_HASH) if parent is None else (parent.term, parent.sealer)

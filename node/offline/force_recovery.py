@@ -2,9 +2,9 @@
 
 Appends a RECOVER block that makes one node the only member. The block starts a new incarnation of
 the cluster. Members of the old incarnation cannot connect to it, because their chains may have
-diverged. Every block on this node becomes committed, and blocks that only other members had are
-lost. Only the operator can confirm that those members are gone for good. The caller must hold the
-data directory's lock and must have audited the chain.
+diverged. Every block on this node becomes committed, and blocks that exist only on other members
+are lost. Only the operator can confirm that those members are gone for good. The caller must hold
+the data directory's lock and must have audited the chain.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ def recover(chain: Chain, identity: Identity, recovery: RecoveryPlan) -> Block:
 def responding_members(
     members: Sequence[Member], places: Mapping[MemberId, Collection[str]], cluster_id: bytes
 ) -> tuple[Member, ...]:
-    """Return the members for which a node of this cluster responds at any address in `places`."""
+    """Return the members that still respond at any of their addresses in `places`."""
     addresses = sorted({place for member in members for place in places[member.public_key]})
     with ThreadPoolExecutor(MAX_PROBES) as pool:
         answers = pool.map(lambda address: _responds(address, cluster_id), addresses)
@@ -161,7 +161,7 @@ def _responds(address: str, cluster_id: bytes) -> bool:
 
 def _responds_over(scheme: str, address: str, cluster_id: str) -> bool:
     try:
-        # An impostor can only block a recovery.
+        # No certificate check is needed, because an impostor could only prevent a recovery.
         response = probe(scheme, address, "/api/v1/cluster", timeout_s=PROBE_TIMEOUT_S)
         if response.status == HTTPStatus.UNAUTHORIZED:
             return cluster_id in response.challenge

@@ -1,6 +1,6 @@
 """Checks whether a node's data directory holds everything that its cluster has committed.
 
-A backup reads only the disk, which shows nothing of blocks that the node never received. The node's
+A backup reads only the disk, so it cannot detect blocks that the node never received. The node's
 readiness endpoint reports whether it follows a leader, and requires no token.
 """
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _REQUEST_TIMEOUT_S: Final = 10.0
 _COMMIT_WAIT_S: Final = 5.0
-"""A healthy node writes its commit index to disk within a second."""
+"""How long to wait for a commit. A healthy node writes its commit index to disk within a second."""
 _POLL_S: Final = 0.05
 
 
@@ -50,7 +50,7 @@ def _is_locked(file: Path) -> bool:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except FileNotFoundError:
         return False
-    except OSError:  # If the lock file is unreadable, the readiness request decides.
+    except OSError:  # If the lock file is unreadable, rely on the readiness check.
         return True
     return False
 

@@ -56,7 +56,7 @@ class LinkedChain:
         for index, known_hash in change_hashes:
             change = block(index)
             if change.hash != known_hash:
-                raise InvalidBlockError(Rule.MEMBERSHIP, f"block {index} has a different hash now")
+                raise InvalidBlockError(Rule.MEMBERSHIP, f"the hash of block {index} has changed")
             chain.roster.verify(change)
             chain.roster.append(change)
         chain.change_hashes = list(change_hashes)

@@ -1,8 +1,9 @@
 """Finds the committed blocks that PostgreSQL holds beyond the end of a chain.
 
 A forced recovery discards every block that the recovering node lacks. PostgreSQL may hold the last
-copy of such blocks, so recovery verifies them and appends them first. They wait in a spool file, so
-the chain changes only after every block is verified and every other check has passed.
+copy of such blocks, so recovery verifies them and appends them first. The blocks are staged in a
+spool file, so the chain changes only after every block is verified and every other check has
+passed.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def compare_with_postgres(dsn: str, chain: Chain) -> int:
                 return -1
             common = min(progress.index, chain.last_index)
             if await store.block_hash(common) != chain.header(common).hash:
-                what = f"it holds another history, through block {progress.index}"
+                what = f"the database holds a diverged chain that ends at block {progress.index}"
                 raise CheckpointMismatchError(common, what)
             return progress.index
 

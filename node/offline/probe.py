@@ -1,4 +1,4 @@
-"""Sends one blocking GET to a node, for commands that check whether the node is running."""
+"""Sends a single blocking GET request to a node, so that commands can check if it is running."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
 
 DISK_IDS_FILE: Final = "disk-ids"
-"""In the data directory: one line of JSON, then one line with the SHA-256 of the first."""
+"""The file of disk IDs in the data directory: a line of JSON, then a line with its SHA-256."""
 _ID_BYTES: Final = 16
 
 
@@ -49,7 +49,7 @@ class Hello(Message, frozen=True):
 
 _KIND: Final = slice(1, 7)
 _HELLO: Final = b"\xa5Hello"
-"""The msgpack encoding of the tag, which follows the array's length."""
+"""The msgpack-encoded `Hello` tag, which follows the array length in a message."""
 
 
 class _DiskIds(msgspec.Struct):
@@ -66,7 +66,7 @@ def create_disk_id(data_dir: Path) -> None:
 
 
 class KeyReuseGuard:
-    """Exchanges disk IDs with the peers, and stops this node if its key has run on another disk."""
+    """Exchanges disk IDs with peers, and stops this node if its key was used with another disk."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class KeyReuseGuard:
         return msgspec.msgpack.encode(Hello(self._ids.own, self._ids.peers.get(peer.hex())))
 
     def receive(self, peer: MemberId, raw: bytes) -> bool:
-        """Inspect a message from `peer`; return True if it is a `Hello`, which is then handled."""
+        """Handle a message from `peer` if it is a `Hello`, and return True if it was."""
         if raw[_KIND] != _HELLO:
             # Version 0.2 sends no Hello, but its report shows that the key has run.
             if peer not in self._met and (report := decode_report(raw)) is not None:
@@ -134,20 +134,20 @@ class KeyReuseGuard:
         return remembered != self._ids.own
 
     def _remember(self, peer: MemberId, disk_id: str) -> None:
-        """Save the first ID of a peer, before any of its votes or acknowledgements counts."""
+        """Save the first disk ID that a peer sends, before its votes or acknowledgements count."""
         first = self._ids.peers.setdefault(peer.hex(), disk_id)
         if first and disk_id and disk_id != first:
             self._log.error(
                 "member_key_reused",
                 member=self._name_of(peer),
-                advice="the member was started without its data and will stop: replace the member",
+                advice="the member was started without its data and will stop. Replace the member",
             )
         if peer not in self._met or not self._is_saved:
             self._met.add(peer)
             self._persist()
 
     def _persist(self) -> None:
-        """Write the file. This blocks the event loop, once for each member that ever joins."""
+        """Write the disk ID file. This blocks the event loop, but only once per new member."""
         try:
             _save(self._config.data_dir, self._ids)
         except OSError as error:  # A full disk is not fatal. The next Hello retries the write.
@@ -158,7 +158,7 @@ class KeyReuseGuard:
 
 
 def saved_refusal(config: NodeConfig) -> LostChainError | None:
-    """Return the error with which the node would exit if a peer has refused its data directory."""
+    """Return the startup error if a peer has rejected this node's data directory, else None."""
     ids = _load(config.data_dir)
     return None if ids is None or ids.refused_by is None else _refusal(config, ids.refused_by)
 
@@ -166,9 +166,9 @@ def saved_refusal(config: NodeConfig) -> LostChainError | None:
 def _refusal(config: NodeConfig, peer_name: str) -> LostChainError:
     name = config.name
     return LostChainError(
-        f"{config.data_dir}: {peer_name} reports that the key of {name} has "
-        "already run with another data directory. This directory lacks the votes and blocks "
-        "of that run, so starting it could lose acknowledged transactions. If the original "
+        f"{config.data_dir}: {peer_name} reports that the key of {name} was "
+        "already used with another data directory. This directory lacks the votes and blocks "
+        "stored there, so starting it could lose acknowledged transactions. If the original "
         "directory still exists, start the node there. Otherwise create a node with a new key "
         f"(`bitnexus cluster add` or `bitnexus node init --join`) and run `bitnexus member "
         f"replace {name} --file FILE`"

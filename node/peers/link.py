@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from bitnexus.node.peers.resolver import PeerAddress
 
 HANDSHAKE_MS: Final = 1_000
-"""The handshake timeout. It is short so that hundreds of silent connections cost little."""
+"""The handshake timeout. It is short so that stalled handshakes cannot tie up resources."""
 _CONNECT_MS: Final = 2_000
 _RECONNECT_MS: Final = 20
 _CONNECT_RETRY_MAX_MS: Final = 100
-"""The maximum interval of libzmq's connection attempts, short so that restarts are seen soon."""
+"""The maximum interval between libzmq's connection attempts. A short one detects restarts early."""
 _RECONNECT_MAX_MS: Final = 500
 """The maximum backoff for a connection that the peer keeps closing."""
 _MAX_ANSWER_BYTES: Final = 4 * 1024
@@ -44,7 +44,7 @@ class LinkSettings:
     """The maximum number of queued outgoing messages."""
     heartbeat_ms: int
     heartbeat_timeout_ms: int
-    """How late a ping or its pong may be before the connection is dropped."""
+    """How long to wait for a ping or a pong before the connection is dropped."""
 
 
 class Link:
@@ -86,7 +86,7 @@ class Link:
         self.error: str | None = None
 
     def follow(self) -> None:
-        """Connect to the peer's first endpoint, unless connected or trying a current endpoint."""
+        """Connect to the peer's first endpoint, unless a current endpoint is already in use."""
         if self.connected or self._endpoint in self._route.endpoints or not self._route.endpoints:
             return
         self.close()
@@ -127,7 +127,7 @@ class Link:
 
     def _open(self) -> None:
         """Start connecting to the current endpoint. On an error, schedule the next endpoint."""
-        assert self._endpoint is not None, "an endpoint is selected"
+        assert self._endpoint is not None, "an endpoint must be selected first"
         events = _EVENTS | zmq.EVENT_CONNECT_RETRIED if self._route.changes else _EVENTS
         self._needs_hello = self._hello is not None
         try:
@@ -166,7 +166,7 @@ class Link:
             self._route.refresh()
 
     def _reconnect_later(self) -> None:
-        """Close and retry later: the same endpoint if it was connected, else the next endpoint."""
+        """Close the socket and retry later, moving to the next endpoint if it never connected."""
         if not self.connected:
             self._endpoint = _following(self._endpoint, self._route.endpoints)
         self.close()

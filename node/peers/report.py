@@ -31,7 +31,7 @@ class Report(Message, frozen=True):
     """The sender's alarms about itself, excluding its alarms about other members."""
     version: str
     disk_id: str = ""
-    """See `node.peers.disk_ids`."""
+    """The sender's disk ID; see `node.peers.disk_ids`."""
     stalls: tuple[str, ...] = ()
     """The names of the sender's stalled dependencies."""
     sent_us: int = 0
@@ -44,7 +44,7 @@ class Report(Message, frozen=True):
 
 _KIND: Final = slice(1, 8)
 _REPORT: Final = b"\xa6Report"
-"""The msgpack tag after the array length. Checking it avoids decoding other messages twice."""
+"""The msgpack-encoded report tag. Checking it first avoids decoding other messages twice."""
 _decoder: Final = msgspec.msgpack.Decoder(Report)
 
 

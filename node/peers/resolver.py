@@ -109,7 +109,7 @@ class DnsQuery:
 
 
 class PeerAddress:
-    """The endpoints of one peer's address, resolved again whenever its links need it."""
+    """The endpoints of one peer's address, which is resolved again when a link cannot connect."""
 
     def __init__(
         self,
@@ -177,7 +177,7 @@ class PeerAddress:
             self._lookup.cancel()
 
     def _ask(self) -> None:
-        assert self._name is not None, "only host names are resolved"
+        assert self._name is not None, "only host names can be resolved"
         self._timer = None
         self._lookup = self._resolver.ask(*self._name, self._on_answer)
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 _log = structlog.get_logger("node")
 CLUSTER_ID_BYTES: Final = 32
-"""A message is the cluster id and the payload in one frame, since frames are encrypted singly."""
+"""The size of the cluster id prefix. It shares the payload's frame, as each frame is encrypted."""
 MAX_PAYLOAD_BYTES: Final = 4 * 1024 * 1024
 """The size limit of one message's payload."""
 _CURVE_OVERHEAD_BYTES: Final = 33
@@ -332,7 +332,7 @@ class Transport:
         self.counters.refused_handshakes += 1
 
     def _receive(self, pull: zmq.Socket[bytes]) -> bool:
-        """Receive one message, and drop it if it is invalid. Return False if no more wait."""
+        """Receive one message, dropping it if invalid. Return False if no more are queued."""
         try:
             frame = pull.recv(zmq.DONTWAIT, copy=False)
         except zmq.Again:

@@ -55,8 +55,8 @@ class ZapAuthenticator:
         }
 
     def answer(self, request: Sequence[bytes]) -> ZapReply:
-        """Return the reply to a ZAP request. An accepted connection gets its member's User-Id."""
-        assert len(request) >= _FIXED_FRAMES, "libzmq sends requests in the format of RFC 27"
+        """Return the reply to a ZAP request. If accepted, it carries the member's User-Id."""
+        assert len(request) >= _FIXED_FRAMES, "the ZAP request has too few frames (RFC 27)"
         version, request_id, _domain, _address, _routing_id, mechanism = request[:_FIXED_FRAMES]
         assert version == _VERSION, f"unsupported ZAP version {version!r}"
         credentials = request[_FIXED_FRAMES:]
@@ -69,5 +69,5 @@ class ZapAuthenticator:
 
 
 def user_id(member: MemberId) -> str:
-    """Return the User-Id on a member's connections: its id in hex."""
+    """Return the ZAP User-Id for a member's connections, which is its id in hex."""
     return member.hex()

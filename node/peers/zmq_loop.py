@@ -1,8 +1,9 @@
 """Integrates ZeroMQ sockets with an asyncio loop: reads messages and monitors connection events.
 
 It uses non-blocking pyzmq sockets with `loop.add_reader`, at a quarter of the cost of
-`zmq.asyncio`. A socket's file descriptor is edge-triggered: it signals a change, not waiting
-messages. A `Reader` therefore drains its socket, and reschedules itself if it has to stop early.
+`zmq.asyncio`. A socket's file descriptor is edge-triggered: it signals a change of state, not that
+messages are waiting. A `Reader` therefore drains its socket, and reschedules itself if it has to
+stop early.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ if TYPE_CHECKING:
 
 _DRAIN_MESSAGES: Final = 256
 _DRAIN_S: Final = 0.002
-"""The time limit of one drain, far below the default heartbeat interval of 50 ms."""
+"""The time limit for draining a socket. It is far below the default 50 ms heartbeat interval."""
 _EVENT: Final = struct.Struct("=HI")  # event, value: zmq_socket_monitor(3)
 
 
 def cause_of(error: zmq.ZMQError | OSError | ValueError) -> str:
     """Return an error's description without its error number or file name."""
     if isinstance(error, zmq.ZMQError):
-        assert error.errno is not None, "libzmq sets errno"
+        assert error.errno is not None, "a libzmq error must have an errno"
         return zmq.strerror(error.errno)
     if isinstance(error, OSError) and error.strerror is not None:
         return error.strerror
@@ -65,7 +66,7 @@ class Reader:
     def __init__(
         self, hub: SocketHub, socket: zmq.Socket[bytes], read_one: Callable[[], bool]
     ) -> None:
-        """Start reading. `read_one` receives one message and returns False if no more wait."""
+        """Start reading. `read_one` receives a message, and returns False if no more are queued."""
         self._loop = hub.loop
         self._guard = hub.guard
         self._read_one = read_one
@@ -82,7 +83,7 @@ class Reader:
         self._loop.remove_reader(self._fd)
 
     def wake(self) -> None:
-        """Read in the next iteration, because another use of the socket may consume its edge."""
+        """Schedule a read, because other socket calls can consume the edge-triggered event."""
         self._turn.cancel()
         self._turn = self._loop.call_soon(self._drain)
 
@@ -126,7 +127,7 @@ class Monitor:
 
     def close(self) -> None:
         """Stop monitoring. Call this before closing the monitored socket."""
-        self._watched.disable_monitor()  # first, or libzmq's thread would block
+        self._watched.disable_monitor()  # must come first, or libzmq's thread would block
         self._reader.close()
         self._pair.close()
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.loop import MemberLoop
 
 _IN_PROCESS: Final = "(this process)"
-"""The client name in the log for in-process calls. It is not a valid name for a real client."""
+"""The client name that is logged for in-process calls. No real client can have this name."""
 
 _log = structlog.get_logger("node")
 
@@ -129,7 +129,7 @@ class Administration:
         return next(m.name for m in (*roster.latest.members, *former) if m.public_key == leader)
 
     async def transfer_leadership_before_stop(self, *, timeout_s: float) -> None:
-        """Transfer leadership before shutdown, if this node leads and other voters exist."""
+        """Transfer leadership before shutdown if this node is the leader and not the only voter."""
         raft = self._replica.raft
         if raft.leadership is None or {raft.member} == set(raft.log.roster.latest.voters):
             return
@@ -153,7 +153,7 @@ class Administration:
             raise ChangeError(ChangeRefusal.NOT_LEADER, "this node is not the leader")
 
     def _refuse_taken(self, member: Member, *, but: str | None = None) -> None:
-        """Reject a name, key or address that another member uses, and name that member."""
+        """Raise ChangeError if another member already uses the name, key or address."""
         for one in self.membership.members:
             if one.name == but:
                 continue

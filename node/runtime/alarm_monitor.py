@@ -1,4 +1,4 @@
-"""Raises early warnings for slowly developing problems, checked every five seconds.
+"""Checks every five seconds for slowly developing problems, and raises early warnings.
 
 It covers an expiring certificate, a chain that is ahead of the clock, a lagging PostgreSQL copy and
 a disk that is filling up. Each alarm states a remedy and has a metric.
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 PAUSE_S: Final = 5.0
 OUTAGE_ALARM_S: Final = 10
-"""Longer than a normal restart of PostgreSQL."""
+"""How long PostgreSQL must be down to raise an alarm. A normal restart takes less time."""
 LAG_S: Final = 600
 _MINUTE_S: Final = 60
 _LAG_SAMPLES: Final = 400
@@ -120,8 +120,8 @@ class CheckpointLagMonitor:
         if self.failing_s >= OUTAGE_ALARM_S:
             return (
                 f"COPY: PostgreSQL has been failing for {self.failing_s} s "
-                f"({self._checkpointer.last_error}). Start or repair the database, and copying "
-                "resumes automatically"
+                f"({self._checkpointer.last_error}). Start or repair the database. Copying "
+                "then resumes automatically"
             )
         if self.lag_s >= LAG_S:
             return (
@@ -137,7 +137,7 @@ class DiskFillForecast:
     def __init__(self) -> None:
         self._free: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
         self.hours_left = NEVER
-        """Hours until the disk is full; -1 if it is not filling or was sampled for under 1 h."""
+        """Hours until the disk is full, or -1 if it is not filling or samples span under 1 h."""
 
     def check(self, now_s: float, free_bytes: int) -> None:
         """Record the free space, at most once every ten minutes, and update `hours_left`."""
@@ -156,6 +156,6 @@ class DiskFillForecast:
         if not 0 <= self.hours_left < ALARM_HOURS:
             return None
         return (
-            f"DISKFILLS: at the rate of the last day, the disk will be full in {self.hours_left} h "
-            "and the node will reject transactions. Free or add disk space"
+            f"DISKFILLS: at the current growth rate, the disk will be full in {self.hours_left} h "
+            "and the node will reject transactions. Free up or add disk space"
         )

@@ -47,7 +47,7 @@ class SubmissionTracker:
         offer: Callable[[Submission], None],
         expire: Callable[[Submission, int | None], None],
     ) -> None:
-        """`offer` receives each new submission; `expire` settles it, or one slot, as unknown."""
+        """`offer` receives each new submission, and `expire` sets open outcomes to unknown."""
         self._offer = offer
         self._expire = expire
         self._open = Deadlines[Submission](self._end)
@@ -78,7 +78,7 @@ class SubmissionTracker:
         return submission
 
     def abandon(self, submission: Submission, slot: int | None = None) -> None:
-        """Stop retrying a submission, or one slot, whose caller no longer waits for the commit."""
+        """Stop retrying a submission, or one of its slots, after the caller stops waiting."""
         if submission.wait is Wait.COMMITTED:
             self._expire(submission, slot)
 

@@ -1,4 +1,4 @@
-"""Reads old blocks on worker threads, for peers that catch up and for clients' retries.
+"""Reads old blocks on worker threads, to serve lagging peers and to settle client retries.
 
 A damaged block is reported and skipped. It does not stop the node.
 """
@@ -86,7 +86,7 @@ class ChainReads:
     def _read_block(
         self, loop: asyncio.AbstractEventLoop, index: int, asked: Sequence[RecordedRetry]
     ) -> Block | None:
-        """Read a block, unless all its callers have given up. Otherwise a backlog never clears."""
+        """Read a block, but skip it if all its callers gave up, so that a backlog can clear."""
         if all(one.submission.is_done for one in asked):
             return None
         try:

@@ -35,11 +35,11 @@ BATCH_BYTES = 16 << 20
 BATCH_ROWS = 50_000
 """The limits of one SQL transaction, which always copies at least one whole block.
 
-A full batch takes about 0.5 s. With a quarter of the size, 20 % of the time was spent waiting
-between batches.
+A full batch takes about 0.5 s. With batches a quarter of this size, 20 % of the time was spent
+waiting between them.
 """
 GATHER_S = 0.1
-"""The delay that batches blocks into one SQL transaction, because each costs an fsync."""
+"""How long to collect blocks for one SQL transaction, because each commit costs an fsync."""
 STAND_BY_S = 1.0
 """How often a standby checks that another node is still copying."""
 FIRST_RETRY_S = 0.1
@@ -124,7 +124,7 @@ class Checkpointer:
                     await self._follow(store)
             except (psycopg.OperationalError, psycopg.InterfaceError) as error:
                 await self._back_off("postgres_unavailable", error)
-            except DamagedBlockError as error:  # the node repairs it and raises its own alarm
+            except DamagedBlockError as error:  # the node repairs the block and raises the alarm
                 await self._back_off("checkpoint_waits_for_repair", error)
             except (StorageError, psycopg.Error) as error:
                 await self._wait_for_repair(error)

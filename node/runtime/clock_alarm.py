@@ -1,8 +1,8 @@
 """Reports members whose wall clocks are wrong, through an alarm, a metric and the log.
 
 Only the leader compares all clocks, so only its alarm names the members. Every node also compares
-its own clock with its last block, which detects the case that all clocks are behind the chain. A
-wrong clock does not stop the node.
+its own clock with its last block, which detects when all clocks are behind the chain. A wrong clock
+does not stop the node.
 """
 
 from __future__ import annotations

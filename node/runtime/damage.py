@@ -40,7 +40,7 @@ class DamageHandler:
     def __init__(
         self, chain: ChainStore, *, dsn: str | None, on_index: Callable[[BaseException], None]
     ) -> None:
-        """`dsn` is the optional PostgreSQL copy. `on_index` is called if the index is damaged."""
+        """`dsn` locates the optional PostgreSQL copy. `on_index` is called on index damage."""
         self.rows_repaired = 0
         self._chain = chain
         self._dsn = dsn
@@ -86,7 +86,7 @@ class DamageHandler:
         self._loop.write(partial(self._chain.derived.repair, rows))
 
     def _note(self, loop: MemberLoop, error: DamagedBlockError) -> None:
-        """Start a block's repair. If its expected hash is slow to find, find it on a thread."""
+        """Start repairing a block. If the hash lookup would be slow, run it on a thread."""
         if self._chain.is_hash_near(error.index):
             loop.damaged(error)
             return
@@ -104,9 +104,9 @@ class DamageHandler:
         return self._fetching.block_repair.alarm((*names, *archive))
 
     async def ask_archive(self) -> NoReturn:
-        """Fetch damaged blocks that no member could supply from PostgreSQL, until cancelled."""
-        assert self._dsn is not None, "PostgreSQL is configured"
-        assert self._fetching is not None, "the loop is attached first"
+        """Fetch damaged blocks from PostgreSQL if no member has them. Runs until cancelled."""
+        assert self._dsn is not None, "PostgreSQL must be configured"
+        assert self._fetching is not None, "`attach` must be called first"
         from bitnexus.node.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
 
         not_there: dict[int, float] = {}
@@ -117,5 +117,5 @@ class DamageHandler:
             wanted = [one for one in missed if not_there.get(one, 0.0) <= clock.time()]
             if wanted:
                 not_there.update(dict.fromkeys(wanted, clock.time() + ARCHIVE_RETRY_S))
-                assert self._loop is not None, "the loop is attached first"
+                assert self._loop is not None, "`attach` must be called first"
                 await read_archive(self._dsn, wanted, self._loop.offer)

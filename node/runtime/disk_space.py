@@ -32,7 +32,7 @@ _log = structlog.get_logger("room")
 
 CHECK_INTERVAL_S: Final = 1.0
 CHECK_BYTES: Final = 1 << 20
-"""Bytes saved that trigger an early check. One second of writes can exceed the margin."""
+"""Saving this many bytes triggers an early check, as one second of writes can exceed the margin."""
 AHEAD_BYTES: Final = 24 << 20
 """Free space needed above the reserve: enough for all blocks that can be sealed but unsaved."""
 RESUME_BYTES: Final = 32 << 20
@@ -40,7 +40,7 @@ RESUME_BYTES: Final = 32 << 20
 PROBE_S: Final = 5.0
 """The interval between test writes."""
 _FULL: Final = {errno.ENOSPC, errno.EDQUOT}
-"""The error numbers of a full disk. The free-space check reports that condition instead."""
+"""The errno values for a full disk. The free-space check reports these, not the test write."""
 
 
 class ChainDiskSpace:
@@ -60,7 +60,7 @@ class ChainDiskSpace:
         self._sync_fault: str | None = None
         self._probe_due_s = 0.0
         self.check_started_s: float | None = None
-        """When the check in progress began, or None between checks."""
+        """The start time of the check in progress, or None between checks."""
 
     @property
     def alarm(self) -> str | None:
@@ -137,7 +137,7 @@ class DiskSpaceMonitor:
         on_failure: Callable[[BaseException], None],
         interval_s: float = CHECK_INTERVAL_S,
     ) -> None:
-        """`check` runs in a thread; its result goes to `on_room`, its error to `on_failure`."""
+        """Run `check` in a thread. Pass its result to `on_room` and its error to `on_failure`."""
         self._check = check
         self._on_room = on_room
         self._on_failure = on_failure
@@ -163,7 +163,7 @@ class DiskSpaceMonitor:
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None  # a save that ends now starts no further check
+            self._timer = None  # prevents a late save from starting another check
         await asyncio.to_thread(self._thread.shutdown, cancel_futures=True)
 
     def _ask(self) -> None:

@@ -16,7 +16,7 @@ _log = structlog.get_logger("raft")
 
 
 class ElectionLog:
-    """Compares the term and the leader with their last logged values."""
+    """Logs a node's term and leader whenever either changes."""
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft

@@ -1,7 +1,7 @@
 """A latency histogram that costs one binary search per observation.
 
 `prometheus_client.Histogram` takes two locks and scans its buckets, which the commit path cannot
-afford. Only one thread may observe into a histogram.
+afford. Only one thread may record observations in a histogram.
 """
 
 from __future__ import annotations

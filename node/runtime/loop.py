@@ -125,7 +125,7 @@ class MemberLoop:
 
     @property
     def wait_us(self) -> int:
-        """How long a transaction submitted now would wait, if more than a block is waiting."""
+        """The estimated delay of a new transaction, or 0 if less than a full block is queued."""
         return self._driver.submissions.wait_us
 
     def start(self, send: Callable[[MemberId, Channel, bytes], bool]) -> None:
@@ -167,7 +167,7 @@ class MemberLoop:
         return self._run(lambda: self._replica.read(on_applied))
 
     def forget_read(self, number: int) -> None:
-        """Cancel a read, which may unblock the reads behind it."""
+        """Cancel a read. This may unblock the reads that are queued behind it."""
         self._replica.forget_read(number)
         self._driver.wake()
 
@@ -192,7 +192,7 @@ class MemberLoop:
         self._run(lambda: self._replica.reachable(peer))
 
     def flushed(self, index: int) -> None:
-        """Report that the index store has every block through `index`."""
+        """Record that the index store contains every block up to and including `index`."""
         with self._guard:
             if not self._driver.flushed(index):
                 self._loop.call_soon(self.flushed, index)
@@ -214,7 +214,7 @@ class MemberLoop:
             self._saver.run(work)
 
     def offer(self, block: Block) -> None:
-        """Offer a block from any source as the replacement of a damaged copy."""
+        """Offer a block from any source as a replacement for a damaged copy."""
         self._run(lambda: self._replica.block_repair.offer(block))
 
     # The driver's host
@@ -249,7 +249,7 @@ class MemberLoop:
         self._saver.save(save)
 
     def on_pumped(self, effects: Effects, *, has_applied: bool) -> None:
-        """Start a pump's reads and repairs in threads, and notify the rest of the node."""
+        """Start the reads and repairs that a pump requested, and notify the rest of the node."""
         replica = self._replica
         for repair in effects.repairs:
             if isinstance(repair, Reread):
@@ -332,5 +332,5 @@ class MemberLoop:
         return None
 
     def _fail(self, error: BaseException) -> None:
-        self._driver.stop()  # first, so that no further message is sent
+        self._driver.stop()  # stop the driver first, so that it sends no more messages
         self._on_failure(error)

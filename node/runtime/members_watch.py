@@ -43,7 +43,7 @@ ALARM_S: Final = 10.0
 RATE_S: Final = 10.0
 RATES: Final = 60
 STALL_MEMORY_S: Final = 30.0
-"""How long a reported stall counts against a member that could take over as leader."""
+"""How long a reported stall counts against a member when a new leader is chosen."""
 _NOT_JOINED: Final = (
     "node has not joined the cluster yet. It needs `bitnexus member add` or `bitnexus member "
     "replace`, and a connection to the leader"
@@ -66,7 +66,7 @@ class _PeerState:
     behind_blocks: int = 0
     is_lost: bool = False
     stalled_s: dict[str, float] = field(default_factory=dict)
-    """When the member last reported each stall."""
+    """The time at which the member last reported each kind of stall."""
     clock_offset_us: int | None = None
     """The member's `sent_us` minus the local arrival time. None after the report is echoed."""
     access_differs_s: float = 0.0
@@ -96,7 +96,7 @@ class MemberMonitor:
         self._has_quorum = True
         self._peers: dict[MemberId, _PeerState] = {}
         self._committed = self._committed_before = 0
-        """The highest commit index reported by any member: now, and at the previous check."""
+        """The highest commit index that any member has reported: its current and previous value."""
         self._checked_s: float | None = None
         self._leaderless_s = 0.0
         self._rates: deque[float] = deque(maxlen=RATES)
@@ -105,7 +105,7 @@ class MemberMonitor:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Check the members and send a report, now and then every second."""
+        """Start checking the members and sending reports, immediately and then every second."""
         loop = asyncio.get_running_loop()
         self.check(loop.time())
         self._timer = loop.call_later(CHECK_INTERVAL_S, self.start)
@@ -150,7 +150,7 @@ class MemberMonitor:
         peer = self._peers.get(source)
         if peer is not None:
             peer.report, peer.silent_s = report, 0.0
-            # Count only blocks that were committed at least a second ago as lag.
+            # Only blocks that were committed at least a second ago count as lag.
             peer.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
             peer.stalled_s |= dict.fromkeys(report.stalls, self._checked_s or 0.0)
@@ -162,7 +162,7 @@ class MemberMonitor:
         return True
 
     def successors(self, stalls: Iterable[str]) -> list[Member]:
-        """Return the members that should lead instead of a leader with these stalls.
+        """Return the members that could take over from a leader that has the given `stalls`.
 
         A member qualifies if its recent stalls are a proper subset of `stalls`. Leadership
         therefore does not circulate among members that share a stall. A member with a full disk
@@ -243,7 +243,7 @@ class MemberMonitor:
         if not names:
             return None
         return (
-            f"ACCESS: the access file differs from the file of {', '.join(names)}, so a revoked "
+            f"ACCESS: the access file differs from the copy on {', '.join(names)}, so a revoked "
             "token may still work. Copy the current file to every node with `bitnexus token copy`"
         )
 
@@ -258,7 +258,7 @@ class MemberMonitor:
 
     @property
     def is_behind(self) -> bool:
-        """True if this member has not applied blocks that were committed over a second ago."""
+        """True if this member has yet to apply blocks that were committed over a second ago."""
         return self._replica.applied_index < self._committed_before
 
     def count(self, state: MemberState) -> int:
@@ -369,7 +369,7 @@ class MemberMonitor:
             self._counted, self._counted_s = applied, now_s
 
     def _is_silent(self, member: MemberId, peer: _PeerState) -> bool:
-        """Return True if the member is silent. A connected old version sends no reports."""
+        """Return True if the member is silent, allowing for old versions that send no reports."""
         if member not in self._connected():
             return peer.silent_s >= GONE_S
         return peer.report is not None and peer.silent_s >= SILENT_S

@@ -97,7 +97,7 @@ class Node:
     """A member of a cluster, embedded in this process: `async with Node(config) as node`."""
 
     def __init__(self, config: NodeConfig, *, beside: Callable[[], None] = lambda: None) -> None:
-        """Create a stopped node. `start` calls `beside` while the index process is starting."""
+        """Create a stopped node. `start` runs the `beside` callback while the indexer starts."""
         self.config = config
         self.failed: BaseException | None = None
         self.arriving = 0  # transactions waiting to be decoded, set by the HTTP server
@@ -202,7 +202,7 @@ class Node:
         (outcome,) = await self.submit([raw], wait=Wait.COMMITTED, timeout_s=timeout_s)
         if isinstance(outcome, Refusal):
             raise RefusedError(outcome)
-        assert isinstance(outcome, Receipt), "a committed transaction has a receipt"
+        assert isinstance(outcome, Receipt), "a committed transaction must have a receipt"
         return outcome
 
     async def submit(
@@ -248,7 +248,7 @@ class Node:
         )
 
     def abandon(self, call: Submission, slot: int | None = None) -> None:
-        """Stop resending a submission, or one slot, and settle it with an unknown outcome."""
+        """Stop resending a submission, or one of its slots, and set the outcome to unknown."""
         self._calls.abandon(call, slot)
 
     async def read_barrier(self, *, timeout_s: float) -> int:
@@ -323,7 +323,7 @@ class Node:
         return self._queries.users(prefix, after=after, limit=limit)
 
     async def first_block_at(self, timestamp_us: int) -> int:
-        """Return the index of the first block at or after a time, or the next index if none is."""
+        """Return the index of the first block at or after a time, or else the next unused index."""
         self._check_running()
         return await self._queries.first_block_at(timestamp_us, self.applied_index)
 
@@ -343,7 +343,7 @@ class Node:
         return ReceiptStatus(TransactionState.PENDING if is_pending else TransactionState.UNKNOWN)
 
     def receipts_at_hand(self, transaction_ids: Sequence[bytes]) -> list[ReceiptStatus | None]:
-        """Return the receipts that are in memory. For each None, call `receipt_status`."""
+        """Return the receipts that are in memory. Call `receipt_status` for any None entry."""
         self._check_running()
         return self._queries.receipts_at_hand(transaction_ids)
 
@@ -665,7 +665,7 @@ class Node:
         )
 
     def _index_progress(self) -> tuple[str, int]:
-        """Return the index's progress marker: any response, unless its backlog blocks sealing."""
+        """Return the indexer's report count, or its last block if its backlog blocks sealing."""
         self._indexer.ping()
         if self._replica.awaits_index:
             return "applied", self._indexer.applied_index
@@ -723,7 +723,7 @@ class Node:
         self._calls.end_all()
 
     def _on_indexed(self, index: int) -> None:
-        """Handle the index process's progress. It can report before startup and after shutdown."""
+        """Handle an indexing progress report, which may arrive before startup or after shutdown."""
         if self._running:
             self._index.expect(index)
             self._loop.flushed(index)

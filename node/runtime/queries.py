@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.store import IndexStore
 
 MANY_ROWS: Final = 32
-"""From this many rows of one block on, the whole block is read, because it is then cached."""
+"""If a query needs at least this many rows from one block, the whole block is read and cached."""
 
 SEARCHED_HEADERS: Final = 1_000
-"""The number of headers searched for a hash in one step, which takes 1 to 2 ms."""
+"""The number of headers that a hash search scans per step. One step takes 1 to 2 ms."""
 
 _MAX_CACHED_TIMES: Final = 1_024
 
@@ -144,7 +144,7 @@ class QueryService:
         row = (await self._rows_at([place]))[place]
         recorded = _recorded(transaction_id, place, row)
         if recorded is None:
-            raise self._mistaken(f"an id is indexed at {place}, which holds another transaction")
+            raise self._mistaken(f"the index maps an id to the wrong transaction, at {place}")
         return recorded
 
     def receipts_at_hand(self, transaction_ids: Sequence[bytes]) -> list[ReceiptStatus | None]:
@@ -227,7 +227,7 @@ class QueryService:
         return rows
 
     def _table(self, index: int) -> bytes | None:
-        """Read one block's row offsets. Short reads let the event loop use the index in between."""
+        """Read one block's row offsets, in a short read that does not hold up the event loop."""
         try:
             return self._index.row_offsets((index,)).get(index)
         except DamagedStoreError as error:
@@ -257,10 +257,10 @@ class BlockTimes:
         """Cached results by timestamp, because each page of a time range repeats the search."""
 
     def first_at(self, timestamp_us: int, last_index: int) -> int:
-        """Return the index of the first block at or after a time, or `last_index` + 1 if none is.
+        """Return the index of the first block at or after a time, or else `last_index` + 1.
 
         `last_index` must be committed. With ten million blocks this reads about 25 headers and
-        proves two of them. Raises DamagedBlockError.
+        verifies two of them. Raises DamagedBlockError.
         """
         known = self._known.get(timestamp_us)
         if known is not None:
@@ -279,7 +279,7 @@ class BlockTimes:
         return found
 
     def _is_border(self, index: int, timestamp_us: int, last_index: int) -> bool:
-        """Verify with proven timestamps that `index` is the first block at or after the time."""
+        """Use verified timestamps to confirm that `index` is the first block at or after a time."""
         is_after_older = index == 0 or self._proven_time(index - 1) < timestamp_us
         return is_after_older and (index > last_index or self._proven_time(index) >= timestamp_us)
 
@@ -304,7 +304,7 @@ def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[Histor
     for place, row in rows.items():
         found = None if row is None else user_of(row.transaction)
         if row is None or found is None or user_key(found.decode()) != user_key(user_id):
-            what = f"a user's row is indexed at {place}, which holds no transaction of that user"
+            what = f"the index lists {place} for a user who has no transaction there"
             raise IndexMismatchError(what)
         if found == user:
             own.append(HistoryRow(place, row.transaction, row.timestamp_us))

@@ -1,6 +1,6 @@
 """Warns about processes with a long LMDB read transaction, which prevents the reuse of space.
 
-An alarm and a log line name the process. The node keeps running.
+The alarm and the log line identify the process. The node keeps running.
 """
 
 from __future__ import annotations

@@ -26,13 +26,13 @@ _log = structlog.get_logger("node")
 CHECK_INTERVAL_S: Final = 1.0
 STALL_CHECKS: Final = 10
 TRANSFER_PAUSE_CHECKS: Final = 10
-"""Checks between two attempts to transfer leadership. Each attempt briefly blocks writes."""
+"""The number of checks between leadership transfer attempts. Each attempt briefly blocks writes."""
 
 _ALARMS: Final = {
     "disk": "DISKFAULT: the disk has not responded for {seconds} s. "
     "Check the system log, and repair or replace the disk",
     "index": "STALLED: the index process has made no progress for {seconds} s. "
-    "Check its disk, or kill the process, after which the node restarts automatically",
+    "Check the disk, or kill the index process so that the node restarts automatically",
     "log": "STALLED: a write to the log has been blocked for {seconds} s, and log lines may be "
     "dropped. Check the program that reads the node's stderr",
 }
@@ -40,11 +40,11 @@ _ALARMS: Final = {
 
 @dataclass(slots=True)
 class Dependency:
-    """Something that the node waits for. Several dependencies may share a name."""
+    """A component that the node waits for. Several dependencies may share a name."""
 
     name: str
     progress: Callable[[], object]
-    """Returns a value that changes with each step of progress, or None if there is no work."""
+    """A callback whose result changes whenever progress is made, or is None if there is no work."""
     marker: object = None
     unchanged_checks: int = 0
 
@@ -59,7 +59,7 @@ class StallMonitor:
         successors: Callable[[Iterable[str]], Sequence[Member]],
         transfer: Callable[[MemberId], None],
     ) -> None:
-        """`successors` returns the voters that should lead instead of a leader with these stalls.
+        """`successors` returns the voters that could take over from a stalled leader.
 
         `transfer` starts a leadership transfer or raises ChangeError.
         """

@@ -94,7 +94,7 @@ def _member_status(member: Member, raft: Raft, health: MemberHealth | None) -> M
 def alarms_of(
     replica: Replica, repairs: DamageHandler, indexer: Indexer, checkpointer: Checkpointer | None
 ) -> tuple[str, ...]:
-    """Return the alarms of the replica, the clocks, the chain, the checkpointer and the index."""
+    """Collect all alarms from the replica, clocks, chain, checkpointer and index."""
     checkpoint = None if checkpointer is None else checkpointer.alarm
     damage = repairs.alarm
     # An index that is waiting for a damaged block would duplicate the damage alarm.
@@ -242,7 +242,7 @@ class AppliedBlocks:
                 self._on_damage(error)
                 if not first < error.index < beyond:
                     raise
-                beyond = error.index  # return the intact blocks before it
+                beyond = error.index  # return the intact blocks before the damaged block
             else:
                 assert blocks, f"block {first} is applied but missing from the disk"
                 return blocks

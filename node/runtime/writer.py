@@ -78,7 +78,7 @@ class WriterThread:
         self._wanted.put(block)
 
     def run(self, work: Callable[[], None]) -> None:
-        """Queue another write to the chain's files. Does not block.
+        """Queue an arbitrary write to the chain's files. Does not block.
 
         The write is silently dropped if the disk is full, so it must be safe to redo later.
         """

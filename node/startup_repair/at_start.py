@@ -71,11 +71,11 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
 
 SUSPECT_FILE: Final = "chain.suspect"
-"""Created when a node finds damaged pages, so that the next start checks every page."""
+"""A marker file that records page damage, so that the next start checks every page."""
 CHECKED_BYTES: Final = 256 << 20
 """Files up to this size are checked in full at every start, in about a third of a second."""
 HELD_TRANSACTIONS: Final = RECENT_TRANSACTIONS + PIPELINE_BLOCKS * MAX_BLOCK_TRANSACTIONS
-"""The most unindexed transactions that a running node holds. A restart must accept as many."""
+"""The maximum number of unindexed transactions in memory, both at run time and after a restart."""
 HEADERS_AT_ONCE: Final = 1_000
 """The number of headers read before yielding to the event loop, about 10 ms of work."""
 POLL_S: Final = 0.05
@@ -89,12 +89,12 @@ ADVICE: Final = (
     "members commit a block at its index. If no member responds, stop this node, run "
     "`bitnexus node rejoin` to update its member list, and start it again"
 )
-"""Mentions `rejoin` because the damaged block may hold the member list or the incarnation."""
+"""The logged remedy. It mentions `rejoin`, as the block may hold the member list or incarnation."""
 SINGLE_MEMBER_ADVICE: Final = (
-    "this chain lists no other member. If there is one, stop this node, run `bitnexus node rejoin` "
-    "and start it again. Otherwise stop this node, copy identity.key, node.toml and genesis.json "
-    "into a new directory, and see `bitnexus node recover --unsafe --data-dir NEW_DIRECTORY "
-    "--from-backup`"
+    "this chain lists no other members. If the cluster has other members, stop this node, run "
+    "`bitnexus node rejoin` and start it again. Otherwise stop this node, copy identity.key, "
+    "node.toml and genesis.json into a new directory, and see `bitnexus node recover --unsafe "
+    "--data-dir NEW_DIRECTORY --from-backup`"
 )
 _NO_END: Final = 1 << 62
 _log = structlog.get_logger("healing")
@@ -196,7 +196,7 @@ def prepare_restart(config: NodeConfig, error: BaseException) -> bool:
         case DamagedStoreError() if error.path == config.index_dir:
             remove_index(config.index_dir)
         case StoreMissingError() if error.path == config.index_dir:
-            pass  # the indexer found it damaged and removed it while this process was opening it
+            pass  # the indexer deleted the damaged index while this process was opening it
         case IndexDiskFailedError():
             return False  # a failed write is never retried
         case DamagedStoreError() | DamagedBlockError() | IndexerFailedError():
@@ -388,7 +388,7 @@ class _BlockFetcher:
 
     def _set_wanted(self, wanted: dict[int, bytes]) -> bool:
         for index in self._wanted.keys() - wanted.keys():
-            self._block_repair.written(index, is_repaired=False)  # it may have been replaced
+            self._block_repair.written(index, is_repaired=False)  # the block may have been replaced
         self._wanted.clear()
         self._wanted.update(wanted)
         return bool(wanted)

@@ -70,7 +70,7 @@ class DamagedBlocks:
         return block if block is not None and block.hash == expected else None
 
     def question(self, missed: Sequence[int]) -> BlocksRequest | None:
-        """Return a request for committed blocks if any `missed` block may be uncommitted."""
+        """Return a request for committed blocks if any block in `missed` may be uncommitted."""
         first = self._chain.hard_state.commit_index + 1
         is_open = any(index >= first for index in missed)
         return BlocksRequest(first, self._chain.last_index) if is_open else None
@@ -80,7 +80,7 @@ class DamagedBlocks:
         try:
             cut = follow_committed(self._chain, reply)
         except DamagedBlockError:
-            return  # that block is committed and will be fetched by its hash first
+            return  # the damaged block is committed, so it is fetched by hash first
         except (ContradictionError, InvalidBlockError) as error:
             _log.error("committed_blocks_refused", error=str(error))
             return
@@ -188,6 +188,6 @@ def _first_known(chain: ChainStore, index: int) -> tuple[int, bytes]:
     except DamagedBlockError as error:
         index = max(index, error.index)  # the later damaged block must be repaired first
     while (expected := chain.expected_hash(index)) is None:
-        assert index < chain.last_index, "the hash of the tip is always known"
+        assert index < chain.last_index, "the hash of the last block must be known"
         index += 1
     return index, expected

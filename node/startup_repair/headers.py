@@ -1,9 +1,9 @@
 """Fetches the lost headers of a damaged store by hash, or replaces its uncommitted tail.
 
-As in `blocks`, a block that may have counted towards a commit is never discarded. If the last
-header is lost, only its hash is known, so the point at which the chain diverged is unknown. But if
-a member has committed a different block at that index, the lost block and its successors can never
-be committed, and every earlier committed block is an ancestor of that member's block.
+As in the `blocks` module, a block that may have counted towards a commit is never discarded. If the
+last header is lost, only its hash is known, so the point at which the chain diverged is unknown.
+But if a member has committed a different block at that index, the lost block and its successors can
+never be committed, and every earlier committed block is an ancestor of that member's block.
 
 That other chain is then assembled from the local file and from peers. It replaces the local chain
 once it is verified and shown to contain all locally committed blocks. Until the cluster has
@@ -76,7 +76,7 @@ class DamagedHeaders:
         return self.salvage.block(index, expected)
 
     def question(self, missed: Sequence[int]) -> BlocksRequest | None:
-        """Return a request for the committed block at the missing index, if that may differ."""
+        """Return a request for the committed block at the missing index, if it could conflict."""
         missing = self.salvage.missing()
         if missing is None or missing[0] not in missed:
             return None
@@ -121,7 +121,7 @@ def verify_other(ours: Salvage, other: Salvage, genesis: Block) -> None:
     above = other.blocks(range(left + 1, other.marker.last_index + 1))
     verify_committed(other.tip(left), roster, above, cluster_id=genesis.hash)
     theirs = [index for index in roster.change_indexes if index <= commit_index]
-    # If a membership change has lost its header, its surviving body shows that it is the same.
+    # If a membership change has lost its header, compare its surviving body instead.
     is_ours = theirs == changes and all(other.has_body(index) for index in changes if index > left)
     is_ours = is_ours and not any(map(other.has_another, range(left + 1, commit_index + 1)))
     if not is_ours or roster.incarnation != incarnation:

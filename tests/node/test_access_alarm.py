@@ -35,6 +35,6 @@ async def test_token_revoked_on_one_node_raises_an_alarm_on_both(tmp_path, monke
         remove_client(configs[0].data_dir / "access.toml", "token-to-read")
         await until(lambda: len(access_alarms(nodes)) == 2)
         first, second = access_alarms(nodes)
-        assert ("file of node2" in first, "file of node1" in second) == (True, True)
+        assert ("copy on node2" in first, "copy on node1" in second) == (True, True)
         remove_client(configs[1].data_dir / "access.toml", "token-to-read")
         await until(lambda: not access_alarms(nodes))

@@ -61,7 +61,7 @@ def test_rows_of_another_user_with_the_same_key_are_left_out(monkeypatch):
 @pytest.mark.parametrize("place", [Place(1, 1), Place(1, 3)])
 def test_a_row_that_leads_elsewhere_is_a_damaged_index(place):
     """To another user's transaction, or beyond the block."""
-    with pytest.raises(IndexMismatchError, match="no transaction of that user"):
+    with pytest.raises(IndexMismatchError, match="a user who has no transaction there"):
         rows_of("alice", rows_at([place]))
 
 

@@ -169,7 +169,7 @@ def test_a_first_page_that_a_power_cut_lost_is_told_of(tmp_path, folder, what):
     (tmp_path / "cut").write_bytes(cut)
     result = export(folder, tmp_path / "cut", what, "--resume")
     assert (ExitCode.REFUSED, cut) == (result.code, (tmp_path / "cut").read_bytes())
-    assert "Delete the file and export again" in result.error
+    assert "delete the file and export again" in result.error
 
 
 @pytest.mark.parametrize(

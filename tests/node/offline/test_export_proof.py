@@ -181,7 +181,7 @@ def test_a_changed_header_in_the_proof_is_found(tmp_path, folder, made):
     audited = verify(file)
     assert (ExitCode.VERIFY_FAILED, True) == (
         audited.code,
-        "the signed block differs" in audited.stderr,
+        "so the block fails verification" in audited.stderr,
     )
 
 

@@ -81,7 +81,7 @@ def test_reinstalled_key_is_refused_and_stays_refused(configs):
     reinstall(configs[0])
     with capture_logs() as logs:
         (refusal,) = Guarded(configs[0]).meet(Guarded(configs[1], 3))
-    assert "node2 reports that the key of node1 has already run" in str(refusal)
+    assert "node2 reports that the key of node1 was already used" in str(refusal)
     assert [("member_key_reused", "node1")] == [(one["event"], one["member"]) for one in logs]
     with pytest.raises(LostChainError, match="node2 reports"):
         Guarded(configs[0])
