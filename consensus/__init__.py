@@ -5,7 +5,7 @@ passed in as arguments, and side effects are returned as data. It imports no oth
 project.
 """
 
-if "." not in __name__:  # imported under its 0.1 name, in a checkout
+if "." not in __name__:  # a source checkout imported this package by its 0.1 name
     from bitnexus.old_names import adopt
 
     adopt(__name__)

@@ -22,22 +22,22 @@ if TYPE_CHECKING:
 
 
 class ContradictionError(Exception):
-    """Two logs differ in a way that Raft rules out, due to corruption or a malicious node."""
+    """Two logs differ in a way that Raft forbids, because of corruption or a malicious node."""
 
 
 class AppendHandler:
     """Applies the current leader's `Append` messages to a log."""
 
     def __init__(self, log: Log, cluster_id: bytes, *, dropped: Counter[str]) -> None:
-        """Rejected blocks are counted in `dropped`, by the rule that they violate."""
+        """Create a handler that counts rejected blocks in `dropped`, keyed by the violated rule."""
         self._log = log
         self._cluster_id = cluster_id
         self._dropped = dropped
 
     def take(self, append: Append) -> AppendReply | AppendRejection:
-        """Append the new valid blocks and return the reply, to be sent once they are saved.
+        """Append the new valid blocks and return the reply to send once the blocks are saved.
 
-        Raises ContradictionError at a contradicting block. Earlier blocks stay appended.
+        Raises ContradictionError if a block contradicts the local log. Earlier blocks are kept.
         """
         previous = append.previous_index
         if previous <= self._log.last_index and (
@@ -69,7 +69,7 @@ class AppendHandler:
         return max(index, log.commit_index)
 
     def _rejection(self, append: Append) -> AppendRejection:
-        """Build a rejection with a hint from which the leader should retry."""
+        """Build a rejection with a hint of the index from which the leader should retry."""
         hint = self._log.last_at_or_below_term(append.previous_index, append.previous_term)
         return AppendRejection(
             term=append.term,
@@ -121,6 +121,6 @@ class AppendHandler:
     def _check_may_differ(self, index: int, term: int) -> None:
         """Raise ContradictionError unless a block of `term` may replace local block `index`."""
         if index <= self._log.commit_index:
-            raise ContradictionError(f"the leader's block {index} differs from the committed one")
+            raise ContradictionError(f"the leader's block {index} differs from the committed block")
         if self._log.term_at(index) == term:
             raise ContradictionError(f"two blocks with index {index} and the same term")

@@ -173,7 +173,7 @@ class Block:
 
     @property
     def timestamp_us(self) -> int:
-        """The sealing time by the leader's clock, as Unix time in microseconds."""
+        """The Unix time in microseconds at which the leader sealed the block."""
         return self.header.timestamp_us
 
     def encode(self) -> bytes:
@@ -267,7 +267,7 @@ def _block(
         signature,
         body,
         transactions,
-        # Derived values, cached because they are read most often.
+        # These derived values are cached because they are read most often.
         header.index,
         header.term,
         len(header_bytes) + len(signature) + len(body),
@@ -367,7 +367,7 @@ def check_signature(block: Block) -> None:
 
 
 def _check_place(parent: Tip, block: Block, cluster_id: bytes) -> None:
-    """Check the rules that tie a header to its cluster and to its parent."""
+    """Check that a header belongs to this cluster and correctly follows its parent."""
     header = block.header
     if header.version != FORMAT_VERSION:
         raise InvalidBlockError(Rule.VERSION, f"{header.version}, not {FORMAT_VERSION}")

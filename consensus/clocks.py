@@ -48,7 +48,7 @@ class Clocks:
         """Return the offset of each clock that deviates too far from the majority's time.
 
         If only two clocks are known, either could be wrong, so each is reported with its offset
-        from the other.
+        from the other clock.
         """
         known = {one: self._ahead_us[one] for one in voters if one in self._ahead_us}
         if len(known) < majority_of(len(voters)):

@@ -60,7 +60,7 @@ class Users(NamedTuple):
 
 
 class Heads(NamedTuple):
-    """The leading fields of a batch of transactions, each field concatenated over the batch."""
+    """The leading fields of a batch of transactions, with one concatenated buffer per field."""
 
     ids: bytes
     user_hashes: bytes
@@ -88,14 +88,14 @@ def find_users(library: ctypes.CDLL, transactions: Sequence[bytes]) -> Users | N
 
 
 def find_starts(library: ctypes.CDLL, body: bytes, count: int) -> Sequence[int] | None:
-    """Return each transaction's offset and the body's size, or None unless it has `count`."""
+    """Return the transaction offsets and the body size, or None if the count is not `count`."""
     starts = ctypes.create_string_buffer(_NUMBER_BYTES * (count + 1))
     is_found = library.ledger_find_starts(body, len(body), count, starts)
     return array("I", starts.raw) if is_found else None
 
 
 def read_heads(library: ctypes.CDLL, bodies: Sequence[bytes], count: int) -> Heads | None:
-    """Read the leading fields of `count` transactions in `bodies`, or return None if malformed."""
+    """Read the leading fields of `count` transactions. Return None if `bodies` is malformed."""
     joined = b"".join(bodies)
     ids = ctypes.create_string_buffer(_ID_BYTES * count)
     borders, kinds = (ctypes.create_string_buffer(each * _NUMBER_BYTES * count) for each in (2, 1))

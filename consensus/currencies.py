@@ -29,4 +29,4 @@ _CODES_BY_DECIMALS: Final = {
 DECIMALS: Final[Mapping[str, int]] = {
     code: decimals for decimals, codes in _CODES_BY_DECIMALS.items() for code in codes.split()
 }
-"""The number of decimals of each currency, by upper-case code: EUR 2, JPY 0, KWD 3."""
+"""The number of decimal places of each currency, by upper-case code: EUR 2, JPY 0, KWD 3."""

@@ -16,7 +16,7 @@ class ElectionTimer:
     """One member's election timeout and the time of its last contact with a leader."""
 
     def __init__(self, config: RaftConfig, random: Random) -> None:
-        """The timer starts at the first `reset`."""
+        """Create a stopped timer. The first call to `reset` starts it."""
         self._config = config
         self._random = random
         self.due_us = NOT_STARTED
@@ -42,7 +42,7 @@ class ElectionTimer:
         self.reset(now_us)
 
     def trusts_leader(self, now_us: int) -> bool:
-        """Return True if the leader's last message is within the minimum election timeout."""
+        """Return True if the leader was last seen less than the minimum election timeout ago."""
         return now_us - self.contact_us < self._config.election_min_us
 
     def stepped_down(self, now_us: int) -> None:
@@ -54,7 +54,7 @@ class ElectionTimer:
         return now_us - max(self.contact_us, self._begun_us)
 
     def leader_disconnected(self, now_us: int) -> None:
-        """Drop leader stickiness and shorten the election timeout."""
+        """Stop treating the leader as alive, and shorten the election timeout."""
         self.contact_us = now_us - self._config.election_min_us
         timeout_us = self._random.randrange(self._config.election_min_us // 3)
         self.due_us = min(self.due_us, now_us + timeout_us)

@@ -13,16 +13,17 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import RaftMessage
 
 LEARNER_TIMEOUT_FACTOR: Final = 10
-"""A learner campaigns after this many maximum election timeouts without a leader."""
+"""The number of maximum election timeouts without a leader after which a learner campaigns."""
 FAR_TERM: Final = 3 << 61
-"""Above this value, a term is accepted only within `MAX_TERMS_AHEAD` of it or the local term.
+"""The threshold above which a received term is checked for plausibility.
 
-Terms spread and never decrease. One malicious or corrupt message could otherwise raise the term to
-the maximum integer and prevent all further elections. Lower terms leave enough headroom and are
-always accepted, because a member that is far ahead could otherwise never rejoin.
+A term is rejected if it exceeds both this value and the local term by more than `MAX_TERMS_AHEAD`.
+Terms propagate and never decrease, so one malicious or corrupt message could otherwise raise the
+term to the maximum integer and prevent all further elections. Lower terms leave enough headroom and
+are always accepted, because a member that is far ahead could otherwise never rejoin.
 """
 MAX_TERMS_AHEAD: Final = 1 << 20
-"""About one week of continuous elections."""
+"""The largest accepted term increase above `FAR_TERM`: about a week of continuous elections."""
 
 
 def later_term(ours: int, received: int) -> int:

@@ -70,7 +70,7 @@ _JSON_ENCODER: Final = msgspec.json.Encoder()
 def are_plain(transactions: Sequence[bytes]) -> bool:
     """Return True if all transactions are valid and none has a reserved kind.
 
-    False is inconclusive.
+    A result of False does not prove that a transaction is invalid.
     """
     if LIBRARY is None:
         return plain_user_ids_in_python(transactions) is not None
@@ -78,7 +78,7 @@ def are_plain(transactions: Sequence[bytes]) -> bool:
 
 
 def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:
-    """Return the user id of each transaction if they pass `are_plain`, otherwise None."""
+    """Return each transaction's user id, or None if the batch does not pass `are_plain`."""
     if LIBRARY is None:
         return plain_user_ids_in_python(transactions)
     users = find_users(LIBRARY, transactions)
@@ -86,7 +86,7 @@ def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:
 
 
 def plain_user_ids_in_python(transactions: Sequence[bytes]) -> list[str] | None:
-    """Implement `plain_user_ids` without the C library, returning None in more cases.
+    """Implement `plain_user_ids` in Python. This version returns None for more inputs.
 
     Each decoded transaction must re-encode to its input bytes. This rejects non-canonical
     encodings, and inputs that only parse across the boundary between two transactions.

@@ -34,7 +34,7 @@ def leaf_hashes(leaves: Sequence[bytes]) -> list[bytes]:
 
 
 def root_of(leaves: Sequence[bytes]) -> bytes:
-    """Return the Merkle tree hash of one or more unhashed leaves."""
+    """Return the Merkle root of one or more leaves that have not been hashed yet."""
     if LIBRARY is None or len(leaves) < FEW:
         return root_in_python(leaf_hashes_in_python(leaves))
     return hash_leaves(LIBRARY, leaves, wants_root=True)[:HASH_BYTES]
@@ -55,7 +55,7 @@ def root_in_python(hashes: Sequence[bytes]) -> bytes:
 
 
 def parents_of(level: Sequence[bytes]) -> list[bytes]:
-    """Hash one tree level pairwise. An odd last node is promoted unchanged."""
+    """Hash the nodes of one tree level in pairs. An unpaired last node is promoted unchanged."""
     sha, prefix = sha256, NODE_PREFIX
     nodes = iter(level)
     # zip reads the same iterator twice and drops an odd last node, which is appended below.

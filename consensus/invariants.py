@@ -107,7 +107,7 @@ def _check_pair(one: Raft, other: Raft) -> None:
 
 
 def _check_leader_completeness(leader: Raft, other: Raft) -> None:
-    """Assert that a leader has all blocks committed by a member in its term or an earlier term."""
+    """Assert that a leader has every block that a member committed up to the leader's term."""
     if leader.role is not Role.LEADER or leader.term < other.term:
         return
     committed = other.log.commit_index

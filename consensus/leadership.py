@@ -55,14 +55,14 @@ class RaftConfig:
 
     @property
     def idle_heartbeat_us(self) -> int:
-        """The heartbeat interval while idle. At least three fit into an election timeout."""
+        """The heartbeat interval while idle. It is at most a third of the election timeout."""
         return min(2 * self.heartbeat_us, self.election_min_us // 3)
 
     def __post_init__(self) -> None:
         """Reject timings under which a healthy leader would be deposed."""
         assert self.heartbeat_us > 0, "the heartbeat interval must be positive"
-        assert 3 * self.heartbeat_us <= self.election_min_us, "three heartbeats must fit a timeout"
-        assert self.election_min_us < self.election_max_us, "election timeouts need a range"
+        assert 3 * self.heartbeat_us <= self.election_min_us, "the heartbeat interval is too long"
+        assert self.election_min_us < self.election_max_us, "the election timeout range is empty"
 
 
 class Reader(NamedTuple):
@@ -73,7 +73,7 @@ class Reader(NamedTuple):
 
 
 class ReadRound(NamedTuple):
-    """Reads that wait for a majority to echo `round`."""
+    """A batch of reads that wait for a majority to acknowledge heartbeat round `round`."""
 
     round: int
     read_index: int
@@ -97,7 +97,7 @@ class Leadership:
     def __init__(
         self, *, term: int, member: MemberId, log: Log, config: RaftConfig, now_us: int
     ) -> None:
-        """Start by probing every follower at the end of the log (paper, figure 2)."""
+        """Initialize the leader state. Each follower is first probed at the end of the log."""
         self._term = term
         self._member = member
         self._log = log
@@ -113,7 +113,7 @@ class Leadership:
         self.confirmed_reads: list[ConfirmedRead] = []
         self.transfer: Transfer | None = None
         self._majority_contact_us = _NEVER_US
-        """Cached time of the last contact with a majority, recomputed when it gets too old."""
+        """The cached time of the last contact with a majority. It is recomputed when stale."""
         self.note_members(now_us)
 
     def note_members(self, now_us: int) -> None:
@@ -148,7 +148,7 @@ class Leadership:
         return now_us - self._majority_contact_us < within_us
 
     def next_commit_index(self) -> int:
-        """Return the commit index that the followers' progress allows.
+        """Return the highest index that can be committed, given the followers' match indexes.
 
         "Only log entries from the leader's current term are committed by counting replicas; … then
         all prior entries are committed indirectly" (paper §5.4.2, figure 8). A leader that is not a
@@ -169,7 +169,7 @@ class Leadership:
     def successor(self, now_us: int) -> MemberId | None:
         """Return the best responsive voter for a leadership transfer, or None.
 
-        Prefer a disk that is not full, then the longest log, then the shortest round trip.
+        Voters are ranked by whether they have disk space, then by log length, then by latency.
         """
         voters = self._log.roster.latest.voters
         able = [
@@ -192,7 +192,7 @@ class Leadership:
         )
 
     def successor_with_space(self, now_us: int) -> MemberId | None:
-        """Return the best voter for a leadership transfer, or None if its disk is full."""
+        """Return the best leadership transfer target, or None if that voter's disk is full."""
         target = self.successor(now_us)
         return None if target is None or self.followers[target].is_disk_full else target
 
@@ -244,7 +244,7 @@ class Leadership:
         return target
 
     def promotion(self, now_us: int) -> Change | None:
-        """Return the change that promotes a caught-up learner, if it may be made now."""
+        """Return the change that promotes a caught-up learner, or None if none is allowed now."""
         if not self._rounds:
             return None
         for member in self._log.roster.latest.members:
@@ -288,7 +288,7 @@ class Leadership:
                 assert_never(message)
 
     def _on_append_reply(self, source: MemberId, reply: AppendReply, now_us: int) -> None:
-        """Record that the follower's log matches up to the reply's match index."""
+        """Record that the follower's log matches the leader's log up to the acknowledged index."""
         progress = self.followers[source]
         progress.last_contact_us = now_us
         if reply.match_index <= self._log.last_index:
@@ -383,7 +383,7 @@ class Leadership:
         return self._config.idle_heartbeat_us if is_idle else self._config.heartbeat_us
 
     def _send_timeout_now(self, *, is_due: bool) -> list[Outgoing]:
-        """Send TimeoutNow once the transfer target has caught up, and with each later heartbeat."""
+        """Send TimeoutNow once the transfer target has caught up. Resend it with each heartbeat."""
         transfer = self.transfer
         if transfer is None or (transfer.is_asked and not is_due):
             return []
@@ -393,7 +393,7 @@ class Leadership:
         return [Outgoing(transfer.target, TimeoutNow(self._term))]
 
     def _is_majority(self, membership: Membership, predicate: Callable[[Progress], bool]) -> bool:
-        """Return True if this member, if it votes, and the matching followers are a majority."""
+        """Return True if this member and the followers that satisfy `predicate` form a quorum."""
         agreed = sum(
             voter == self._member or (voter in self.followers and predicate(self.followers[voter]))
             for voter in membership.voters
@@ -432,7 +432,7 @@ class Leadership:
         return True
 
     def _fetch_if_behind(self, progress: Progress) -> None:
-        """Switch a follower to fetching if its next blocks are no longer in the leader's memory."""
+        """Ask a follower to fetch its next blocks if the leader no longer has them in memory."""
         if not progress.fetching and progress.next_index < self._log.window_start:
             progress.start_fetching()
 
@@ -473,7 +473,7 @@ class Leadership:
         return Heartbeat(self._term, known, contact_round, fetch_through)
 
     def _commit_updates(self, appended: set[MemberId], now_us: int) -> list[Outgoing]:
-        """Announce a new commit index immediately, so that followers' clients need not wait."""
+        """Announce a new commit index immediately, so that clients of followers do not wait."""
         news = []
         for member, progress in self.followers.items():
             known = min(self._log.commit_index, progress.match_index)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Round:
-    """A learner's current catch-up round, and whether its previous round was short."""
+    """A learner's current catch-up round, and whether its previous round finished quickly."""
 
     target_index: int
     began_us: int
@@ -34,6 +34,6 @@ class Round:
         self.began_us = now_us
 
     def is_near(self, match_index: int, *, now_us: int, within_us: int) -> bool:
-        """Return True if the previous round was short and the current round is not overdue."""
+        """Return True if the learner's last catch-up round was quick and this one is not late."""
         is_on_time = match_index >= self.target_index or now_us - self.began_us < within_us
         return self.was_short and is_on_time

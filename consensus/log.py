@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block, Tip
 
 WINDOW_BLOCKS: Final = 256
-"""Committed blocks kept in memory for followers that are a little behind."""
+"""The number of committed blocks kept in memory for followers that are slightly behind."""
 WINDOW_BYTES: Final = 16 << 20
 
 
@@ -52,10 +52,10 @@ class ChainView(Protocol):
 
 
 class Log:
-    """Blocks 0 to `last_index`, which are locally durable up to `saved_index`."""
+    """The Raft log: blocks 0 to `last_index`, of which blocks 0 to `saved_index` are on disk."""
 
     def __init__(self, chain: ChainView, *, commit_index: int, applied_index: int) -> None:
-        """`commit_index` is the commit index that was known before the restart."""
+        """Open the log. `commit_index` is the commit index that was known before the restart."""
         self._chain = chain
         self._term_starts = list(chain.term_starts())
         self._recent: dict[int, Block] = {}
@@ -143,7 +143,7 @@ class Log:
         self._end_at(tip)
         if index <= self._save_cursor:
             self._save_cursor = index - 1
-            self._truncate_from = index  # below any pending truncation, as the cursor shows
+            self._truncate_from = index  # the cursor check proves this is below any pending one
         self.saved_index = min(self.saved_index, index - 1)
 
     @property
@@ -156,7 +156,7 @@ class Log:
         return next((index for index in unsaved if is_internal_block(self._recent[index])), 0)
 
     def take_save(self, through: int) -> tuple[int | None, tuple[Block, ...]]:
-        """Return the next save's truncation index and its blocks up to `through`."""
+        """Return the truncation index and the blocks, up to `through`, for the next save."""
         truncate_from, self._truncate_from = self._truncate_from, None
         blocks = tuple(self._recent[index] for index in range(self._save_cursor + 1, through + 1))
         self._save_cursor += len(blocks)
@@ -189,7 +189,7 @@ class Log:
         return min(self.commit_index, self.saved_index) > self.applied_index
 
     def take_committed(self, max_bytes: int) -> tuple[Block, ...]:
-        """Return about `max_bytes` of the next committed, saved blocks, and mark them applied."""
+        """Return the next committed and saved blocks (about `max_bytes`) and mark them applied."""
         through = min(self.commit_index, self.saved_index)
         count = through - self.applied_index
         if count <= 0:
@@ -209,7 +209,7 @@ class Log:
         return self.blocks_from(index, max_blocks=1, max_bytes=0)[0]
 
     def blocks_from(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Return consecutive blocks from `first` within the limits, at least one if it exists."""
+        """Return consecutive blocks from `first`, within the limits but including `first`."""
         if first not in self._recent:
             saved = self.saved_index - first + 1
             if saved <= 0:

@@ -26,7 +26,7 @@ def leaf_hash(data: bytes) -> bytes:
 
 
 def node_hash(left: bytes, right: bytes) -> bytes:
-    """Hash an inner node over its two children: SHA-256(0x01 || left || right)."""
+    """Return the hash of an inner node from its two children: SHA-256(0x01 || left || right)."""
     return sha256(NODE_PREFIX + left + right).digest()
 
 
@@ -36,7 +36,7 @@ def root_of_leaves(hashes: Sequence[bytes]) -> bytes:
 
 
 def transactions_root(transactions: Sequence[bytes]) -> bytes:
-    """Return the Merkle tree hash over the contents of leaves, such as a block's transactions."""
+    """Return the Merkle root of a list of unhashed leaves, such as a block's transactions."""
     return root_of(transactions) if transactions else EMPTY_ROOT
 
 
@@ -62,7 +62,7 @@ def inclusion_proof(hashes: Sequence[bytes], position: int) -> tuple[bytes, ...]
 def verify_inclusion(
     *, leaf: bytes, position: int, size: int, proof: Sequence[bytes], root: bytes
 ) -> bool:
-    """Return True if `proof` places the leaf hash `leaf` at `position` in a tree of `size`.
+    """Return True if `proof` shows that `leaf` is at `position` in a tree of `size` leaves.
 
     This is the algorithm of RFC 9162 section 2.1.3.2. The comments give the RFC's variable names.
     """
@@ -153,7 +153,7 @@ class CompactRange:
         assert len(self.peaks) == self.size.bit_count()
 
     def append(self, leaf: bytes) -> CompactRange:
-        """Return the range with one more leaf hash. Costs O(1) hashes on average."""
+        """Return a new range with one more leaf hash. This computes O(1) hashes on average."""
         # As in binary addition: each trailing 1 of the size is a subtree that becomes full.
         merged, kept, carry = leaf, len(self.peaks), self.size
         while carry & 1:

@@ -149,7 +149,7 @@ class ReadRequest(Message, frozen=True):
 
 
 class ReadReply(Message, frozen=True):
-    """The leader's confirmed read index for `token`."""
+    """The leader's reply to the read request `token`, with the confirmed read index."""
 
     term: Number
     token: Number
@@ -196,9 +196,10 @@ class Forward(Message, frozen=True):
 
 
 class ForwardRefusal(Message, frozen=True):
-    """Lists the transactions of `Forward` `number` that did not fit into the leader's queue.
+    """Lists the forwarded transactions that did not fit into the leader's queue.
 
-    `is_disk_full` means that the leader accepts no transactions because disks are full.
+    `number` identifies the `Forward` message. `is_disk_full` means that the leader accepts no
+    transactions because disks are full.
     """
 
     number: Number
@@ -246,7 +247,7 @@ _decoder: Final = msgspec.msgpack.Decoder(AnyMessage)
 
 
 class InvalidMessageError(ValueError):
-    """A peer's bytes do not decode as a message that this release supports."""
+    """A message from a peer is malformed or is not supported by this release."""
 
 
 def encode_message(message: AnyMessage) -> bytes:

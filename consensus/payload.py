@@ -26,14 +26,14 @@ _MIN_INTEGER = -(1 << 63)
 _MAX_INTEGER = (1 << 64) - 1
 _MAX_SHOWN_KEY = 40
 _MAX_PLAIN_EXPONENT = 40
-"""Decimals with a larger exponent keep it, because the plain form could have millions of zeros."""
+"""Larger exponents are not expanded, because the result could have millions of zeros."""
 
 ENCODER = msgspec.msgpack.Encoder(order="sorted")
-"""The one canonical encoder: msgspec sorts map keys by their UTF-8 bytes, in ascending order."""
+"""The canonical encoder. msgspec sorts map keys by their UTF-8 bytes, in ascending order."""
 _DECODER = msgspec.msgpack.Decoder()
 
 DECODE_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""What msgspec raises for bytes it cannot decode."""
+"""The exceptions that msgspec raises for bytes that it cannot decode."""
 _ENCODE_ERRORS = (TypeError, OverflowError, UnicodeEncodeError, RecursionError)
 
 
@@ -67,13 +67,13 @@ def encode_payload(payload: object) -> bytes:
         if with_texts is not payload:
             return encode_payload(with_texts)
         fault = _find_error(payload)
-        raise fault or InvalidTransactionError("payload", "would be changed by encoding")
+        raise fault or InvalidTransactionError("payload", "changes when encoded and decoded")
     _check_values(encoded, decoded)
     return encoded
 
 
 def _decimals_as_text(value: object, depth: int = 0) -> object:
-    """Return `value` with finite Decimals as strings, or the same object if it has none."""
+    """Convert the finite Decimals in `value` to strings. Return `value` itself if it has none."""
     if isinstance(value, Decimal):
         return _plain_text(value) if value.is_finite() else value
     if depth > MAX_PAYLOAD_DEPTH:
@@ -106,7 +106,7 @@ def check_payload(encoded: bytes) -> None:
     except _ENCODE_ERRORS as error:
         raise _find_error(decoded) or InvalidTransactionError("payload", str(error)) from None
     if canonical != encoded:
-        detail = "is not in its canonical encoding (order of keys, duplicate keys, long forms)"
+        detail = "is not canonically encoded (unsorted or duplicate keys, or overlong encodings)"
         raise InvalidTransactionError("payload", detail)
     _check_values(encoded, decoded)
 
@@ -120,7 +120,7 @@ def text_error(text: str) -> str | None:
         try:
             text.encode()
         except UnicodeEncodeError:
-            return "must not contain half a surrogate pair"
+            return "must not contain an unpaired surrogate"
     return None
 
 
@@ -210,18 +210,18 @@ def _find_error(payload: object) -> InvalidTransactionError | None:
 
 
 def _keys_error(value: dict[object, object]) -> str | None:
-    """Return the reason why a map's keys are invalid, or None."""
+    """Return the reason why a map's keys are invalid, or None if they are valid."""
     for key in value:
         if not isinstance(key, str):
             return f"has a key of type {type(key).__name__}; keys must be text"
         fault = text_error(key)
         if fault is not None:
-            return f"has a key that {fault}"
+            return f"has an invalid key: keys {fault}"
     return None
 
 
 def _scalar_error(value: object) -> str | None:
-    """Return the reason why a scalar value is invalid, or None."""
+    """Return the reason why a scalar value is invalid, or None if it is valid."""
     if isinstance(value, str):
         return text_error(value)
     if isinstance(value, int):
@@ -231,7 +231,7 @@ def _scalar_error(value: object) -> str | None:
         return None if math.isfinite(value) else "must be a finite number"
     if isinstance(value, Decimal):
         return None if value.is_finite() else "must be a finite number"
-    return None if value is None else f"must not be of the type {type(value).__name__}"
+    return None if value is None else f"must not be of type {type(value).__name__}"
 
 
 def _show(place: _Place) -> str:

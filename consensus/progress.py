@@ -42,7 +42,7 @@ class Progress:
     """The time of the last response, or initially the time when replication started."""
     has_responded: bool = False
     is_disk_full: bool | None = None
-    """True if the follower's disk is full. None until its first report to this leader."""
+    """True if the follower's disk is full, or None if the follower has not reported yet."""
     match_index: int = 0
     echoed_round: int = 0
     probing: bool = True
@@ -98,7 +98,7 @@ class Progress:
     def rejected(self, *, previous_index: int, retry_from: int) -> None:
         """Handle a rejection at `previous_index` by probing from `retry_from`.
 
-        A stale rejection is ignored: one for an index that already matches, or for an older probe.
+        A rejection is ignored if its index already matches or if it responds to an older probe.
         """
         if previous_index <= self.match_index or self.fetching:
             return
@@ -112,7 +112,7 @@ class Progress:
         self.fetching = True
 
     def stop_fetching(self, next_index: int) -> None:
-        """Resume probing at `next_index`, because the follower has reached the in-memory blocks."""
+        """Resume probing at `next_index` once the follower's next blocks are in memory."""
         self.fetching = False
         self.probe_from(max(next_index, self.match_index + 1))
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def majority_of(voters: int) -> int:
-    """Return the smallest number of voters that is more than half."""
+    """Return the number of voters that form a majority."""
     assert voters > 0, "a cluster has at least one voter"
     return voters // 2 + 1
 
@@ -39,11 +39,11 @@ class Poll:
 
     @property
     def is_won(self) -> bool:
-        """True if a majority has granted its vote."""
+        """True if a majority of the voters have granted their votes."""
         return sum(self._answers.values()) >= majority_of(len(self._voters))
 
     @property
     def is_lost(self) -> bool:
-        """True if the voters that have not refused are too few for a majority."""
+        """True if so many voters have refused that a majority is no longer possible."""
         refusals = len(self._answers) - sum(self._answers.values())
         return len(self._voters) - refusals < majority_of(len(self._voters))

@@ -95,7 +95,7 @@ class Raft:
         self.vote = hard_state.vote
         self.leader: MemberId | None = None
         self._lost_leader: MemberId | None = None
-        """The leader whose connection broke. Elections do not wait for its vote."""
+        """The leader whose connection was lost. Elections do not wait for its vote."""
         self.alarm: str | None = None
         self.is_disk_full = False
         """True if the local disk has no space for further user blocks."""
@@ -103,7 +103,7 @@ class Raft:
         """True if a save failed for lack of space. User blocks wait for the next disk check."""
         self.dropped: Counter[str] = Counter()
         self.quorum_losses = 0
-        """How often this member stepped down because no majority responded."""
+        """The number of times that this member stepped down because it lost its quorum."""
         commit_index = max(hard_state.commit_index, applied_index)
         self.log = Log(chain, commit_index=commit_index, applied_index=applied_index)
         assert self.log.last_term <= self.term, "a term is saved before its blocks"
@@ -120,7 +120,7 @@ class Raft:
 
     @property
     def voters(self) -> frozenset[MemberId]:
-        """The members that count in majorities, by the latest membership in the log."""
+        """The voting members, according to the latest membership in the log."""
         return self.log.roster.latest.voters
 
     @property
@@ -149,7 +149,9 @@ class Raft:
         if not self._election_timer.has_begun:
             self._election_timer.reset(now_us)
             if self.voters == {self.member}:
-                self._election_timer.due_us = now_us  # the only voter campaigns immediately
+                self._election_timer.due_us = (
+                    now_us  # the sole voter of a cluster campaigns immediately
+                )
         if self.alarm is not None:
             return
         if self.leadership is None:
@@ -159,7 +161,7 @@ class Raft:
             self._check_leadership(self.leadership)
 
     def wake_us(self) -> int:
-        """Return the time of the next timer event, until which an idle caller may sleep."""
+        """Return the time of the next timer event. An idle caller may sleep until then."""
         if self.alarm is not None:
             due_us = self._now_us + self.config.election_max_us
         elif self.leadership is not None:
@@ -169,7 +171,7 @@ class Raft:
         return min(due_us, self._send_after_save.resume_us)
 
     def has_timed_out(self, now_us: int) -> bool:
-        """Return True if `tick` would react to silent peers or to a slow local save.
+        """Return True if `tick` would fire a timeout for unresponsive peers or a slow save.
 
         After a stall, deliver queued messages before calling `tick`, or it may fire a false
         timeout.
@@ -194,7 +196,7 @@ class Raft:
             self._handle(source, message)
 
     def propose(self, transactions: Sequence[bytes]) -> Block:
-        """Seal `transactions` into the next block. The caller must lead and exclude duplicates."""
+        """Seal `transactions` into the next block. Leader only. The caller removes duplicates."""
         assert self.leadership is not None, "only the leader seals"
         time_us = self._clocks.stamp_us(self.voters, wall_us=self._wall_us, now_us=self._now_us)
         block = self._sealer.seal(
@@ -220,8 +222,8 @@ class Raft:
         """Start a leadership transfer to `target` or the best voter, and return the target.
 
         The caller must not propose until the transfer completes or times out (dissertation §3.10),
-        as `may_propose` reports. Raises ChangeError if this member is not the leader or the target
-        is not eligible.
+        which `may_propose` indicates. Raises ChangeError if this member is not the leader or the
+        target is not eligible.
         """
         return self._require_leadership().transfer_leadership(target, self._now_us)
 
@@ -237,7 +239,7 @@ class Raft:
 
     @property
     def lacks_disk_space(self) -> bool:
-        """True if the local disk is full, or this leader lacks a majority with free space.
+        """True if the local disk is full, or this member leads and no quorum has free space.
 
         A leader must then not seal user blocks, because they would wait in memory until space is
         freed.
@@ -248,14 +250,14 @@ class Raft:
 
     @property
     def successor_for_full_disk(self) -> MemberId | None:
-        """The voter to which a leader with a full disk hands over at its next heartbeat."""
+        """The voter that takes over at the next heartbeat because this leader's disk is full."""
         if self.leadership is None or not self.is_disk_full:
             return None
         return self.leadership.successor_with_space(self._now_us)
 
     @property
     def wrong_clocks(self) -> dict[MemberId, int]:
-        """The offset of each voter whose clock deviates. Empty unless this member is the leader."""
+        """The clock offset of each voter whose clock is skewed. Empty except on the leader."""
         return {} if self.leadership is None else self._clocks.wrong(self.voters)
 
     @property
@@ -354,7 +356,7 @@ class Raft:
         self.alarm = f"CORRUPT: {text}"
 
     def saved(self, save: Save) -> None:
-        """Report that `save` is durable. The next `ready` has the messages that depended on it."""
+        """Record that `save` is durable. The next `ready` returns the messages that awaited it."""
         self._send_after_save.saved(save)
         self.log.mark_saved(save.blocks)
         self._advance_commit()
@@ -363,8 +365,7 @@ class Raft:
     def set_disk_full(self, *, is_disk_full: bool) -> None:
         """Record the result of a disk check, and allow held-back blocks to be saved again.
 
-        A disk counts as full while a margin is left, so blocks that are already sealed may still
-        fit.
+        A disk is reported as full while some space remains, so sealed blocks may still fit.
         """
         self.is_disk_full = is_disk_full
         self._holds_back = False
@@ -391,7 +392,7 @@ class Raft:
         return Ready(*self.take_urgent(), committed, reads)
 
     def take_urgent(self) -> tuple[tuple[Outgoing, ...], Save | None]:
-        """Return only the messages and the save of `ready`, which the leader is waiting for."""
+        """Like `ready`, but return only the messages and the save, which the leader waits for."""
         messages, self._messages = tuple(self._messages), []
         save = self._send_after_save.next_save(
             self.log,
@@ -428,7 +429,7 @@ class Raft:
                 assert_never(message)
 
     def _accept_term(self, source: MemberId, message: RaftMessage) -> bool:
-        """Apply the term rules (paper §5.1). Return False if the message needs no handler."""
+        """Apply the term rules (paper §5.1). Return False if the message should be dropped."""
         if message.term < self.term:
             self._reply_to_stale(source, message)
             return False
@@ -607,7 +608,7 @@ class Raft:
         self.term += 1
         self.vote = self.member
         self._poll = Poll(self.voters)
-        if self._lost_leader is not None and not transfer:  # a transfer shows that it is alive
+        if self._lost_leader is not None and not transfer:  # a transfer shows the leader is alive
             self._poll.count(self._lost_leader, granted=False)
         self._election_timer.reset(self._now_us)
         last = self.log.last_index, self.log.last_term

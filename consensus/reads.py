@@ -12,7 +12,7 @@ class ForwardedReads:
     """The reads that await the leader's reply, identified by the caller's increasing tokens."""
 
     def __init__(self, base: int) -> None:
-        """`base` must be different at every start of the member."""
+        """Create an empty tracker. `base` must be different each time the member starts."""
         self._base = base
         self._tokens: list[int] = []
 

@@ -48,7 +48,7 @@ class Outgoing(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Save:
-    """One atomic durable write: truncate, append `blocks` and set the hard state."""
+    """One atomic write to disk that truncates the log, appends `blocks` and sets the hard state."""
 
     hard_state: HardState
     truncate_from: int | None
@@ -66,7 +66,7 @@ class ConfirmedRead(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """The work that the caller must do now, in field order.
+    """The work that the caller must do now, in the order of the fields.
 
     `committed` holds the newly committed blocks in order. The core issues the next `save` only
     after the previous save has completed.

@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 NO_PAUSE: Final = 0
 REFUSED_PAUSE_US: Final = 1_000_000
-"""Delay before retrying a save that did not fit even into the reserved disk space."""
+"""The delay before retrying a save that failed even though it could use the reserved space."""
 
 
 class SendAfterSave:
     """Tracks the durable hard state, the save in flight and the held-back messages."""
 
     def __init__(self, durable: HardState) -> None:
-        """`durable` is the hard state that was read from the disk."""
+        """Start from `durable`, the hard state that was read from the disk."""
         self.durable = durable
         self._save: Save | None = None
         self._save_started_us = 0

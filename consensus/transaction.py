@@ -36,7 +36,7 @@ _TransactionId = Annotated[
 
 
 class Transaction(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One user's ledger record. `payload` is the undecoded canonical msgpack of the payload."""
+    """A ledger record for one user. `payload` holds the payload as undecoded canonical msgpack."""
 
     id: _TransactionId
     user_id: str
@@ -62,7 +62,7 @@ def encode_transaction(*, transaction_id: bytes, user_id: str, kind: str, payloa
     raw_payload = msgspec.Raw(encode_payload(payload))
     raw = ENCODER.encode(Transaction(transaction_id, user_id, kind, raw_payload))
     if len(raw) > MAX_TRANSACTION_BYTES:
-        detail = f"makes a transaction of {len(raw)} bytes; at most {MAX_TRANSACTION_BYTES}"
+        detail = f"the transaction has {len(raw)} bytes; the limit is {MAX_TRANSACTION_BYTES}"
         raise InvalidTransactionError("payload", detail)
     return raw
 
@@ -85,7 +85,7 @@ def check_transaction(raw: bytes) -> Transaction:
     as duplicate or unsorted keys, long forms and 32-bit floats. Raises InvalidTransactionError.
     """
     if len(raw) > MAX_TRANSACTION_BYTES:
-        detail = f"has {len(raw)} bytes; at most {MAX_TRANSACTION_BYTES}"
+        detail = f"has {len(raw)} bytes; the limit is {MAX_TRANSACTION_BYTES}"
         raise InvalidTransactionError("transaction", detail)
     transaction = decode_transaction(raw)
     _check_text("user_id", transaction.user_id, MAX_USER_ID_BYTES)
@@ -98,7 +98,7 @@ def check_transaction(raw: bytes) -> Transaction:
 
 _ID: Final = slice(3, 19)
 _ID_OF: Final = itemgetter(_ID)
-"""Used with `map`, this is a third faster than a loop."""
+"""Slices the id out of a transaction. With `map`, this is a third faster than a loop."""
 
 
 def transaction_id(raw: bytes) -> bytes:
@@ -112,7 +112,7 @@ def transaction_ids(transactions: Sequence[bytes]) -> list[bytes]:
 
 
 def _check_text(field: str, text: str, max_bytes: int) -> None:
-    """Check a user id or a kind: not empty, UTF-8, without NUL, at most `max_bytes`."""
+    """Check that a user id or kind is non-empty UTF-8 without NUL, of at most `max_bytes`."""
     if not isinstance(text, str):
         raise InvalidTransactionError(field, f"must be text, not {type(text).__name__}")
     if not text:
@@ -126,7 +126,7 @@ def _check_text(field: str, text: str, max_bytes: int) -> None:
 
 
 def _field_of(error: Exception) -> str:
-    """Name the field of a transaction that msgspec could not decode."""
+    """Return the name of the transaction field that msgspec could not decode."""
     if isinstance(error, RecursionError):
         return "payload"
     for position, field in enumerate(Transaction.__struct_fields__):

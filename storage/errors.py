@@ -125,7 +125,7 @@ class ChainInvariantError(StorageError):
 
 
 class DuplicateTransactionError(ChainInvariantError):
-    """A transaction id occurs twice in the chain, which a correct leader never causes."""
+    """A transaction id occurs twice in the chain. This cannot happen with a correct leader."""
 
     def __init__(
         self, transaction_id: bytes, *, first: tuple[int, int], second: tuple[int, int]

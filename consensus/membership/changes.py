@@ -68,9 +68,9 @@ class ChangeKind(StrEnum):
     """The type of a membership change."""
 
     ADD = "add"
-    """Add a learner, which receives all blocks but counts in no majority."""
+    """Add a learner, which receives all blocks but does not count towards a quorum."""
     PROMOTE = "promote"
-    """A learner becomes a voter."""
+    """Promote a learner to a voter."""
     REMOVE = "remove"
     """Remove a member. Its key can never rejoin."""
     MOVE = "move"
@@ -81,7 +81,7 @@ class ChangeKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One membership change. `member` is the member after the change, or the removed member."""
+    """A membership change. `member` holds the new or updated member, or the member to remove."""
 
     kind: ChangeKind
     member: Member
@@ -106,7 +106,7 @@ class Membership:
 
     @cached_property
     def voters(self) -> frozenset[MemberId]:
-        """The ids of the members that count in majorities."""
+        """The ids of the members that count towards a quorum."""
         return self.keys - self.learners
 
     def named(self, name: str) -> Member:
@@ -158,7 +158,7 @@ class Membership:
     def _moved(self, member: Member) -> Membership:
         before = self.named(member.name)
         if before == member or before.public_key != member.public_key:
-            detail = f"{member.name}: a move must change an address and keep the key"
+            detail = f"to move {member.name}, specify a new address and the same public key"
             raise ChangeError(ChangeRefusal.INVALID, detail)
         rest = (other for other in self.members if other != before)
         return _checked(Membership(_ordered((*rest, member)), self.learners))
@@ -173,7 +173,7 @@ class RecordedChange:
 
 
 class _MemberDocument(msgspec.Struct, forbid_unknown_fields=True):
-    """A member in the payload, with its key in hex and the role `voter` or `learner`."""
+    """A member as stored in a membership block, with a hex key and a `voter` or `learner` role."""
 
     name: str
     public_key: str
@@ -258,7 +258,7 @@ def check_change(block: Block, recorded: RecordedChange, before: Membership) -> 
 
 
 def is_internal_block(block: Block) -> bool:
-    """Return True for a block without user transactions: a leader's no-op block or a change."""
+    """Return True if `block` is a leader's no-op block or a membership-change block."""
     return not block.transactions or is_membership_change(block)
 
 
@@ -321,5 +321,5 @@ def _from_document(document: _MemberDocument) -> Member:
 
 def _learns(document: _MemberDocument) -> bool:
     if document.role not in {_VOTER, _LEARNER}:
-        raise ValueError(f"{document.name}: no such role: {document.role}")
+        raise ValueError(f"{document.name}: unknown role: {document.role}")
     return document.role == _LEARNER

@@ -44,10 +44,10 @@ class Entry:
 
 
 class Roster:
-    """All memberships of one log in order, starting with the genesis membership."""
+    """The history of memberships in one log, starting with the genesis membership."""
 
     def __init__(self, genesis: Block, changes: Iterable[Block] = ()) -> None:
-        """`changes` are the membership-change blocks in order. Raises InvalidBlockError."""
+        """Build the history from the ordered membership blocks. Raises InvalidBlockError."""
         first = Membership.of_genesis(genesis_of(genesis))
         self._entries: list[Entry] = []
         self._add(Entry(0, first, genesis.hash, {}))
@@ -89,7 +89,7 @@ class Roster:
         entry = self._entries[position]
         before = self._entries[max(0, position - 1)]
         if before.incarnation != entry.incarnation:
-            return entry.membership.keys  # a forced recovery excludes the other members at once
+            return entry.membership.keys  # a forced recovery removes the other members immediately
         return entry.membership.keys | before.membership.keys
 
     def former(self, through: int) -> Mapping[MemberId, tuple[Member, int]]:
@@ -177,8 +177,8 @@ class Roster:
 
 
 def _refuse_former(member: Member, entry: Entry) -> None:
-    """Reject a key that was used before, because a wiped disk has lost that key's votes."""
+    """Reject a previously used key, because a new node has no record of that key's votes."""
     key = without_sign(member.public_key)
     if any(key == without_sign(other) for other in (*entry.former, *entry.membership.keys)):
-        detail = f"the key of {member.name} is or was a member's key; a new node needs a new key"
+        detail = f"the key of {member.name} belongs to a current or former member; use a new key"
         raise ChangeError(ChangeRefusal.FORMER_MEMBER, detail)

@@ -180,12 +180,12 @@ def dump_genesis(genesis: Genesis) -> str:
 
 
 def check_members(members: Sequence[Member]) -> None:
-    """Validate the member count, each member, and that names, keys and peer addresses are unique.
+    """Validate the member count and each member, and reject duplicate names, keys and addresses.
 
-    Raises GenesisError, whose path numbers the members in the given order.
+    Only peer addresses must be unique. Raises GenesisError, whose path follows the given order.
     """
     if not 1 <= len(members) <= MAX_MEMBERS:
-        raise GenesisError("$.members", f"must be 1 to {MAX_MEMBERS} members, not {len(members)}")
+        raise GenesisError("$.members", f"must have 1 to {MAX_MEMBERS} members, not {len(members)}")
     for position, member in enumerate(members):
         _check_member(f"$.members[{position}]", member)
     _check_unique("name", [member.name for member in members])
@@ -291,12 +291,12 @@ def _validate(name: str, created_us: int, members: Sequence[Member]) -> None:
     """Validate the names, time, keys and addresses. Error paths use the given member order."""
     _check_name("$.name", name)
     if not 0 <= created_us <= MAX_TIMESTAMP_US:
-        raise GenesisError("$.created", "must be from the year 1970 to 9999")
+        raise GenesisError("$.created", "must be between the years 1970 and 9999")
     check_members(members)
 
 
 def _check_unique(field: str, values: Sequence[str | bytes]) -> None:
-    """Check that no two members share a field."""
+    """Check that no two members have the same value in a field."""
     for position, value in enumerate(values):
         first = values.index(value)
         if first != position:
@@ -325,7 +325,7 @@ def _check_address(path: str, address: str) -> None:
     if match is None or len(address) > MAX_ADDRESS_BYTES:
         raise GenesisError(path, "must be host:port")
     if match[1] is not None and not _is_ipv6(match[1]):
-        raise GenesisError(path, "must have an IPv6 address in its brackets")
+        raise GenesisError(path, "must have a valid IPv6 address between [ and ]")
     if not 1 <= int(match[2]) <= _MAX_PORT:
         raise GenesisError(path, f"must have a port from 1 to {_MAX_PORT}")
 

@@ -41,4 +41,4 @@ TRANSIENT_REFUSALS: Final = frozenset(
         ChangeRefusal.NO_COMMIT_IN_TERM,
     }
 )
-"""Transient refusals, which the caller should retry shortly."""
+"""The refusal reasons that are temporary, so the caller should retry after a short delay."""

@@ -37,11 +37,11 @@ class Chain(Protocol):
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state last saved."""
+        """The most recently saved hard state."""
 
     @property
     def last_index(self) -> int:
-        """The index of the last block saved."""
+        """The index of the last saved block."""
 
     def save(
         self,
@@ -80,7 +80,7 @@ class Chain(Protocol):
         """Return consecutive verified blocks from `first`, at least one if `first` exists."""
 
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Like `blocks`, but leave signature verification to the receiving member."""
+        """Read blocks for another member, which verifies their signatures itself."""
 
     def tip(self, index: int) -> Tip:
         """Return the chain's tip as of the block at `index`."""

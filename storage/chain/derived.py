@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.lmdb.environment import Environment, Transaction
 
 ROW_BYTES = 4 * 4096
-"""Space needed to rewrite one row: LMDB copies the pages on the path to it."""
+"""The space needed to rewrite one row, because LMDB copies every page on the path to the row."""
 
 
 class Row(NamedTuple):
@@ -31,13 +31,13 @@ class Row(NamedTuple):
 
 
 class Derived:
-    """The derived rows of one open chain store."""
+    """Checks and repairs the rows that an open chain store derives from its blocks."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
 
     def faults(self, parent: Tip | None, blocks: Sequence[Block]) -> list[Row]:
-        """Return the correct form of each derived row of these verified blocks that is wrong.
+        """Check the derived rows of these verified blocks and return a fix for each wrong row.
 
         `parent` is the tip before the first block, or None if the first block is genesis.
         """

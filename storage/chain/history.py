@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Node(NamedTuple):
-    """An inner node that has become complete."""
+    """An inner node of the history tree whose subtree has all of its leaves."""
 
     level: int
     position: int
@@ -46,7 +46,7 @@ def compact_range(size: int, node: NodeReader) -> CompactRange:
 
 
 def inclusion(index: int, size: int, node: NodeReader) -> tuple[bytes, ...]:
-    """Return the audit path, lowest first, of a leaf in the tree of `size` (RFC 9162 2.1.3.1)."""
+    """Return a leaf's audit path, bottom up, in a tree of `size` leaves (RFC 9162 2.1.3.1)."""
     assert 0 <= index < size
     path: list[bytes] = []
     low, high = 0, size

@@ -126,7 +126,7 @@ class MemoryChain:
         return starts
 
     def change_indexes(self) -> list[int]:
-        """Return the indexes of the blocks that change the membership, ascending."""
+        """Return the indexes of the membership-change blocks in ascending order."""
         return [block.index for block in self._blocks if is_membership_change(block)]
 
     def header(self, index: int) -> StoredHeader:
@@ -165,7 +165,7 @@ class MemoryChain:
         return found
 
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Return the same as `blocks`, because this store never verifies signatures."""
+        """Return the same blocks as `blocks`, because this store never verifies signatures."""
         return self.blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
 
     def tip(self, index: int) -> Tip:

@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 NOT_OF_CHAIN: Final = "its hash does not match the rest of the chain"
 SLICE_HEADERS: Final = 256
-"""Links followed per read transaction. This takes milliseconds and blocks other readers."""
+"""The number of hash links followed per read transaction, which briefly blocks other readers."""
 MAX_NODES: Final = 1 << 15
 """Maximum number of cached verified nodes (about 5 MB)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProvenParts:
-    """Verified hashes of one branch of the chain. They stay valid until a truncation."""
+    """A cache of verified hashes for one branch of the chain. A truncation invalidates it."""
 
     nodes: dict[bytes, bytes] = field(default_factory=dict)
     """Inner tree nodes, by storage key."""
@@ -62,7 +62,7 @@ class HeaderProofs:
         self._read_header = read_header
 
     def proves(self, txn: Transaction, head: TrustedHead, stored: StoredHeader) -> bool:
-        """Return True if the header's Merkle path reaches the head. False is inconclusive."""
+        """Return True if the header's Merkle path verifies against the head, or False if unsure."""
         header = stored.header
         return self._leads(txn, head, header.index, stored.hash, header.previous_hash)
 
@@ -72,7 +72,7 @@ class HeaderProofs:
         return stored is not None and stored.hash == block_hash
 
     def is_tree_valid(self, txn: Transaction, head: TrustedHead, index: int) -> bool:
-        """Return True if the stored tree nodes above block `index` are valid, ignoring leaves."""
+        """Return True if the stored inner tree nodes above block `index` are valid."""
         if index >= head.tip.index:
             return True
         stored = txn.get(NODE.pack(1, index >> 1), db=self._environment.databases["history"])
@@ -120,7 +120,7 @@ class HeaderProofs:
         later: tuple[int, bytes],
         index: int,
     ) -> tuple[int, bytes]:
-        """Follow up to `SLICE_HEADERS` links from the verified block `later` towards `index`."""
+        """Follow up to `SLICE_HEADERS` hash links from verified block `later` towards `index`."""
         head = read_head(txn)
         place, wanted = later
         for _ in range(SLICE_HEADERS):
@@ -143,7 +143,7 @@ class HeaderProofs:
         return place, wanted
 
     def _proven_hash(self, txn: Transaction, head: TrustedHead, index: int) -> bytes | None:
-        """Return the hash of the header stored at `index`, or None if its Merkle path fails."""
+        """Return the hash of the stored header `index`, or None if its Merkle path is invalid."""
         stored = self._header(txn, index)
         return stored.hash if stored is not None and self.proves(txn, head, stored) else None
 
@@ -155,7 +155,7 @@ class HeaderProofs:
         block_hash: bytes,
         previous_hash: bytes | None,
     ) -> bool:
-        """Return True if the Merkle path from `block_hash` at `index` reaches the head."""
+        """Return True if the Merkle path of `block_hash` at `index` verifies against the head."""
         if index >= head.tip.index:
             return (index, block_hash) == (head.tip.index, head.tip.hash)
         leaf = leaf_hash(block_hash)
@@ -170,7 +170,7 @@ class HeaderProofs:
         )
 
     def _hashes_of(self, txn: Transaction, head: TrustedHead, index: int) -> Iterator[bytes]:
-        """Yield candidate hashes for a block: from its own header and from its child's link."""
+        """Yield a block's candidate hashes, taken from its own header and from the next header."""
         if index == head.tip.index:
             yield head.tip.hash
             return
@@ -182,7 +182,7 @@ class HeaderProofs:
             yield following.header.previous_hash
 
     def _climb(self, txn: Transaction, head: TrustedHead, index: int, node: bytes) -> bool:
-        """Return True if `node`, the parent of leaf `index`, is in the head's tree."""
+        """Return True if `node`, the parent of leaf `index`, is in the head's history tree."""
         history, known = head.tip.history, head.parts.nodes
         stored = self._environment.databases["history"]
         # The highest differing bit gives the level of the peak that contains this leaf.

@@ -119,7 +119,7 @@ def count_of(block: Block | StoredBody) -> int:
 
 
 def has_sum(body: bytes, body_sum: int) -> bool:
-    """Return True if `body_sum`, which includes its key, is the checksum of `body`."""
+    """Return True if `body` matches `body_sum`, which holds both a key and a checksum."""
     return body_sum == sum_of(body, body_sum >> 8 * SUM_BYTES)
 
 
@@ -190,7 +190,7 @@ def verified_header(index: int, raw: bytes) -> StoredHeader:
 
 
 def tip_after_header(parent: Tip, stored: StoredHeader) -> Tip:
-    """Return the tip once the block with this header follows `parent`."""
+    """Return the tip after appending the block with this header to `parent`."""
     header, history = stored.header, parent.history.append(leaf_hash(stored.hash))
     return Tip(header.index, header.term, stored.hash, header.timestamp_us, history)
 

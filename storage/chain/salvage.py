@@ -115,7 +115,7 @@ class _Places:
 
 
 def check_pages(path: Path, *, everything: bool) -> None:
-    """Check the meta pages, and with `everything` all pages, before LMDB maps the file.
+    """Check the meta pages (all pages if `everything` is set) before LMDB maps the file.
 
     Raises DamagedStoreError, FormatVersionError or StorageFailedError.
     """
@@ -194,14 +194,14 @@ class Salvage:
         return None
 
     def block(self, index: int, wanted: bytes) -> Block | None:
-        """Return the block with the hash `wanted` if it is intact. Also serves peers' repairs."""
+        """Return the block with hash `wanted` if it is intact. Also used to repair peers."""
         if wanted in self._fetched:
             return self._fetched[wanted]
         stored = self._header(index, wanted)
         return None if stored is None else self._with_body(index, stored)
 
     def known_membership(self) -> KnownMembership:
-        """Return the membership according to the blocks above the highest missing header."""
+        """Return the membership as recorded in the blocks after the last missing header."""
         self.missing()
         highest_missing = self.marker.last_index - len(self._chain)
         changes, commit_index = self.marker.changes, self.marker.hard_state.commit_index
@@ -209,12 +209,12 @@ class Salvage:
         return known_membership(self._genesis, known, changes, commit_index)
 
     def blocks(self, indexes: Iterable[int]) -> list[Block]:
-        """Return the intact blocks among `indexes`. Their headers must not be missing."""
+        """Return the intact blocks among `indexes`. All their headers must be available."""
         found = [self.block(index, self._header_at(index).hash) for index in indexes]
         return [block for block in found if block is not None]
 
     def tip(self, index: int) -> Tip:
-        """Compute the tip as of block `index`. No header up to `index` may be missing."""
+        """Compute the tip as of block `index`. All headers up to `index` must be available."""
         tip = tip_after(None, self._genesis)
         for following in range(1, index + 1):
             tip = tip_after_header(tip, self._header_at(following))
@@ -229,7 +229,7 @@ class Salvage:
         return self._with_body(index, self._header_at(index)) is not None
 
     def has_another(self, index: int) -> bool:
-        """Return True if LMDB would read a well-formed header of another chain at `index`."""
+        """Return True if the file has a well-formed header at `index` from a different chain."""
         metas = [meta for meta in map(self._pages.meta, (0, 1)) if meta]
         roots = [meta.root for meta in sorted(metas, key=lambda meta: meta.transaction)]
         raw = self._pages.find(roots[-1], (b"headers", NUMBER.pack(index))) if roots else None
@@ -243,10 +243,10 @@ class Salvage:
         self._fetched[block.hash] = block
 
     def rebuild(self, *, map_bytes: int, reserve_bytes: int) -> int:
-        """Build a new store, move the damaged store aside, and return the count of lost bodies.
+        """Build a new store, move the damaged store aside, and return the number of lost bodies.
 
-        No header may be missing. Raises StorageError, or NoSpaceError if the disk cannot hold a
-        copy of the file plus the reserve.
+        All headers must be available. Raises StorageError, or NoSpaceError if the disk cannot hold
+        a copy of the file plus the reserve.
         """
         assert self.missing() is None, "no header is missing"
         path, building = self.path, self.path.with_name(self.path.name + BUILDING)
@@ -275,7 +275,7 @@ class Salvage:
         check_free(self.path, needed_bytes, directory=self.path.parent)
 
     def _fill(self, environment: Environment) -> int:
-        """Write the blocks, then the durable state. Return the count of lost bodies."""
+        """Write the blocks and then the durable state. Return the number of lost block bodies."""
         tip = tip_after(None, self._genesis)
         lost = 0
         for rows in self._batches():
@@ -418,7 +418,7 @@ class KnownMembership(NamedTuple):
     roster: Roster
     """Membership history. It may have gaps between genesis and the latest known change."""
     commit_index: int
-    """The index up to which no later membership change can have been committed."""
+    """The commit index, capped at the last readable membership change if a later one is lost."""
     incarnations: tuple[bytes, ...]
     """The cluster's incarnations, oldest first."""
 
@@ -426,7 +426,7 @@ class KnownMembership(NamedTuple):
 def known_membership(
     genesis: Block, known: Iterable[Block], changes: Sequence[int], commit_index: int
 ) -> KnownMembership:
-    """Derive the membership from genesis and `known`, the readable blocks among `changes`."""
+    """Derive the membership from genesis and the readable membership-change blocks, `known`."""
     roster = Roster(genesis)
     for block in known:
         roster.append(block)

@@ -88,7 +88,7 @@ _BLOCK_OVERHEAD_BYTES: Final = 3 * 4096
 # Space needed to delete a block, because LMDB copies the pages that change.
 _CUT_OVERHEAD_BYTES: Final = 512
 _KEPT_HEADS: Final = 256
-"""Exceeds the number of writes that can commit while a read transaction is starting."""
+"""The number of heads to keep. Fewer writes than this can commit while a read is starting."""
 
 
 class ChainStore:
@@ -177,14 +177,14 @@ class ChainStore:
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state last saved."""
+        """The most recently saved hard state."""
         if self._environment.readonly:
             return read_hard_state(self._environment)
         return self._hard_state
 
     @property
     def last_index(self) -> int:
-        """The index of the last block saved."""
+        """The index of the last saved block."""
         if self._environment.readonly:
             return self._environment.read(self._read_last_index)
         return self._tip.index
@@ -275,12 +275,12 @@ class ChainStore:
             return None
 
     def is_hash_near(self, index: int) -> bool:
-        """Return True if `expected_hash` is fast. Otherwise it may follow links for seconds."""
+        """Return True if `expected_hash` will be fast. A slow call can take several seconds."""
         return self._environment.read(lambda txn: self._proofs.is_near(txn, self._head(txn), index))
 
     @property
     def is_restored(self) -> bool:
-        """True if the store came from a backup and has no owner yet, so it records no votes."""
+        """True if the store was restored from a backup and has no owner or recorded vote yet."""
         meta = self._databases[META]
         return self._environment.read(lambda txn: txn.get(RESTORED_KEY, db=meta) is not None)
 
@@ -300,7 +300,7 @@ class ChainStore:
         self._environment.max_map_bytes = max_map_bytes
 
     def probe_space(self, needed_bytes: int) -> Room:
-        """Check for `needed_bytes` beyond the reserve. Can block. Raises StorageFailedError."""
+        """Check that `needed_bytes` plus the reserve fit. May block. Raises StorageFailedError."""
         return self._environment.probe_space(needed_bytes)
 
     def term_starts(self) -> list[tuple[int, int]]:
@@ -326,7 +326,7 @@ class ChainStore:
         return self._environment.read(work)
 
     def change_indexes(self) -> list[int]:
-        """Return the indexes of the blocks that change the membership, ascending."""
+        """Return the indexes of the membership-change blocks in ascending order."""
         if self._environment.readonly:
             return read_changes(self._environment)
         return list(self._changes)
@@ -438,7 +438,7 @@ class ChainStore:
         return self._read_blocks(first, max_blocks, max_bytes, check_signatures=is_node)
 
     def blocks_for_members(self, first: int, *, max_blocks: int, max_bytes: int) -> list[Block]:
-        """Like `blocks`, but leave signature verification to the receiving member."""
+        """Read blocks for another member, which verifies their signatures itself."""
         return self._read_blocks(first, max_blocks, max_bytes, check_signatures=False)
 
     def _read_blocks(
@@ -522,7 +522,7 @@ class ChainStore:
 
     @property
     def migrated_from(self) -> int | None:
-        """The format version from which `open` migrated the store, or None."""
+        """The store's format version before `open` migrated it, or None if it was not migrated."""
         return self._environment.migrated_from
 
     @property
@@ -531,7 +531,7 @@ class ChainStore:
         return self._environment.path
 
     def old_readers(self) -> list[Reader]:
-        """Return the open read transactions on an old commit. Raises StorageFailedError."""
+        """Return the read transactions that hold an old snapshot. Raises StorageFailedError."""
         return self._environment.old_readers()
 
     def close(self) -> None:
@@ -542,7 +542,7 @@ class ChainStore:
         return self.tip(size - 1).history.root() if size else EMPTY_ROOT
 
     def _read_first_head(self, txn: Transaction) -> TrustedHead:
-        """Read the initial head from disk. `open` verifies its signer."""
+        """Read the head from disk when the store is opened. `open` verifies who signed it."""
         tip = self._tree.read_tip(txn, self._read_last_index(txn))
         self._heads[txn.id()] = head = TrustedHead(tip, ProvenParts())
         return head
@@ -570,7 +570,7 @@ class ChainStore:
                 return
 
     def _read_later_tip(self, txn: Transaction, index: int) -> Tip:
-        """Return the tip as of a newly appended block, following the links if there are few."""
+        """Return the tip as of a newly appended block. Follow the hash links if it is close."""
         tip = self._newest.tip
         if 0 < index - tip.index <= SLICE_HEADERS:
             for following in range(tip.index + 1, index + 1):
@@ -595,7 +595,7 @@ class ChainStore:
         check_sealed(last, self._roster[1])
 
     def _is_proven(self, txn: Transaction, item: Block | StoredParts) -> bool:
-        """Return True if `item` came from the cache or its Merkle path reaches the head."""
+        """Return True if `item` was cached or its Merkle path verifies against the head."""
         if not isinstance(item, StoredParts):
             return True
         try:
@@ -605,7 +605,7 @@ class ChainStore:
         return self._proofs.proves(txn, self._head(txn), stored)
 
     def _check_in_chain(self, index: int, block_hash: bytes) -> None:
-        """Verify a block through the hash links after its Merkle path failed.
+        """Verify a block by its hash links, because its Merkle path failed verification.
 
         Raises DamagedBlockError for this block, or for a later block that must be repaired first.
         """

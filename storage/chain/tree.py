@@ -60,7 +60,7 @@ class StoredTree:
     def prove_consistency(
         self, txn: Transaction, old_size: int, new_size: int, roots: tuple[bytes, bytes]
     ) -> tuple[bytes, ...]:
-        """Return the consistency proof between two tree sizes, whose roots are `roots`."""
+        """Return the consistency proof between two tree sizes, verified against their `roots`."""
         old_root, new_root = roots
         proof = consistency(old_size, new_size, self._node_reader(txn))
         if not verify_consistency(
@@ -89,5 +89,5 @@ class StoredTree:
         return node
 
     def _damaged(self, size: int) -> DamagedStoreError:
-        what = f"the history tree over its first {size} blocks does not match their root"
+        what = f"the history tree of the first {size} blocks does not match the history root"
         return DamagedStoreError(self._environment.path, what)

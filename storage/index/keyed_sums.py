@@ -14,7 +14,7 @@ from nacl.bindings.crypto_shorthash import crypto_shorthash_siphash24
 KEY_BYTES: Final = 16
 SUM_BYTES: Final = 8
 NO_KEY: Final = bytes(KEY_BYTES)
-"""The all-zero key. MACs under it detect corruption but not tampering."""
+"""The all-zero key. MACs computed with it detect corruption but not tampering."""
 
 
 def derive_key(secret: bytes, *, purpose: bytes, salt: bytes = b"") -> bytes:

@@ -38,11 +38,11 @@ TAG_BITS: Final = 8
 TAG_MASK: Final = (1 << TAG_BITS) - 1
 
 DROPPED_AT_ONCE: Final = 2_000
-"""Transactions evicted per call (about 0.5 ms). A flush covers ten times as many."""
+"""The number of transactions evicted per call (about 0.5 ms), which is a tenth of a flush."""
 MAX_UNREAD_TRANSACTIONS: Final = 32_768
 MAX_UNREAD_BYTES: Final = 32 << 20
-"""Limits on blocks held with undecoded user ids. Decoding waits for a history query, so without
-such queries most blocks reach the index store first."""
+"""Limits on the blocks whose user ids are not decoded yet. Decoding is deferred until a history
+query, so without such queries most blocks are evicted before they are decoded."""
 
 # Canonical msgpack of a transaction: array of 4 (1 byte), bin8 of 16 (2 bytes), the id, and then
 # the user id as a string of the shortest form.
@@ -64,7 +64,7 @@ class PlaceSource(Protocol):
     """The part of the index store's interface that `Lookup` uses."""
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, or None for an unknown id."""
+        """Return the location of each transaction id, or None for an unknown id."""
 
     def history(
         self,
@@ -75,9 +75,10 @@ class PlaceSource(Protocol):
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """Return the places of a user's transactions, strictly beyond `after`.
+        """Return the locations of a user's transactions that follow the cursor `after`.
 
-        The `kind` filter can return false positives and short pages. Only an empty page is the end.
+        With `kind`, a page can be short and contain false positives. Only an empty page marks the
+        end.
         """
 
 
@@ -151,13 +152,13 @@ class RecentIndex:
     """An in-memory index over a window of consecutive blocks."""
 
     def __init__(self, *, dropped_at_once: int = DROPPED_AT_ONCE) -> None:
-        """`dropped_at_once` is the number of transactions after which `drop_through` pauses."""
+        """Create an empty index. `drop_through` pauses after `dropped_at_once` transactions."""
         self.duplicate: DuplicateTransactionError | None = None
-        """Set if an id occurs twice in the chain. Lookups then return its first place."""
+        """Set if an id occurs twice in the chain. Lookups then return its first location."""
         self._dropped_at_once = dropped_at_once
         self._places: dict[bytes, int] = {}
         self._histories: dict[str, list[int]] = {}
-        """Places with their tags, by user."""
+        """The locations and kind tags of each user's transactions."""
         self._entries: deque[_Entry] = deque()
         self._unread: deque[_Entry] = deque()
         """The newest entries, whose user ids are not decoded yet."""
@@ -252,12 +253,12 @@ class RecentIndex:
                 history.append(tagged)
 
     def place(self, transaction_id: bytes) -> Place | None:
-        """Return the place of a transaction, or None if it is not in the window."""
+        """Return the location of a transaction, or None if it is not in the window."""
         packed = self._places.get(transaction_id)
         return None if packed is None else _unpack(packed)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, or None for an id that is not in the window."""
+        """Return the location of each transaction id, or None if the id is not in the window."""
         if self._places.keys().isdisjoint(ids):
             return [None] * len(ids)
         return [self.place(transaction_id) for transaction_id in ids]
@@ -271,7 +272,7 @@ class RecentIndex:
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """Return at most `limit` places of a user's transactions, strictly beyond `after`.
+        """Return the locations of up to `limit` of a user's transactions that follow `after`.
 
         The `kind` filter compares tags only, so it can return false positives.
         """
@@ -292,7 +293,7 @@ class RecentIndex:
         return [_unpack(tagged >> TAG_BITS) for tagged in page]
 
     def users(self, prefix: str, *, after: str, limit: int) -> list[str]:
-        """Return up to `limit` sorted user ids that start with `prefix` and follow `after`."""
+        """Return up to `limit` sorted user ids that start with `prefix` and sort after `after`."""
         while self._unread:
             self._read_users()
         found = (user for user in self._histories if user > after and user.startswith(prefix))
@@ -318,11 +319,11 @@ class Lookup:
         self._recent = recent
 
     def recent_users(self, prefix: str, *, after: str, limit: int) -> list[str]:
-        """Return the window's user ids that start with `prefix` and follow `after`."""
+        """Return the user ids in the window that start with `prefix` and sort after `after`."""
         return self._recent.users(prefix, after=after, limit=limit)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, or None for an id that is not in the chain."""
+        """Return the location of each transaction id, or None if the id is not in the chain."""
         places = self._recent.places(ids)
         if not any(places):
             return self._store.places(ids)
@@ -342,11 +343,11 @@ class Lookup:
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """Return at most `limit` places of a user's transactions, strictly beyond `after`.
+        """Return the locations of up to `limit` of a user's transactions that follow `after`.
 
-        `after` is the last place of the previous page, or None for the first page. With `kind`, the
-        work per call is bounded, so a page can be short and contain false positives. Continue after
-        its last place until a page is empty.
+        `after` is the last location of the previous page, or None for the first page. With `kind`,
+        the work per call is bounded, so a page can be short and contain false positives. Keep
+        requesting pages until a page is empty.
         """
         recent = partial(self._recent.history, user_id, newest_first=newest_first, kind=kind)
         stored = partial(self._store.history, user_id, newest_first=newest_first, kind=kind)

@@ -38,7 +38,7 @@ FEW: Final = 500
 """Up to this many transactions, the Python path is faster than the C library."""
 _KNOWN_USERS: Final = 50_000
 _HALF_BYTES: Final = 8
-"""Size of half a key. Each half is one column."""
+"""The size of half a key. Each half is stored in its own column."""
 
 
 class Records(NamedTuple):
@@ -47,7 +47,7 @@ class Records(NamedTuple):
     ids: list[bytes]
     id_records: Columns
     user_records: Columns
-    """Keyed by `user_key`. Each place includes the tag of its transaction's kind."""
+    """The records keyed by `user_key`. Each location includes the transaction's kind tag."""
     names: set[str]
     """All user ids in these blocks."""
 
@@ -58,7 +58,7 @@ class Heads(NamedTuple):
     ids: list[bytes]
     id_keys: Columns
     user_keys: Columns
-    """`id_keys` and `user_keys` hold keys only, without places."""
+    """`id_keys` and `user_keys` hold only the keys, without the transaction locations."""
     tags: NDArray[np.uint64]
     """The tag of each transaction's kind."""
     names: set[str]
@@ -131,5 +131,5 @@ def _names_of(users: Users, user_keys: Columns) -> set[str]:
 
 @lru_cache(maxsize=_KNOWN_USERS)
 def user_key(user_id: str) -> bytes:
-    """Return the index key of a user: a 128-bit hash, for which collisions are negligible."""
+    """Return a user's index key, a 128-bit hash with a negligible chance of collision."""
     return sha256(user_id.encode()).digest()[:KEY_BYTES]

@@ -49,7 +49,7 @@ _OFFSET_BYTES: Final = 4
 _NUMBERS_BYTES: Final = _POSITION_BYTES + _OFFSET_BYTES
 _ENTRY_BYTES: Final = _NUMBERS_BYTES + SUM_BYTES
 _PLACES: Final = Struct(">QHHII")
-"""The block index and one piece's table entry, as covered by the piece's MAC."""
+"""The layout of the block index and table entry that a piece's MAC covers."""
 _END: Final = Struct(f">{HASH_BYTES}sQ")
 # Size thresholds and headers of canonical msgpack arrays and byte strings.
 _FIXED_ARRAY: Final = 16

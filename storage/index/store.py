@@ -99,14 +99,14 @@ _POSITION_BYTES: Final = 2
 _CHECKED_LEVEL: Final = 1
 _MAX_INDEX: Final = (1 << 8 * _INDEX_BYTES - TAG_BITS) - 1
 SEARCHED_PLACES: Final = 4_000
-"""Rows that one history call scans for a kind. This blocks the event loop for about 1 ms."""
+"""The maximum rows that a history query scans for a kind. This blocks the event loop for 1 ms."""
 _KNOWN_NAMES: Final = 250_000
 """Size of the cache of written user ids (about 25 MB). A miss costs a few microseconds."""
 _EMPTY_BYTES: Final = 128 << 10
 """Upper bound on the size of an empty index."""
 _Work = TypeVar("_Work")
 _Result = TypeVar("_Result")
-assert TRANSACTION_ID_BYTES == KEY_BYTES, "an id is a key"
+assert TRANSACTION_ID_BYTES == KEY_BYTES, "a transaction id must have the size of an index key"
 
 
 class IndexSecretMissingError(StorageError):
@@ -138,7 +138,7 @@ class IndexStore:
     """The on-disk index of one node. One process writes, and other processes may read."""
 
     def __init__(self, environment: Environment, keys: _Keys | None) -> None:
-        """Use `open`. Without `keys`, MACs are not verified and lookups are refused."""
+        """Do not call directly; use `open`. Without `keys`, lookups and MAC checks are disabled."""
         self._environment = environment
         self._databases = environment.databases
         self._keys = keys
@@ -149,7 +149,7 @@ class IndexStore:
         names_key = NO_KEY if keys is None else keys.names
         self._names = NameWriter(_NAMES, self._databases, sum_key=names_key)
         self.lists_users = True
-        """If true, `apply` adds to the user list whenever that list is up to date."""
+        """If true, `apply` also updates the user list, unless that list has fallen behind."""
         self._written_names: set[str] = set()
         """Cache of user ids that are already in the user list."""
 
@@ -227,7 +227,7 @@ class IndexStore:
         if not blocks:
             return
         for index, block in enumerate(blocks, self.applied_index + 1):
-            assert block.index == index, "blocks are applied in order, each once"
+            assert block.index == index, "blocks are applied in order and exactly once"
         assert blocks[-1].index <= _MAX_INDEX, "the block index must fit in a tagged place"
         try:
             read = records_of(blocks)
@@ -244,11 +244,11 @@ class IndexStore:
 
     @property
     def named_index(self) -> int:
-        """The last block whose users are in the user list, or -1 before genesis."""
+        """The index of the last block covered by the user list, or -1 before genesis."""
         return self._lookup(self._environment.read, self._names.manifest).blocks - 1
 
     def apply_names(self, blocks: Sequence[Block | StoredBody]) -> None:
-        """Add the users of the applied blocks after `named_index`. Raises like `apply`."""
+        """Update the user list from the blocks after `named_index`. See `apply` for the errors."""
         assert blocks[0].index == self.named_index + 1, "blocks are applied in order"
         assert blocks[-1].index <= self.applied_index, "ids are indexed before user names"
         names = {one.user_id for block in blocks for one in outlines_of(block.transactions)}
@@ -269,7 +269,7 @@ class IndexStore:
         self._remember_names(names)
 
     def users(self, prefix: str, *, after: str, limit: int) -> list[str] | None:
-        """Return up to `limit` sorted user ids that start with `prefix` and follow `after`.
+        """Return up to `limit` sorted user ids that start with `prefix` and sort after `after`.
 
         Return None while the user list is incomplete.
         """
@@ -335,7 +335,7 @@ class IndexStore:
             raise IndexMismatchError(what)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
-        """Return the place of each id, or None for an id that is not in the index."""
+        """Return the location of each transaction id, or None if the id is not in the index."""
         self._proven_keys()
         return self._find_places(ids)
 
@@ -354,11 +354,11 @@ class IndexStore:
         newest_first: bool,
         kind: str | None = None,
     ) -> list[Place]:
-        """Return at most `limit` places of a user's transactions, strictly beyond `after`.
+        """Return the locations of up to `limit` of a user's transactions that follow `after`.
 
-        The order is chain order, or its reverse with `newest_first`. The `kind` filter can return
-        false positives. After `SEARCHED_PLACES` rows, the scan stops and returns its last row as a
-        cursor, so only the final page is empty.
+        Results are in chain order, or in reverse order with `newest_first`. The `kind` filter can
+        return false positives. After `SEARCHED_PLACES` rows, the scan stops and returns its last
+        row as a cursor, so only the final page is empty.
         """
         self._proven_keys()
         key = user_key(user_id)
@@ -392,7 +392,7 @@ class IndexStore:
         return self._environment.path
 
     def old_readers(self) -> list[Reader]:
-        """Return the open read transactions on an old commit. Raises StorageFailedError."""
+        """Return the read transactions that hold an old snapshot. Raises StorageFailedError."""
         return self._environment.old_readers()
 
     def close(self) -> None:
@@ -466,7 +466,7 @@ class IndexStore:
         self._names.forget()
 
     def _refuse_duplicates(self, ids: Sequence[bytes], records: Columns) -> Columns:
-        """Return the records sorted, or raise if an id repeats within them or in the newest runs.
+        """Sort the records. Raise an error if an id occurs twice in them or in the newest runs.
 
         The leader has already checked the whole chain, and repeating that check would dominate the
         cost of indexing. A duplicate in an older run is detected when the runs are merged.
@@ -483,7 +483,7 @@ class IndexStore:
         return ordered
 
     def _lookup(self, read: Callable[[_Work], _Result], work: _Work) -> _Result:
-        """Run `work` through `read`, converting a corrupt chunk to DamagedStoreError."""
+        """Run `work` in a read transaction. Raises DamagedStoreError if a chunk is corrupt."""
         try:
             return read(work)
         except CorruptRunError as error:
@@ -491,7 +491,7 @@ class IndexStore:
 
 
 def _create(path: Path, cluster_id: bytes, secret: bytes | None, map_bytes: int) -> None:
-    """Create an empty index, in which even genesis is not applied."""
+    """Create an empty index that covers no blocks, not even the genesis block."""
     # LMDB maps its files without reserving space, so a full disk would cause a fatal signal.
     check_free(path, _EMPTY_BYTES, directory=path.parent)
 
@@ -511,7 +511,10 @@ def _create(path: Path, cluster_id: bytes, secret: bytes | None, map_bytes: int)
 
 
 def _read_keys(environment: Environment, secret: bytes | None) -> _Keys | None:
-    """Return the MAC keys, or None if read-only without the secret. Raises IndexUnusableError."""
+    """Return the MAC keys, or None for a read-only open without the secret.
+
+    Raises IndexUnusableError.
+    """
     salt = environment.read(lambda txn: txn.get(_SALT_KEY, db=environment.databases[META]))
     if secret is not None and salt is not None:
         return _Keys.of(secret, salt)
@@ -542,7 +545,7 @@ def remove_index(path: Path) -> None:
 
 
 def _duplicate(first: bytes, second: bytes) -> DuplicateTransactionError:
-    """Build the error for the record `first`, whose id occurs again at the place `second`."""
+    """Build the error for a duplicate id that is in the record `first` and at location `second`."""
     return DuplicateTransactionError(
         first[:KEY_BYTES], first=_place(first[KEY_BYTES:]), second=_place(second)
     )
@@ -553,7 +556,7 @@ def _block_key(index: int) -> bytes:
 
 
 def _untagged(raw: bytes) -> Place:
-    """Decode a tagged place and discard the tag."""
+    """Decode a transaction location and discard its kind tag."""
     return _place(b"\0" + raw[:-1])
 
 
@@ -563,7 +566,7 @@ def _border(place: Place, *, newest_first: bool) -> bytes:
 
 
 def _of_kind(rows: Iterator[bytes], tag: int) -> Iterator[bytes]:
-    """Yield the rows with `tag`. Stop at row `SEARCHED_PLACES` and yield it as a cursor."""
+    """Yield the rows with `tag`. After `SEARCHED_PLACES` rows, yield the last row as a cursor."""
     for passed, row in enumerate(rows, 1):
         if row[-1] == tag or passed == SEARCHED_PLACES:
             yield row

@@ -103,7 +103,7 @@ class Layout:
     version: int
     databases: tuple[str, ...]
     migrations: Mapping[int, Migration] = field(default_factory=dict)
-    """Maps each version to the migration that produces the next version."""
+    """Maps each format version to the migration that upgrades it to the next version."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -128,7 +128,7 @@ class _MetaPage(NamedTuple):
 
 
 class Environment:
-    """An open LMDB environment with its sub-databases. One thread writes, and any may read."""
+    """An open LMDB environment and its sub-databases. It allows one writer and many readers."""
 
     def __init__(
         self,
@@ -249,7 +249,10 @@ class Environment:
             raise self._failure from error
 
     def old_readers(self) -> list[Reader]:
-        """Return all processes' read transactions on an old commit. Raises StorageFailedError."""
+        """Return the read transactions on an old snapshot, in any process.
+
+        Raises StorageFailedError.
+        """
         try:
             with self._remap:  # the newest transaction id is read from the map
                 return find_old_readers(self._lmdb)
@@ -445,7 +448,7 @@ def _newest_meta(path: Path, file: BinaryIO) -> tuple[int, int]:
     """Return the page size and the page count according to the newer meta page."""
     first = _read_meta(path, file)
     if first.page_bytes < _SMALLEST_PAGE or first.page_bytes.bit_count() != 1:
-        raise DamagedStoreError(path, f"{_FILE} has a page size of {first.page_bytes}")
+        raise DamagedStoreError(path, f"{_FILE} has an invalid page size: {first.page_bytes}")
     file.seek(first.page_bytes)
     second = _read_meta(path, file)
     newest = max(first, second, key=lambda meta: meta.transaction)

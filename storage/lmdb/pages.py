@@ -34,7 +34,7 @@ _BIG: Final = 0x01
 _SUB_DATABASE: Final = 0x02
 _DEEPEST: Final = 32
 _LARGEST_BYTES: Final = 16 << 20
-"""No valid row is nearly this large, so a larger size is treated as damage and not read."""
+"""The largest row size that is read. Valid rows are far smaller, so more indicates damage."""
 _FILE: Final = "data.mdb"
 _PAGE_SIZES: Final = tuple(1 << bits for bits in range(8, 16))
 
@@ -100,7 +100,7 @@ class PageFile:
         return Meta(root, last_page, transaction) if is_valid else None
 
     def flags(self, number: int) -> int:
-        """Return a page's type flags, or 0 if the page is out of range or misnumbered."""
+        """Return a page's type flags, or 0 if it is out of range or has the wrong page number."""
         if not 0 <= number < self.count:
             return 0
         found, _, flags, _, _ = _PAGE.unpack_from(self.raw, number * self.page_bytes)
@@ -119,7 +119,7 @@ class PageFile:
                 yield Item(key, self.raw[at : at + taken], size_bytes, flags)
 
     def value(self, item: Item) -> bytes:
-        """Return an item's value, following overflow pages. An implausible size gives b""."""
+        """Return an item's value, following overflow pages, or b"" if its size is implausible."""
         if not item.is_large:
             return item.value
         if item.size_bytes > _LARGEST_BYTES:

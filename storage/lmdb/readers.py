@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import lmdb
 
 LONG_S: Final = 15.0
-"""Threshold for reporting a reader. The node's own reads take milliseconds."""
+"""The age at which a read transaction is reported. The node's own reads take milliseconds."""
 _FIELDS: Final = 3
 _IDLE: Final = "-"
 
@@ -39,12 +39,12 @@ class Read(Protocol):
         """The store's directory."""
 
     def old_readers(self) -> list[Reader]:
-        """Return the open read transactions on an old commit."""
+        """Return the open read transactions that still use an old snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
 class LongReader:
-    """A reader that has stayed on an old commit for `seconds`."""
+    """A read transaction that has held an old snapshot open for `seconds`."""
 
     path: Path
     process_id: int
@@ -58,10 +58,10 @@ class LongReader:
 
 
 class ReaderWatch:
-    """Finds readers that stay on the same old commit in every poll for `LONG_S` seconds.
+    """Finds read transactions that hold the same old snapshot for at least `LONG_S` seconds.
 
-    Only an old commit identifies a single long read. Every new read gets the newest commit, which
-    does not change while the store is idle.
+    Only an old snapshot identifies a single long read. Every new read gets the newest snapshot,
+    which does not change while the store is idle.
     """
 
     def __init__(self, *watched: Read) -> None:
@@ -69,7 +69,7 @@ class ReaderWatch:
         self._since: dict[tuple[Path, Reader], float] = {}
 
     def look(self, now_s: float) -> list[LongReader]:
-        """Poll the reader tables and return the long readers. Raises StorageFailedError."""
+        """Poll the reader tables and return the long-running readers. Raises StorageFailedError."""
         found = {(one.path, reader) for one in self._watched for reader in one.old_readers()}
         self._since = {key: self._since.get(key, now_s) for key in found}
         return [
@@ -80,7 +80,7 @@ class ReaderWatch:
 
 
 def find_old_readers(environment: lmdb.Environment) -> list[Reader]:
-    """Clear the slots of killed readers and return the readers on an old commit."""
+    """Clear the slots of killed processes and return the readers that use an old snapshot."""
     environment.reader_check()
     newest = environment.info()["last_txnid"]  # read first, so new readers never count as old
     readers = parse_readers(environment.readers().splitlines())

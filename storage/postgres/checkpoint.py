@@ -102,14 +102,14 @@ class CheckpointMismatchError(CheckpointError):
 
 
 class CheckpointMovedError(CheckpointError):
-    """Another writer advanced the progress. Nothing was changed. Reread the progress and retry."""
+    """Another writer copied blocks first, so nothing was changed. Call `progress` and retry."""
 
 
 class CheckpointLockedError(CheckpointError):
     """Another writer holds the lock. Nothing was changed."""
 
     def __init__(self) -> None:
-        super().__init__("another node is copying to the database")
+        super().__init__("another node is writing checkpoints to the database")
 
 
 class PoolerError(CheckpointError):
@@ -117,7 +117,7 @@ class PoolerError(CheckpointError):
 
     def __init__(self) -> None:
         super().__init__(
-            "the connection pooler allows no transactions, but checkpoints need them. Set "
+            "the connection pooler rejects transactions, which checkpoints require. Set "
             "`pool_mode = transaction` for this database in pgbouncer.ini, or connect to "
             "PostgreSQL directly"
         )
@@ -205,7 +205,7 @@ class CheckpointStore:
     async def ensure_schema(self) -> None:
         """Create the tables, or migrate them to the newest version.
 
-        Raises CheckpointSchemaError, CheckpointClusterError and the errors of `_writing`.
+        Raises CheckpointSchemaError, CheckpointClusterError or any error that `_writing` raises.
         """
         async with self._writing():
             await migrate(self.connection)
@@ -217,7 +217,7 @@ class CheckpointStore:
             await self.progress()
 
     async def progress(self) -> Progress | None:
-        """Return the last copied block, or None if no block or no table exists yet.
+        """Return the index and hash of the last copied block, or None if nothing was copied yet.
 
         Raises CheckpointSchemaError, CheckpointClusterError or MissingPrivilegeError.
         """
@@ -246,11 +246,11 @@ class CheckpointStore:
         return None if row is None else bytes(row[0])
 
     async def append(self, blocks: Sequence[Block]) -> None:
-        """Durably copy the consecutive blocks that follow the progress, in one SQL transaction.
+        """Copy the next consecutive blocks to PostgreSQL in one durable SQL transaction.
 
         After an error nothing has changed, unless the connection was lost during the commit. The
-        outcome is then unknown until the progress is read again. Raises CheckpointMovedError,
-        CheckpointMismatchError, UnstorableBlockError and the errors of `_writing`.
+        outcome is then unknown until the progress row is read again. Raises CheckpointMovedError,
+        CheckpointMismatchError, UnstorableBlockError or any error that `_writing` raises.
         """
         assert blocks
         for parent, block in pairwise(blocks):
@@ -269,7 +269,7 @@ class CheckpointStore:
             ) from error
 
     async def _move(self, cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
-        """Advance the progress row to the last of `blocks`, or raise if it has changed.
+        """Advance the progress row to the last block. Raise if another writer changed the row.
 
         This runs before any insert, so that its row lock makes a second writer wait and then fail.
         """
@@ -288,7 +288,7 @@ class CheckpointStore:
 
 
 async def prepare(dsn: str, *, role: str | None) -> None:
-    """Create or migrate the tables for a node that lacks the privilege, and grant `role` access.
+    """Create or migrate the tables on behalf of an unprivileged `role`, and grant it access.
 
     Raises CheckpointSchemaError or psycopg.Error.
     """

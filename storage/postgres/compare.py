@@ -48,7 +48,7 @@ _BLOCKS = f"""
     FROM bitnexus.blocks
     WHERE index <= %(last)s OR index > %(progress)s ORDER BY index
 """  # noqa: S608 - interpolates only constant column names
-"""Also checks the generated column `sealed_at`, because a table owner can redefine it."""
+"""The block query. It also checks the generated column `sealed_at`, which an owner can redefine."""
 _TRANSACTIONS = """
     SELECT id, block_index, position, user_id, kind, payload::text, raw FROM bitnexus.transactions
     WHERE block_index <= %(last)s OR block_index > %(progress)s ORDER BY block_index, position
@@ -129,7 +129,7 @@ class SavedBlocks:
         self._chain = chain
 
     async def committed_blocks(self, first: int, max_bytes: int) -> Sequence[Block]:
-        """Return saved blocks from `first`. Only checkpointed, thus committed, blocks are used."""
+        """Return saved blocks from `first`. Callers request only blocks that are committed."""
         return self._chain.blocks(first, max_blocks=_READ_BLOCKS, max_bytes=max_bytes)
 
 
@@ -265,7 +265,7 @@ async def stored_rows(
 
 
 def _rows_of(block: Block) -> Iterator[Row]:
-    """Yield the rows that a block of the chain must have."""
+    """Yield the rows that PostgreSQL is expected to contain for a block."""
     yield Row(Place(block.index, is_transaction=False, position=0), (*block_row(block), True))
     for position, raw in enumerate(block.transactions):
         yield _transaction_row(block.index, position, raw)

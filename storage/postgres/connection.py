@@ -38,7 +38,7 @@ _EMBEDDED_SECRET: Final = re.compile(
 )
 """A password inside another value. libpq reads `sslmode= password=x` as one value of `sslmode`."""
 _RUN: Final = 4
-"""This many consecutive password characters count as a leak. Fewer can match by chance."""
+"""The number of consecutive password characters that count as a leak. Fewer can match by chance."""
 
 _HOST: Final = re.compile(r"[\w.:%-]*|[/@].*", re.DOTALL)
 """A host name in any script, an IP address or a socket directory."""
@@ -67,7 +67,7 @@ _FAULTS: Final = (
     ("IPv6 host address", "there is no address between [ and ]"),
     ("unexpected character", "there is an unexpected character between ] and the port"),
 )
-"""Pairs of a libpq parse error's fixed prefix and the message to show instead."""
+"""Pairs that map the fixed prefix of a libpq parse error to the message that is shown instead."""
 _CAUSES: Final = (
     "Connection refused",
     "No such file or directory",
@@ -84,7 +84,7 @@ _CAUSES: Final = (
     "shutting down",
     "too many",
 )
-"""Phrases that are safe to report from an error message that contains part of a password."""
+"""Known phrases that are safe to quote from an error message that contains part of a password."""
 
 
 class ConnectionStringError(ProgrammingError):
@@ -153,7 +153,7 @@ def _text_of(given: str) -> str:
     if given.startswith(_ENVIRONMENT_PREFIX):
         name = given.removeprefix(_ENVIRONMENT_PREFIX)
         if not _NAME.fullmatch(name):  # do not quote it, because it may be a connection string
-            raise ConnectionStringError("env: takes the name of an environment variable")
+            raise ConnectionStringError("env: must be followed by a variable name")
         text = os.environ.get(name, "")
         if not text.strip():
             raise ConnectionStringError(f"the environment variable {name} is not set, or is empty")
@@ -163,7 +163,7 @@ def _text_of(given: str) -> str:
     _refuse_secret_in_location(given)
     file = Path(given.removeprefix(FILE_PREFIX))
     if not file.is_absolute():
-        raise ConnectionStringError("file: takes a path that begins with /")
+        raise ConnectionStringError("file: must be followed by an absolute path")
     try:
         text = file.read_text(encoding="utf-8").strip()
     except OSError as error:
@@ -171,12 +171,12 @@ def _text_of(given: str) -> str:
     except UnicodeDecodeError:
         text = ""  # do not raise this error, because it contains the file's bytes
     if not text:
-        raise ConnectionStringError(f"{file}: is empty, or not UTF-8 text")
+        raise ConnectionStringError(f"{file}: the file is empty or is not UTF-8 text")
     return text
 
 
 def _refuse_secret_in_location(given: str) -> None:
-    """Raise ConnectionStringError if a password follows `env:` or `file:`, which are displayed."""
+    """Raise ConnectionStringError if an `env:` or `file:` reference contains a password."""
     if _EMBEDDED_SECRET.search(given):
         raise ConnectionStringError("env: and file: take only a name or a path, not a password")
 
@@ -200,7 +200,7 @@ def _misplaced(parameters: Mapping[str, str], marked: Mapping[str, str]) -> str:
                 f"a URI), and write an empty value as {name}=''"
             )
     if "@" in marked.get("host", "") + marked.get("dbname", ""):
-        return "there is an @ after the one that ends the password"
+        return "there is an unescaped @ after the user name and password"
     if not all(_HOST.fullmatch(host) for host in parameters.get("host", "").split(",")):
         return "the host is not a valid name, address or socket directory"
     for port in parameters.get("port", "").split(","):

@@ -129,7 +129,7 @@ async def _rows_by_block(
                     yield block, found
                 if orphan_index is not None:
                     raise StoredBlockError(orphan_index, "has transaction rows but no block row")
-                block, found = row[:-1], []  # without the check of `sealed_at`
+                block, found = row[:-1], []  # drop the column that checks `sealed_at`
     if block is not None:
         yield block, found
 

@@ -59,8 +59,8 @@ class MissingPrivilegeError(CheckpointSchemaError):
 async def installed_version(connection: AsyncConnection) -> int | None:
     """Return the installed schema version, or None if the tables do not exist.
 
-    Read queries work unchanged on older versions. Raises CheckpointSchemaError for an unknown
-    version, or psycopg.Error.
+    Read queries also work on older versions. Raises CheckpointSchemaError for an unknown version,
+    or psycopg.Error.
     """
     cursor = await connection.execute("SELECT to_regclass('bitnexus.schema_version')")
     row = await cursor.fetchone()
@@ -80,8 +80,8 @@ async def installed_version(connection: AsyncConnection) -> int | None:
 async def migrate(connection: AsyncConnection) -> None:
     """Create the schema or upgrade it to the newest version, in the open transaction.
 
-    If work is needed, wait for the writer lock, so that only one process migrates. Raises
-    CheckpointSchemaError, also if the role cannot create tables, or psycopg.Error.
+    If a migration is needed, wait for the writer lock, so that only one process migrates. Raises
+    psycopg.Error, or CheckpointSchemaError if the database is unsupported or the role lacks rights.
     """
     if await installed_version(connection) == SCHEMA_VERSION:
         return
@@ -101,11 +101,11 @@ async def migrate(connection: AsyncConnection) -> None:
         await connection.execute(due)
     except errors.InsufficientPrivilege as error:
         found = f"at version {version}" if version else "absent"
-        remedy = "run `bitnexus checkpoint prepare` as their owner"
+        remedy = "run `bitnexus checkpoint prepare` as the owner of the tables"
         if not version:
             role = Identifier(connection.info.user).as_string()
             remedy += (
-                ", or run as a superuser CREATE SCHEMA IF NOT EXISTS bitnexus; "
+                ", or have a superuser run: CREATE SCHEMA IF NOT EXISTS bitnexus; "
                 f"ALTER SCHEMA bitnexus OWNER TO {role};"
             )
         raise CheckpointSchemaError(

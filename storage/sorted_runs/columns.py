@@ -35,12 +35,12 @@ def columns_of(records: bytes) -> Columns:
 
 
 def columns_of_keys(keys: Sequence[bytes]) -> Columns:
-    """Convert keys to two columns, one for each half, without places."""
+    """Convert keys to two columns, one for each half of the key. No location column is added."""
     return np.frombuffer(b"".join(keys), _STORED).reshape(-1, 2).T.astype(np.uint64)
 
 
 def columns_at(keys: Sequence[bytes], places: Iterable[Sequence[int]]) -> Columns:
-    """Build records from `keys` and the concatenation of the sequences in `places`."""
+    """Build records by pairing `keys` with the locations in the concatenated `places`."""
     numbers = [
         np.arange(some.start, some.stop, dtype=np.uint64)
         if isinstance(some, range)

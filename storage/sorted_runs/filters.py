@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 
     Cells = NDArray[np.uint64]
     Sieve = Callable[[int, Callable[[int], bytes]], list[bytes]]
-    """Takes a filter's cell count and a reader of its parts, and returns the keys that pass."""
+    """Returns the keys that may be in a filter, given its cell count and a part reader."""
 
 MANY_KEYS: Final = 64
 PART_CELLS: Final = 1 << 16
-"""Cells per stored part. The LMDB binding touches every page of a value that it returns, so an
-unsplit filter of four million ids cost 14 µs per lookup."""
+"""The number of cells per stored part. The LMDB binding touches every page of a value that it
+returns, so a lookup in an unsplit filter of four million ids took 14 µs."""
 
 _CELL: Final = Struct("=Q")
 _CELL_RECORDS: Final = 4

@@ -159,7 +159,7 @@ class _Source:
         self.has_more = next(keys, None) is not None
 
     def take_through(self, border: Columns | None) -> Columns:
-        """Remove and return the buffered records up to `border`, or all if it is None."""
+        """Remove and return the buffered records up to `border`, or all records if it is None."""
         size = self.records.shape[1]
         count = size if border is None else count_through(self.records, border)
         taken, self.records = self.records[:, :count], self.records[:, count:]
@@ -292,7 +292,7 @@ class RunWriter(RunReader):
         return target.finish(plan, level=0)
 
     def _begin_merges(self, runs: list[Run], scrap: list[int], number: int) -> int:
-        """Start the due merges, at most one per level, and return the next free run number."""
+        """Start the pending merges, at most one per level, and return the next free run number."""
         busy = {merge.level for merge in self._merges}
         for level in {run.level for run in runs} - busy:
             due = [run for run in runs if run.level == level and not _is_small(run)]

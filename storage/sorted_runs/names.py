@@ -105,7 +105,7 @@ class NameReader:
     def names_from(
         self, txn: Transaction, start: bytes, runs: Sequence[NameRun] | None = None
     ) -> Iterator[bytes]:
-        """Yield the distinct names from `start` in order. Raises CorruptRunError."""
+        """Yield the distinct names in order, beginning at `start`. Raises CorruptRunError."""
         last = None
         runs = self.manifest(txn).runs if runs is None else runs
         for name in merge(*(self._walk(txn, run, start) for run in runs)):
@@ -185,9 +185,10 @@ class NameWriter(NameReader):
         self._put_manifest(txn, NameManifest())
 
     def plan(self, txn: Transaction, names: Iterable[bytes], *, blocks: int) -> NamePlan:
-        """Plan adding `names`, so that the table covers `blocks` blocks, and advance the merge.
+        """Plan a commit that adds `names` and advances the active merge.
 
-        The caller must next call `write` or `forget`. Raises CorruptRunError.
+        The table then covers `blocks` blocks. The caller must next call `write` or `forget`. Raises
+        CorruptRunError.
         """
         plan = NamePlan()
         manifest = self.manifest(txn)

@@ -54,14 +54,14 @@ if TYPE_CHECKING:
 KEY_BYTES: Final = 16
 RECORD_BYTES: Final = 24
 CHUNK_RECORDS: Final = 169
-"""Together with the preceding record and a 16-byte header, this fills one LMDB page exactly."""
+"""Records per chunk. With the preceding record and a 16-byte header, they fill one LMDB page."""
 NUMBER: Final = Struct(">I")
 APPLIED_KEY: Final = b"applied"
 FILTER_MEMORY_BYTES: Final = 64 * MIB
-"""Filter cache size, enough for 32 million records. A miss rereads and verifies the part."""
+"""The filter cache size, enough for 32 million records. An evicted part is verified again."""
 
 _PROBED_KEYS: Final = 16
-"""From this many keys, testing a run's key range first is cheaper than using its filter."""
+"""With this many keys or more, checking a run's key range is cheaper than using its filter."""
 _APPLIED_BYTES: Final = 8
 _FILTERS: Final = "-filters"
 _LAST_PLACE: Final = b"\xff" * (RECORD_BYTES - KEY_BYTES)
@@ -82,7 +82,7 @@ class Run(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     """The MAC of each part of the run's filter. Empty if the run has no filter."""
     first_place: int
     last_place: int
-    """The range of places in this run. The ranges of different runs do not overlap."""
+    """The range of chain locations in this run. The ranges of different runs do not overlap."""
 
 
 class Manifest(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -119,7 +119,7 @@ class RunReader:
     """Reads one table of sorted runs. Not thread-safe."""
 
     def __init__(self, table: str, databases: Databases, *, sum_key: bytes | None = NO_KEY) -> None:
-        """With `sum_key=None`, MACs are not checked, and the caller must verify the results."""
+        """Open a table. If `sum_key` is None, MACs are skipped and the caller verifies results."""
         self.key = table.encode()
         self.meta = databases[META]
         self.chunks = databases[table]
@@ -149,7 +149,7 @@ class RunReader:
     def find(
         self, txn: BufferTransaction, keys: Sequence[bytes], *, max_level: int | None = None
     ) -> dict[bytes, bytes]:
-        """Return the place of each key that is present. Raises CorruptRunError.
+        """Return the location stored for each key that is present. Raises CorruptRunError.
 
         Runs are searched newest first, because clients usually retry soon. Runs above `max_level`
         are skipped.
@@ -195,7 +195,7 @@ class RunReader:
     def scan(
         self, txn: Transaction, key: bytes, *, after: bytes | None, newest_first: bool
     ) -> Iterator[bytes]:
-        """Yield the places of one key strictly beyond `after`. Raises CorruptRunError.
+        """Yield the locations stored for one key that follow `after`. Raises CorruptRunError.
 
         The order is ascending, or descending with `newest_first`.
         """
@@ -249,7 +249,7 @@ class RunReader:
         self._parts_bytes = sum(map(len, self._parts.values()))
 
     def _find(self, cursor: _Cursor, run: Run, key: bytes) -> bytes | None:
-        """Return the place of a key in one run."""
+        """Return the location that one run stores for a key."""
         chunk = self._chunk_for(cursor, run, key)
         at = _position(chunk, key)
         return None if at < 0 else chunk[at + KEY_BYTES : at + RECORD_BYTES]
@@ -273,7 +273,7 @@ class RunReader:
         return None
 
     def _scan_forward(self, cursor: _Cursor, run: Run, key: bytes, after: bytes) -> Iterator[bytes]:
-        """Yield a key's places in one run that are greater than `after`."""
+        """Yield the locations greater than `after` that one run stores for a key."""
         border = key + after
         for chunk in self._chunks_forward(cursor, run, border):
             starts = range(RECORD_BYTES, len(chunk), RECORD_BYTES)
@@ -283,7 +283,7 @@ class RunReader:
                 yield chunk[at + KEY_BYTES : at + RECORD_BYTES]
 
     def _scan_back(self, cursor: _Cursor, run: Run, key: bytes, before: bytes) -> Iterator[bytes]:
-        """Yield a key's places in one run that are less than `before`, descending."""
+        """Yield the locations below `before` that one run stores for a key, in descending order."""
         border = key + before
         for chunk in self._chunks_back(cursor, run, border):
             starts = range(RECORD_BYTES, len(chunk), RECORD_BYTES)
@@ -304,7 +304,7 @@ class RunReader:
                 _check_neighbours(run, before, chunk)
 
     def _chunks_back(self, cursor: _Cursor, run: Run, border: bytes) -> Iterator[bytes]:
-        """Yield the run's chunks that start below `border`, and possibly one more, descending."""
+        """Yield the chunks that start below `border`, last first. One extra may be included."""
         chunk = self._chunk_for(cursor, run, min(border, run.last))
         while chunk:
             yield chunk

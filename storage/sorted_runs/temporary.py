@@ -30,7 +30,7 @@ class TemporaryTable:
     """A multimap from 16-byte keys to integers."""
 
     def __init__(self, *, unique: bool) -> None:
-        """With `unique`, a filter speeds up lookups of absent keys. Raises StorageError."""
+        """Create the table, with a Bloom filter if keys are `unique`. Raises StorageError."""
         try:
             directory = Path(tempfile.mkdtemp(prefix="bitnexus-"))
         except OSError as error:
@@ -44,7 +44,7 @@ class TemporaryTable:
         self._runs = RunWriter(_TABLE, environment.databases, filtered=unique)
 
     def add(self, keys: Sequence[bytes], numbers: Iterable[Sequence[int]]) -> None:
-        """Add `keys`, paired with the concatenation of `numbers`. Raises StorageError."""
+        """Add `keys`, paired in order with the integers in `numbers`. Raises StorageError."""
         records = columns_at(keys, numbers)
         plan = self._environment.read(lambda txn: self._runs.plan(txn, records))
         self._environment.write(

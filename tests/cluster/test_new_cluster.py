@@ -109,7 +109,11 @@ def test_seven_commands_lead_to_three_nodes(tmp_path):
         ("10.0.0.1", ("--names", "../a"), "--names: '../a' must be 1 to 63 characters from a-z"),
         ("10.0.0.1", ("--names", "-a"), "--names: '-a' must be 1 to 63 characters from a-z"),
         ("10.0.0.1", ("--postgres", "host"), "--postgres: "),
-        ("10.0.0.1", ("--postgres", "file:dsn"), "--postgres: file: takes a path that begins with"),
+        (
+            "10.0.0.1",
+            ("--postgres", "file:dsn"),
+            "--postgres: file: must be followed by an absolute path",
+        ),
         ("10.0.0.1", ("--postgres", " "), "postgres_dsn: is empty"),
         ("10.0.0.1", ("--tls-san", "a,,b"), "'' is not an IP address or host name"),
         ("10.0.0.1", ("--ca-key", "x"), "--ca-certificate and --ca-key must be used together"),

@@ -170,10 +170,10 @@ def put(path, value):
         ("$.created", "2025-01-31T12:00:00.00000\u0661Z", "must be written as"),
         ("$.created", "2025-02-30T12:00:00.000001Z", "day is out of range"),
         ("$.created", "2025-01-31T23:59:60.000000Z", "second must be in"),
-        ("$.created", "1969-12-31T23:59:59.999999Z", "must be from the year 1970 to 9999"),
+        ("$.created", "1969-12-31T23:59:59.999999Z", "must be between the years 1970 and 9999"),
         ("$.created", "0000-01-01T00:00:00.000000Z", "year"),
         ("$.members", {}, "Expected `array`, got `object`"),
-        ("$.members", [], "must be 1 to 9 members, not 0"),
+        ("$.members", [], "must have 1 to 9 members, not 0"),
         ("$.members[1]", None, "Expected `object`, got `null`"),
         ("$.members[1].name", "node 2", "must be 1 to 63 characters from a-z, 0-9 and -"),
         ("$.members[1].name", "node-1", "duplicates the name of $.members[0]"),
@@ -195,8 +195,8 @@ def put(path, value):
         ("$.members[0].peer", "_raft.example.org:7001", "must be host:port"),
         ("$.members[0].peer", "-n:7001", "must be host:port"),
         ("$.members[0].peer", ".n:7001", "must be host:port"),
-        ("$.members[0].peer", "[...]:7001", "must have an IPv6 address in its brackets"),
-        ("$.members[0].http", "[::1::2]:7001", "must have an IPv6 address in its brackets"),
+        ("$.members[0].peer", "[...]:7001", "must have a valid IPv6 address between [ and ]"),
+        ("$.members[0].http", "[::1::2]:7001", "must have a valid IPv6 address between [ and ]"),
         ("$.members[0].peer", "tcp://127.0.0.1:7001", "must be host:port"),
         ("$.members[0].peer", "127.0.0.1:\uff17\uff10\uff10\uff11", "must be host:port"),
         ("$.members[0].peer", "a" * 251 + ":7001", "must be host:port"),
@@ -234,7 +234,7 @@ def test_too_many_members_are_refused():
         {**changed["members"][0], "name": f"node-{number}"} for number in range(MAX_MEMBERS + 1)
     ]
 
-    with pytest.raises(GenesisError, match=r"^\$\.members: must be 1 to 9 members, not 10"):
+    with pytest.raises(GenesisError, match=r"^\$\.members: must have 1 to 9 members, not 10"):
         load_genesis(json.dumps(changed))
 
 
@@ -396,7 +396,7 @@ def without(field):
         (block_of(None), Rule.ENCODING, "$: Expected `object`, got `null`"),
         (block_of(without("name")), Rule.ENCODING, "$: Object missing required field `name`"),
         (block_of({**document(), "name": "A"}), Rule.ENCODING, "$.name: must be 1 to 63"),
-        (block_of({**document(), "members": []}), Rule.ENCODING, "$.members: must be 1 to 9"),
+        (block_of({**document(), "members": []}), Rule.ENCODING, "$.members: must have 1 to 9"),
         (block_of(document()), Rule.ENCODING, "the block does not match its genesis document"),
         (
             assemble_block(

@@ -39,13 +39,13 @@ def network_with(terms, *, commit):
         pytest.param(
             2,
             append_of([1, 3], 1, term=3),
-            "the leader's block 2 differs from the committed one",
+            "the leader's block 2 differs from the committed block",
             id="a block would replace a committed one",
         ),
         pytest.param(
             2,
             append_of([1, 3, 3], 2, term=3),
-            "the leader's block 2 differs from the committed one",
+            "the leader's block 2 differs from the committed block",
             id="a block follows another than the committed one",
         ),
         pytest.param(

@@ -104,7 +104,7 @@ def test_blocks_are_applied_in_order_and_once(index, author):
     index.apply([])
     index.apply(blocks[:1])
     for wrong in (blocks[:1], blocks[2:], [blocks[2], blocks[1]], [blocks[1], blocks[1]]):
-        with pytest.raises(AssertionError, match="in order, each once"):
+        with pytest.raises(AssertionError, match="in order and exactly once"):
             index.apply(wrong)
 
     assert index.applied_index == 1

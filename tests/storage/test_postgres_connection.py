@@ -94,8 +94,14 @@ def test_no_part_of_a_password_is_told(nowhere, no_resolver):
         ("host=h password=se cret", "a keyword is not followed by = (put single quotes"),
         ("host=h password='secret", "a quote is not closed"),
         ("postgresql://ada:se%cret@h/db", "a % is not followed by two hex digits (percent-encode"),
-        ("postgresql://ada:se@cret@h/db", "there is an @ after the one that ends the password"),
-        ("postgresql://ada:12/cret@h/db", "there is an @ after the one that ends the password"),
+        (
+            "postgresql://ada:se@cret@h/db",
+            "there is an unescaped @ after the user name and password",
+        ),
+        (
+            "postgresql://ada:12/cret@h/db",
+            "there is an unescaped @ after the user name and password",
+        ),
         ("postgresql://ada:secret/db", "the port is not a number from 0 to 65535"),
         ("postgresql://ada:98765/db", "the port is not a number from 0 to 65535"),
         ("postgresql+psycopg://ada:secret@h/db", "a URI must begin with postgresql://"),
@@ -232,8 +238,8 @@ def test_a_string_may_stand_in_a_file_or_in_the_environment(tmp_path, monkeypatc
     assert "secret" == parameters_of(f"file:{file}")["password"]
     for given_dsn, words in {
         "env:NOT_THERE": "the environment variable NOT_THERE is not set",
-        "env:host=h password=secret": "env: takes the name of an environment variable$",
-        "file:dsn": "file: takes a path that begins with /$",
+        "env:host=h password=secret": "env: must be followed by a variable name$",
+        "file:dsn": "file: must be followed by an absolute path$",
         f"file:{file}.old": "No such file",
         f"file:{tmp_path}": "Is a directory",
     }.items():

@@ -102,7 +102,7 @@ BAD_PAYLOADS = [
     (b"1.", 400, "", "is not JSON"),
     (b"tru", 400, "", "is not JSON"),
     (b"1 // one", 400, "", "is not JSON"),
-    (b'"' + b"x" * MAX_TRANSACTION_BYTES + b'"', 413, "", "at most 65536"),
+    (b'"' + b"x" * MAX_TRANSACTION_BYTES + b'"', 413, "", "the limit is 65536"),
 ]
 
 

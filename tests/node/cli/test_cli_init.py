@@ -271,7 +271,7 @@ def test_genesis_has_at_most_nine_members(tmp_path):
     members = make_members(tmp_path, 1) * 10
     result = genesis(tmp_path, *members)
     assert result.code == ExitCode.USAGE
-    assert "must be 1 to 9 members, not 10" in result.error
+    assert "must have 1 to 9 members, not 10" in result.error
 
 
 def test_run_needs_a_configuration(tmp_path):

@@ -187,7 +187,7 @@ TWO = new_transaction_id()
             "$.transactions[1].kind",
             "cluster",
         ),
-        ([bytes(MAX_TRANSACTION_BYTES + 1)], "too-large", "$", "at most 65536"),
+        ([bytes(MAX_TRANSACTION_BYTES + 1)], "too-large", "$", "the limit is 65536"),
         (
             [bytes(24)] * (MAX_BATCH_TRANSACTIONS + 1),
             "too-large",
