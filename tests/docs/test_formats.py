@@ -135,7 +135,7 @@ def test_limits_are_those_of_the_product():
         f"at most {block.MAX_BLOCK_TRANSACTIONS:,}",
         f"1 to {block.MAX_USER_ID_BYTES} bytes",
         f"1 to {block.MAX_KIND_BYTES} bytes",
-        f"at most {block.MAX_PAYLOAD_DEPTH} deep",
+        f"at most {block.MAX_PAYLOAD_DEPTH} levels deep",
     ]
     text = " ".join(PAGE.split())
     assert [] == [row for row in rows if row not in text]
