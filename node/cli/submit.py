@@ -1,10 +1,10 @@
 """`bitnexus submit --file`: records the transactions of a file in batches.
 
 The whole file is validated and compared with the ledger before anything is recorded. `submit_table`
-does that for tables, and this module for JSON. A batch fails over to the next node and keeps its
-ids, which are the same in every run. Of the JSON transactions without an id, the first is sent
-before all others and the last after all others, so the ledger shows whether the file is complete.
-Results are printed in file order.
+does that for tables, and this module does it for JSON. A batch fails over to the next node and
+keeps its ids, which are the same in every run. The first JSON transaction without an id is sent
+before all others, and the last is sent after all others, so the ledger shows whether the import
+completed. Results are printed in file order.
 """
 
 from __future__ import annotations
@@ -85,9 +85,9 @@ if TYPE_CHECKING:
 Refused = LedgerClientError | InvalidTransactionError
 
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
-"""Extracts the position in a batch from an error path."""
+"""Extracts a transaction's position in its batch from an error path."""
 _SAMPLED: Final = 8
-"""How many transactions at each end of the file select the histories to search."""
+"""How many transactions at each end of the file are sampled to choose which histories to search."""
 _WORST_FIRST: Final = (
     ExitCode.UNKNOWN_FATE,
     ExitCode.LEDGER_FULL,
@@ -102,7 +102,7 @@ _LASTING: Final = frozenset({ExitCode.REFUSED})
 
 @dataclass(slots=True)
 class Summary:
-    """The outcome of an import. `codes` has the exit codes of the failures."""
+    """The outcome of an import. `codes` contains the exit codes of the failures."""
 
     recorded: int = 0
     before: int = 0
@@ -110,7 +110,7 @@ class Summary:
     refused: int = 0
     unsent: int = 0
     known: int = 0
-    """Rows of a table that were not sent because they are already recorded."""
+    """How many table rows were not sent because they are already recorded."""
     skipped: int = 0
     first_index: int | None = None
     last_index: int | None = None
@@ -135,7 +135,7 @@ class Summary:
             text += str(self.last_index)
         if self.before:
             share = "all" if self.before == self.recorded else f"{self.before:,}"
-            text += f", {share} of them before"
+            text += f", {share} of them previously"
         if self.refused:
             text += f", {self.refused:,} without a receipt"
         if self.unsent:
@@ -168,7 +168,7 @@ class Contents:
             yield from numbering.identify(part)
 
     def user_at(self, place: int) -> str:
-        """Return the user of a transaction without an id, counted from 0."""
+        """Return the user of the `place`-th transaction without an id, counting from 0."""
         if place >= len(self.users):
             entries = (entry for part in self._parts() for entry in part if not entry.has_id)
             self.users = [sys.intern(entry.user_id) for entry in islice(entries, place + 2)]
@@ -283,7 +283,7 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
 
 
 def _read(contents: Contents, report: ImportReport) -> Contents:
-    """Validate a whole JSON file and fill in `contents`. Raises CommandError for any fault."""
+    """Validate a whole JSON file and fill in `contents`. Raises CommandError if it is invalid."""
     faults: list[Fault] = []
     repeats = RepeatedIds(allow_equal=True)
     with reading(report.file), progress_bar("read", total=None) as move:
@@ -301,7 +301,7 @@ def _read(contents: Contents, report: ImportReport) -> Contents:
             contents.last = part[-_SAMPLED:] or contents.last
             move(contents.count)
     for line, first in islice(repeats.find(), SHOWN_FAULTS + 1):
-        faults.append(Fault(line, f"line {first} has the same id or reference, but other content"))
+        faults.append(Fault(line, f"line {first} has the same id or reference but different data"))
     if faults:
         report.refuse(faults, ExitCode.INPUT)
     return contents
@@ -327,7 +327,7 @@ def _preview_json(
             known = await _decide(ledger, contents, request, report.file)
         if contents.series.count < contents.count or known.state is not State.NEW:
             found, conflicts = await match_entries(ledger, entries, may_read="read" in rights.may)
-            faults = [Fault(line, "the id is recorded with other content") for line in conflicts]
+            faults = [Fault(line, "the id is recorded with different data") for line in conflicts]
             if faults:
                 report.refuse(faults, ExitCode.REFUSED)
 
@@ -352,7 +352,7 @@ def _preview_json(
 async def _decide(
     ledger: LedgerClient, contents: Contents, request: ImportRequest, file: Path
 ) -> Recorded:
-    """Return the progress of a JSON file. Raises CommandError if the user must decide."""
+    """Return how much of a JSON file is recorded. Raises CommandError if the user must decide."""
     is_anew = request.again and not request.rest
     needs_keys = bool((await read_rights(ledger)).users)
     known = await find_recorded(
@@ -367,7 +367,7 @@ async def _decide(
         if known.state is State.BEGUN and not request.rest:
             begun = counted(known.recorded, "transaction")
             detail = f"the start of the file is already recorded, {begun}, {place}"
-            advice = "--rest records the others, --again records all of them"
+            advice = "use --rest to record the remainder, or --again to record the whole file"
             detail = f"{detail}; nothing was recorded; {advice}"
             raise CommandError(f"{file}: {detail}", ExitCode.ALREADY_THERE)
     if known.state in {State.NEW, State.BEGUN} and not request.again:
@@ -389,7 +389,7 @@ async def _refuse_doubles(
     if found is not None:
         entry, item = found
         detail = (
-            f"line {entry.line} equals a transaction from {item.timestamp} (block {item.index})"
+            f"line {entry.line} matches a transaction from {item.timestamp} (block {item.index})"
         )
         cause = "the file may have been edited or sorted after an import;"
         advice = "nothing was recorded; --again records it anyway"
@@ -402,7 +402,7 @@ async def _in_order(contents: Contents, known: Recorded) -> AsyncIterator[Step]:
 
 
 def _batches(contents: Contents, known: Recorded) -> Iterator[Step]:
-    """Yield the batches of a JSON file, without a first transaction that another file recorded."""
+    """Yield the batches of a JSON file. Omit the first transaction if another file recorded it."""
     is_first = True
     for entries, is_edge in contents.entries(known):
         if is_edge:
@@ -424,7 +424,7 @@ def _submit_pipe(run: Run, pipe: Pipe, id_from: str | None) -> None:
         run.submit((batch, False) async for batch in piped_batches(pipe, id_from))
     except LineError as error:
         raise CommandError(f"{error}; {run.summary}; {advice}", ExitCode.INPUT) from error
-    run.end("lines with an id may be sent again; others would be recorded twice")
+    run.end("lines with an id are safe to resend, but other lines would be recorded twice")
 
 
 def _command(request: ImportRequest) -> str:
@@ -468,7 +468,7 @@ class Run:
         self._foreign = 0
         """How many transactions were refused because their user is outside the token's scope."""
         self._fatal: LedgerClientError | None = None
-        """An error that all remaining batches would also get, so they are not sent."""
+        """An error that every remaining batch would also get. If set, no more batches are sent."""
 
     def submit(self, steps: AsyncIterator[Step], *, total: int | None = None) -> None:
         """Send all batches and print the results. Stop early if no node accepts requests.
@@ -488,7 +488,7 @@ class Run:
             print_line(str(self.summary))
         if self.summary.codes:
             if self.summary.codes <= _LASTING:
-                advice = f"first correct the lines that are refused, or leave them out; {advice}"
+                advice = f"first correct or remove the rejected lines; {advice}"
             worst = next((code for code in _WORST_FIRST if code in self.summary.codes), None)
             raise CommandError(f"{self.summary}; {advice}", worst or ExitCode.FAILED)
 
@@ -575,13 +575,13 @@ class Run:
         fault = AccessError(replace(error.problem, detail=error.problem.errors[0].detail))
         self._foreign += 1
         if self._foreign >= SHOWN_FAULTS:
-            detail = f"not sent, after {self._foreign} lines of users whom the token is not for"
+            detail = f"not sent, because {self._foreign} lines had users outside the token's scope"
             self._fatal = AccessError(replace(error.problem, detail=detail, errors=()))
         before = await self._send(client, entries[:place])
         return [*before, fault, *await self._send(client, entries[place + 1 :])]
 
     def _show_done(self) -> None:
-        """Print the finished batches that are next in file order."""
+        """Print the results of finished batches in file order, up to the first unfinished batch."""
         while (outcomes := self._done.pop(self._next_shown, None)) is not None:
             self._next_shown += 1
             for entry, outcome in outcomes:

@@ -30,13 +30,13 @@ class ImportRequest:
     date: Annotated[str | None, _column(help="The booking date.")] = None
     memo: Annotated[str | None, _column(help="The description.")] = None
     reference: Annotated[str | None, _column(help="The reference. See also --id-from.")] = None
-    balance: Annotated[str | None, _column(help="The balance after each row, to check.")] = None
+    balance: Annotated[str | None, _column(help="The running balance, to validate.")] = None
     status: Annotated[str | None, _column(help="Whether a payment is pending or failed.")] = None
     id_from: Annotated[
         str | None,
         file_option(
             metavar="FIELD",
-            help="Let ids follow from this field and the user, such as an invoice's number.",
+            help="Derive each id from the user and this field, such as an invoice number.",
         ),
     ] = None
     mapping: Annotated[
@@ -47,7 +47,7 @@ class ImportRequest:
         str | None,
         file_option(
             metavar="NAME",
-            help="How text is encoded, such as cp1252. (default: UTF-8, or as its beginning shows)",
+            help="The text encoding, such as cp1252. (default: detect UTF-8, UTF-16 or UTF-32)",
         ),
     ] = None
     decimal: Annotated[
@@ -55,28 +55,28 @@ class ImportRequest:
     ] = None
     dates: Annotated[
         Literal["day-first", "month-first", "year-first", "as-written"] | None,
-        _of_table(help="The order in dates like 03/04/2026."),
+        _of_table(help="How to read ambiguous dates such as 03/04/2026."),
     ] = None
     century_start: Annotated[
         int | None,
         _of_table(
-            metavar="YEAR", min=1900, max=2100, help="The earliest year that two digits can mean."
+            metavar="YEAR", min=1900, max=2100, help="The earliest year for two-digit years."
         ),
     ] = None
     unsigned: Annotated[
         Literal["debit", "credit"] | None,
-        _of_table(help="What an amount without a sign is. Use debit for credit card charges."),
+        _of_table(help="How to treat unsigned amounts. Use debit for credit card charges."),
     ] = None
     debit_values: Annotated[
-        str | None, _of_table(metavar="A,B", help="The values of --sign that mean money out.")
+        str | None, _of_table(metavar="A,B", help="The --sign values that mark a debit.")
     ] = None
     unsettled: Annotated[
         Literal["skip", "record"] | None, _of_table(help="What to do with pending or failed rows.")
     ] = None
-    sheet: Annotated[str | None, _of_table(metavar="NAME", help="The sheet of a workbook.")] = None
+    sheet: Annotated[str | None, _of_table(metavar="NAME", help="The worksheet to import.")] = None
     header_row: Annotated[
         int | None,
-        _of_table(metavar="N", min=0, max=1000, help="The row with the column names, or 0."),
+        _of_table(metavar="N", min=0, max=1000, help="The header row number, or 0 for none."),
     ] = None
     skip_rows: Annotated[
         list[str] | None,
@@ -84,11 +84,11 @@ class ImportRequest:
     ] = None
     keep_rows: Annotated[
         list[str] | None,
-        _of_table(metavar="ROWS", help="Record these rows, which look like totals."),
+        _of_table(metavar="ROWS", help="Record these rows even if they look like totals."),
     ] = None
     source: Annotated[
         str | None,
-        _of_table(metavar="NAME", help="The bank account, if a user has several with equal rows."),
+        _of_table(metavar="NAME", help="The account name, if a user has several bank accounts."),
     ] = None
     similar: Annotated[
         Literal["skip", "record"] | None,
@@ -111,6 +111,6 @@ class ImportRequest:
             metavar="N",
             min=1,
             max=64,
-            help="Concurrent batches. More than 1 can be faster, but loses the file order.",
+            help="How many batches to send at once. Above 1, file order is not preserved.",
         ),
     ] = 1

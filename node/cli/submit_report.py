@@ -1,4 +1,4 @@
-"""Prints the faults and the preview of an import, for both JSON files and tables."""
+"""Prints the validation errors and the preview of an import, for both JSON files and tables."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 SHOWN_FAULTS: Final = 20
 PROBE_TIMEOUT_S: Final = 2.0
-"""The timeout of a request that the command can do without."""
+"""The timeout for optional requests, whose failure does not stop the command."""
 
 
 @contextmanager
@@ -42,7 +42,7 @@ def reading(file: Path) -> Iterator[None]:
 
 
 class ImportReport:
-    """The output of one import. With --json, text for people goes to stderr."""
+    """The output of one import. With --json, human-readable text goes to stderr."""
 
     def __init__(self, file: Path, unit: str, *, as_json: bool) -> None:
         """`unit` is `row` for a table and `line` for JSON."""
@@ -51,21 +51,21 @@ class ImportReport:
         self._as_json = as_json
 
     def note(self, text: str) -> None:
-        """Print a line that a person should see in either output format."""
+        """Print a human-readable line, with or without --json."""
         if self._as_json:
             sys.stderr.write(f"{printable(text)}\n")
         else:
             print_line(text)
 
     def note_rows(self, notes: list[tuple[int, str]], verb: str) -> None:
-        """Print what happens to some rows, up to a limit."""
+        """Print a note for each of the given rows, up to a limit."""
         for number, text in notes[:SHOWN_FAULTS]:
             self.note(f"{verb} {self._unit} {number}: {text}")
         if len(notes) > SHOWN_FAULTS:
             self.note(f"{verb} {len(notes) - SHOWN_FAULTS:,} more")
 
     def refuse(self, faults: list[Fault], code: ExitCode, advice: str = "") -> NoReturn:
-        """List the first faults and raise CommandError."""
+        """List the first validation errors and raise CommandError."""
         shown = sorted(faults)[:SHOWN_FAULTS]
         for fault in shown:
             if self._as_json:

@@ -1,4 +1,4 @@
-"""The table path of `bitnexus submit --file`: decides which rows to record, or stops and asks."""
+"""Decides which table rows `bitnexus submit --file` records, or stops if the user must decide."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class TableImport:
         return self.staging.count - len(self.matches.known)
 
     async def compare(self, ledger: LedgerClient) -> None:
-        """Find the known rows. Raises CommandError if the user must decide about a row."""
+        """Find the rows that are already recorded. Raises CommandError if the user must decide."""
         rights = await read_rights(ledger)
         self._report.check_rights(rights, (row.entry for row in self.staging))
         may_read = "read" in rights.may
@@ -99,7 +99,7 @@ class TableImport:
             )
 
     async def known_results(self, ledger: LedgerClient) -> list[tuple[int, object]]:
-        """Return the --json result of each known row, in file order."""
+        """Return the --json result of each row that is already recorded, in file order."""
         known = self.matches.known
         receipts = await committed(ledger, filter(None, (one.identifier for one in known.values())))
         return [
@@ -113,7 +113,8 @@ class TableImport:
     async def steps(self) -> AsyncIterator[tuple[list[Entry], bool]]:
         """Yield the batches of new rows, and whether each must wait for all earlier batches.
 
-        The first and the last row of a copy are sent alone, so that `last_copy` can rely on them.
+        With `--again`, the first and the last row are sent alone, because `last_copy` uses them to
+        detect whether that import started and completed.
         """
         entries = self._new_entries()
         if not self._copy:
@@ -134,7 +135,7 @@ class TableImport:
             counts = unchecked(self.new_count, error)
         elif error is not None:
             undecided = len(matches.similar) + len(matches.conflicts)
-            counts = counts.replace(" new", f" new ({undecided:,} of them in doubt)")
+            counts = counts.replace(" new", f" new ({undecided:,} possibly recorded)")
         return f"{counts}, {len(self.staging.skipped):,} skipped"
 
     def _new_entries(self) -> Iterator[Entry]:
@@ -142,7 +143,7 @@ class TableImport:
         return (row.entry for row in self.staging.rows(self._copy) if row.row not in known)
 
     async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
-        """Switch to the ids of a copy if `--again` asks for a copy or has already started it."""
+        """Use the ids of a repeated import if `--again` requests one or has already started one."""
         self._copy, is_complete = await last_copy(ledger, self.staging)
         is_again = self._request.again and not self._request.rest
         if is_again and is_complete and (self._copy or matches.known or matches.similar):
@@ -156,7 +157,7 @@ class TableImport:
             matches.known |= {ids[one]: Match(one) for one in await committed(ledger, ids)}
 
     def _resolve(self) -> None:
-        """Apply `--similar` and `--rest` to the doubtful rows, or raise CommandError."""
+        """Apply `--similar` and `--rest` to the possible duplicates, or raise CommandError."""
         request, matches = self._request, self.matches
         is_undated = not self._table.is_dated and self._table.options.id_from is None
         if request.similar == "skip" or (is_undated and request.rest and not matches.conflicts):
@@ -166,7 +167,7 @@ class TableImport:
             matches.known |= doubtful
         elif matches.conflicts:
             faults = [
-                Fault(row, f"its id or reference is taken by {_recorded_as(match)}")
+                Fault(row, f"its id or reference is already used by {_recorded_as(match)}")
                 for row, match in matches.conflicts.items()
             ]
             advice = ". Correct the file, or pass `--similar skip` to keep the recorded version."
@@ -185,7 +186,7 @@ class TableImport:
             )
             if matches.is_unsplit:
                 advice = (
-                    f". Those lines are in no total. Pass `{record}` to record the rows again "
+                    f". Totals exclude those lines. Pass `{record}` to record the rows again "
                     f"with their amounts, or `{skip}` to record only the other rows."
                 )
             self._report.refuse(faults, ExitCode.ALREADY_THERE, advice)

@@ -1,6 +1,6 @@
 """Parses amounts and currencies as banks write them: `$103.00`, `(25.00)`, `4.711,98 €`, `5.00 DR`.
 
-`1.250,50` determines its decimal mark and `1.250` does not. For an amount of the second kind, the
+The decimal mark is clear in `1.250,50` but ambiguous in `1.250`. For an ambiguous amount, the
 caller supplies the mark from an option or from the other cells of the column.
 """
 
@@ -51,11 +51,11 @@ _SYMBOLS: Final = {
     "NT$": "TWD",
 }
 SHARED_SYMBOLS: Final = frozenset({"$", "C$", "¥", "￥", "元", "KR", "FR", "RS", "R"})
-"""Symbols that several currencies use. They never determine a currency."""
+"""Symbols that several currencies use, and that therefore do not identify a currency."""
 
 _MAX_CHARACTERS: Final = 100
 _MAX_DIGITS: Final = 40
-"""On each side of the decimal point. A node leaves longer amounts out of its totals."""
+"""The limit on each side of the decimal point. A node omits longer amounts from its totals."""
 _PLAIN: Final = str.maketrans(
     dict.fromkeys("\u00a0\u2009\u202f", " ")
     | dict.fromkeys("\u2212\u2013", "-")
@@ -131,7 +131,7 @@ def _split_formatted(text: str) -> WrittenAmount | None:
         else:
             return None
     is_letter_first = text[: found.start()].strip().upper() in {"C", "D", "H", "S"}
-    digits = found[0].rstrip("-")  # "12,-" is a whole amount, not a negative amount.
+    digits = found[0].rstrip("-")  # "12,-" means 12.00, not -12.
     if sign not in _SIGNS or is_letter_first:
         return None
     mark = _decimal_mark(digits)
@@ -187,7 +187,7 @@ def format_symbol(number_format: str) -> str:
 
 @lru_cache(maxsize=256)
 def read_currency(text: str) -> str:
-    """Return the code in a currency cell, which may also be a withdrawn code or another asset.
+    """Return the code in a currency cell. Withdrawn codes and other assets are also accepted.
 
     Raises:
         CellError: the text is not a code or an unambiguous symbol.

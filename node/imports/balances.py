@@ -15,26 +15,26 @@ if TYPE_CHECKING:
 _DECIMALS: Final = 8
 """Balances are compared at this precision, because a workbook computes them in floating point."""
 _UNRELATED_STEPS: Final = 5
-"""A column that matches in none of at least this many steps is not a running balance."""
+"""A column is not a running balance if this many changes or more all differ from the amounts."""
 
 
 @dataclass(slots=True)
 class _Account:
     balance: Decimal | None = None
     amount: Decimal = Decimal(0)
-    """The amount of the row that has `balance`."""
+    """The amount in the most recent row that states a balance."""
     between: Decimal = Decimal(0)
-    """The sum of the rows without a balance since that row."""
+    """The sum of the amounts in the rows after the most recent stated balance."""
     ends: Counter[Decimal] = field(default_factory=Counter)
-    """+1 for each balance after a row and -1 for each balance before it. In any order of the rows,
-    only the opening and the closing balance remain."""
+    """Counts +1 for the balance after each row and -1 for the balance before it. Whatever the row
+    order, all balances cancel out except the opening and the closing balance."""
 
 
 class BalanceCheck:
-    """Follows the balances of rows that are sorted oldest first, newest first, or not at all."""
+    """Checks the running balance of rows sorted oldest first, newest first, or in any order."""
 
     def __init__(self, stated: Mapping[int, Decimal]) -> None:
-        """`stated` has the balances of rows such as `Closing balance`, by row number."""
+        """`stated` maps the numbers of rows such as `Closing balance` to their balances."""
         self._stated = {_rounded(balance): (row, balance) for row, balance in stated.items()}
         self.steps = 0
         """How many pairs of consecutive balances were compared."""
@@ -42,7 +42,7 @@ class BalanceCheck:
         self._has_gaps = False
         self._related = 0
         self._misses = [0, 0]
-        """For oldest first and for newest first."""
+        """The mismatch counts, assuming oldest-first and newest-first order respectively."""
         self._first_miss: list[tuple[int, str] | None] = [None, None]
 
     def add(
@@ -70,13 +70,13 @@ class BalanceCheck:
                 if _rounded(change) != _rounded(expected):
                     self._misses[direction] += 1
                     computed = EXACT.add(account.balance, expected)
-                    detail = f"the balance is {balance:f}, but the amounts give {computed:f}"
+                    detail = f"the balance is {balance:f}, but the amounts imply {computed:f}"
                     self._first_miss[direction] = self._first_miss[direction] or (row, detail)
         account.balance, account.amount, account.between = balance, amount, Decimal(0)
 
     @property
     def is_unrelated(self) -> bool:
-        """Whether no change of the balance equals an amount, with either sign."""
+        """True if the balance never changes by a row's amount, even ignoring the sign."""
         return self.steps >= _UNRELATED_STEPS and not self._related
 
     def mismatch(self) -> tuple[int, str] | None:

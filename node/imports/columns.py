@@ -28,7 +28,7 @@ _CONSTANT_ROLES: Final = frozenset({"user", "kind", "amount", "currency", "memo"
 _REQUIRED_ROLES: Final = ("user", "kind")
 _SHOWN_COLUMNS: Final = 20
 _WEAK_DATE_NAMES: Final = frozenset({"data", "day", "created", "timestamp", "buchung"})
-"""Names that also occur on columns without dates."""
+"""Date column names that are also used for columns without dates."""
 _MINOR_UNITS: Final = re.compile(r"(?<![a-z])(cents|pence|minor)(?![a-z])", re.IGNORECASE)
 _FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(amount|betrag)")
 _FEE_NAMES: Final = frozenset({"fee", "fees", "commission", "gebuhr", "gebuhren", "frais"})
@@ -39,12 +39,12 @@ class Columns:
     """The names and roles of a table's columns."""
 
     def __init__(self, header: Header, sample: Sequence[list[str]], options: FileOptions) -> None:
-        """Assign the roles. `sample` has the first rows below the header. Raises TableError."""
+        """Assign the roles. `sample` holds the first rows below the header. Raises TableError."""
         self.names = header.column_names()
         self.roles: dict[str, int] = {}
-        """The column index for each role that a column has."""
+        """The column index of each role that is assigned to a column."""
         self.constants: dict[str, str] = {}
-        """The value for each role that is the same in every row."""
+        """The value of each role that is set to a constant for all rows."""
         self._usual = [usual_role(cell) for cell in header.cells]
         self._sample = [cells + [""] * (len(self.names) - len(cells)) for cells in sample]
         self._options = options
@@ -82,11 +82,11 @@ class Columns:
         return self.constants.get(role, "") if at is None else cells[at]
 
     def name(self, role: str) -> str:
-        """Return the name of the column that has a role, or else the name of the role."""
+        """Return the name of the column assigned to a role, or the role's name if there is none."""
         return self.names[self.roles[role]] if role in self.roles else role
 
     def unused_fee(self) -> str | None:
-        """Return the name of a column with fees, if the amount column was found by its name."""
+        """Return the name of a fee column, if the amount column was detected automatically."""
         if self._options.amount is None and self.has_amount:
             for at in self._unassigned():
                 is_fee = fold(split_unit(self.names[at])[0]) in _FEE_NAMES
@@ -177,7 +177,7 @@ class Columns:
             return
         named = [at for at in self._named("currency") if self._cells(at)]
         coded = [at for at in self._unassigned() if self._has(at, currency_code)]
-        # The usual currency column belongs to the usual amount column, not to a foreign amount.
+        # A column named like `Currency` describes the standard amount, not a foreign amount.
         is_usual = "amount" not in self.roles or self._usual[self.roles["amount"]] == "amount"
         rivals = named if named and is_usual else [*named, *coded]
         foreign = {
@@ -192,14 +192,14 @@ class Columns:
         else:
             complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]
             self._ask("currency", [*named, *(coded if named else complete)])
-            self._assign("currency", self._named("currency"))  # It may be filled further down.
+            self._assign("currency", self._named("currency"))  # Later rows may have values.
 
     def _assign(self, role: str, candidates: list[int]) -> None:
         if candidates and getattr(self._options, role) is None:
             self.roles[role] = candidates[0]
 
     def _ask(self, role: str, candidates: list[int], advice: str = "") -> None:
-        """Add a question if a role is open and some columns could have it."""
+        """Ask the user to choose a column if a role is unassigned and there are candidates."""
         if not candidates or role in self.roles or getattr(self._options, role) is not None:
             return
         choices = [
@@ -213,7 +213,7 @@ class Columns:
         )
 
     def _named(self, role: str) -> list[int]:
-        """Return the unassigned columns that have a usual name of a role, the best name first."""
+        """Return the unassigned columns whose names are common for a role, best match first."""
         names = USUAL_NAMES[role]
         found = [at for at in self._unassigned() if self._usual[at] == role]
 
@@ -232,7 +232,7 @@ class Columns:
         return [cells[at] for cells in self._sample if cells[at].strip()]
 
     def _has(self, at: int, test: Callable[[str], object]) -> bool:
-        """Return whether most of the filled cells of a column pass a test."""
+        """Return whether most of the non-empty cells in a column satisfy a predicate."""
         cells = self._cells(at)
         return 2 * sum(1 for cell in cells if test(cell)) > len(cells)
 

@@ -39,7 +39,7 @@ def split_rows(chunks: Callable[[], Iterator[bytes]], delimiter: str) -> Iterato
 
 
 def _score(lines: list[str], delimiter: str, options: FileOptions) -> tuple[bool, int, int]:
-    """Rate a delimiter by the header that it produces."""
+    """Score a delimiter by how plausible the resulting header row is."""
     rows: list[Row] = []
     with suppress(TableError):  # The sample can end inside a quoted cell.
         rows.extend(_parse(iter(lines), delimiter))
@@ -71,7 +71,7 @@ def _parse(lines: Iterator[str], delimiter: str) -> Iterator[Row]:
         try:
             cells = next(reader, None)
         except csv.Error as error:
-            # Some banks write text after a closing quote. Within one line, that cannot hide a row.
+            # Some banks write text after a closing quote. This is harmless within a single line.
             if len(current) != 1 or current[0].count('"') % 2 or "\r" in current[0].rstrip():
                 raise TableError(f"row {number} is not valid CSV: {error}") from error
             cells = next(csv.reader(current, delimiter=delimiter, skipinitialspace=True))

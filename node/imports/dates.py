@@ -1,4 +1,4 @@
-"""Parses the date column of a table, in one order of day, month and year for the whole column."""
+"""Parses the date column of a table, using the same day, month and year order for every cell."""
 
 from __future__ import annotations
 
@@ -94,11 +94,11 @@ class DateColumn:
         self._century_start = century_start
         self._votes: Counter[str] = Counter()
         self._forms: set[tuple[bool, bool]] = set()
-        """Whether a cell is the same in every order, and whether its day could be a month."""
+        """The kinds of cell seen, as pairs: (the year comes first, the day is 12 or less)."""
         self.read = lru_cache(maxsize=4096)(self._read)
 
     def survey(self, cell: str) -> None:
-        """Count the orders in which a cell is valid."""
+        """Count a vote for each date order in which the cell is valid."""
         if written := split_date(cell):
             _, month, day = next(iter(written.readings.values()))
             if month != day:
@@ -110,13 +110,13 @@ class DateColumn:
                 self._votes[order] += not (is_dotted and order == "month-first")
 
     def orders(self) -> list[str]:
-        """Return the order from the options, or else the orders that fit the most cells."""
+        """Return the date order from the options, or else the orders that fit the most cells."""
         most = max(self._votes.values(), default=0)
         fitting = [order for order in _POSITIONS if self._votes[order] == most]
         return fitting if self._order is None else [self._order]
 
     def check_conversion(self) -> None:
-        """Raise TableError if a spreadsheet converted exactly the dates that it could misread."""
+        """Raise TableError if a spreadsheet seems to have reformatted only the ambiguous dates."""
         if self._order is None and self._forms == {(True, True), (False, False)}:
             raise TableError(
                 "only the dates up to the 12th of a month were converted, so a spreadsheet may "
@@ -137,7 +137,7 @@ class DateColumn:
         orders = self.orders()
         readings = {order: written.readings[order] for order in orders if order in written.readings}
         if not readings:
-            raise CellError(f"{cell!r} contradicts the order of the column ({orders[0]})")
+            raise CellError(f"{cell!r} does not match the column's date order ({orders[0]})")
         year, month, day = next(iter(readings.values()))
         questions = []
         if len(set(readings.values())) > 1:
@@ -172,7 +172,7 @@ def _valid(year: str, month: str, day: str) -> tuple[int, int, int] | None:
 
 
 def _month(name: str) -> int:
-    """Return the number of the only month with a name that starts like this, or else 0."""
+    """Return the number of the month whose name has this prefix, or 0 unless exactly one does."""
     start = f" {fold(name)}"
     found = [number for number, names in enumerate(_MONTH_NAMES, 1) if start in f" {names}"]
     return found[0] if len(found) == 1 else 0

@@ -1,7 +1,7 @@
-"""Converts JSON texts to canonical transactions, and reports each invalid text.
+"""Converts JSON values to canonical transactions, and reports each invalid value.
 
-It also accepts the output of the ledger's commands: exports, blocks, histories and batches. It uses
-the decoder of the HTTP API, so it rejects exactly the texts that a node would reject.
+This module also accepts the output of the ledger's commands: exports, blocks, histories and
+batches. It uses the HTTP API's decoder, so it rejects exactly the input that a node would reject.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ if TYPE_CHECKING:
 
 BATCH_TRANSACTIONS: Final = 1_000
 BATCH_BYTES: Final = 4 << 20
-"""Well below a node's limit for one request."""
+"""The maximum size of a batch, well below a node's request size limit."""
 
 _ID: Final = slice(3, 19)
 """The position of the id in an encoded transaction, after two MessagePack headers."""
 _NO_ID: Final = os.urandom(16)
 """The placeholder for a missing id, until the importer derives the id."""
 _QUOTES_OF_PLACE: Final = 8
-"""The quotes around `index`, `position`, `timestamp` and the timestamp's value."""
+"""The number of quotation marks around `index`, `position`, `timestamp` and its value."""
 
 
 class Entry(NamedTuple):
@@ -44,7 +44,7 @@ class Entry(NamedTuple):
     line: int
     raw: bytes
     key: str | None = None
-    """The text that the id is derived from. A token with strict ids must send it."""
+    """The idempotency key that the id is derived from. Tokens with strict ids must send it."""
 
     @property
     def has_id(self) -> bool:
@@ -80,7 +80,7 @@ class Entry(NamedTuple):
         return Entry(self.line, self.with_id(id_of_reference(self.user_id, key)).raw, key)
 
     def as_new(self) -> NewTransaction:
-        """Return the transaction as a client sends it."""
+        """Return the transaction in the form in which a client submits it."""
         transaction = decode_transaction(self.raw)
         return NewTransaction(
             id=UUID(bytes=transaction.id),
@@ -123,7 +123,7 @@ class _Container(msgspec.Struct):
 
 
 def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[Entry] | Fault]:
-    """Yield the transactions in groups, in file order, and a fault for each invalid text."""
+    """Yield the transactions in groups, in file order, and a `Fault` for each invalid value."""
     texts = iter(texts)
     while part := list(islice(texts, BATCH_TRANSACTIONS)):
         sound = [(line, text) for line, text in part if isinstance(text, bytes)]
@@ -155,7 +155,7 @@ def _no_ids(count: int) -> list[bytes]:
 
 
 def _read_each(part: list[Text], id_from: str | None) -> Iterator[list[Entry] | Fault]:
-    """Decode texts one at a time. This is the slow path for invalid and wrapped transactions."""
+    """Decode values one at a time. This is the slow path for invalid and wrapped transactions."""
     entries: list[Entry] = []
     for line, text in part:
         if isinstance(text, str):
@@ -171,11 +171,11 @@ def _read_each(part: list[Text], id_from: str | None) -> Iterator[list[Entry] | 
 
 
 class _FaultError(Exception):
-    """A text is not a valid transaction."""
+    """A JSON value is not a valid transaction."""
 
 
 def _unpacked(text: bytes) -> list[bytes]:
-    """Return the transactions in a text, without the cluster's own transactions."""
+    """Return the transactions in a JSON value, except those that the cluster itself recorded."""
     try:
         recorded = _RECORDED.decode(text)
     except DECODE_ERRORS:
@@ -184,7 +184,7 @@ def _unpacked(text: bytes) -> list[bytes]:
         new = msgspec.json.encode(
             _Named(recorded.id, recorded.user_id, recorded.kind, recorded.payload)
         )
-        if count_quotes(new) + _QUOTES_OF_PLACE == count_quotes(text):  # No duplicate keys.
+        if count_quotes(new) + _QUOTES_OF_PLACE == count_quotes(text):  # No key is duplicated.
             return [] if _is_reserved(recorded.kind) else [new]
     if b'"transactions"' not in text:
         return [text]
@@ -237,7 +237,7 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
     try:
         submission = _run(text)
         for doubt in submission.deferred_errors:
-            raise doubt.error  # A file is new input, even if it has ids.
+            raise doubt.error  # Validate as new input, even if the file has ids.
     except ProblemError as error:
         detail = error.problem.detail
         if detail.startswith("$.id: "):

@@ -1,4 +1,4 @@
-"""Finds the header row of a table below titles and blank rows, or detects that it has none."""
+"""Finds a table's header row below any titles and blank rows, or detects that there is none."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def split_unit(name: str) -> tuple[str, str | None]:
 
 
 def typed_name(name: str) -> str:
-    """Return a column name without differences in case, spacing and Unicode normalization."""
+    """Normalize the letter case, spacing and Unicode form of a column name."""
     return " ".join(normalize("NFC", name).casefold().split())
 
 
@@ -131,7 +131,7 @@ def resembles_transaction(cells: Sequence[str]) -> bool:
 
 
 def resembles_header(cells: Sequence[str]) -> bool:
-    """Return whether a row has the usual names of a date column and of an amount column."""
+    """Return whether a row contains common names for a date column and an amount column."""
     roles = {usual_role(cell.strip()) for cell in cells}
     return "date" in roles and not roles.isdisjoint({"amount", "debit", "credit"})
 

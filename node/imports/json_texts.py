@@ -1,6 +1,6 @@
-"""Splits JSON lines, a JSON array or concatenated JSON objects into one text per transaction.
+"""Splits JSON lines, a JSON array or concatenated JSON objects into individual JSON values.
 
-The texts are not re-encoded, so every number keeps its digits.
+The values are not re-encoded, so every number keeps its digits.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def split_lines(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
         for line in whole:
             number += 1
             if line and not line.isspace():
-                yield number, line.removeprefix(_BOM)  # Concatenated files have several marks.
+                yield number, line.removeprefix(_BOM)  # Each concatenated file can have a BOM.
         if len(rest) > MAX_BODY_BYTES:
             break
     if rest.strip():
@@ -107,7 +107,7 @@ class _Values:
         """Return the next character that is not whitespace, or an empty string at the end."""
         while True:
             found = _SPACE.match(self._text, self._at)
-            assert found is not None, "the pattern matches an empty string"
+            assert found is not None, "_SPACE always matches, even an empty string"
             self._move(found.end())
             if self._at < len(self._text):
                 return self._text[self._at]
@@ -136,7 +136,7 @@ class _Values:
                 error_line = line + self._text.count("\n", self._at, error.pos)
                 return error_line, f"is not JSON: {error.msg}"
             except RecursionError:
-                return line, "is nested too deep"
+                return line, "is nested too deeply"
             if end == len(self._text) and self._read_more():
                 continue  # The buffer may end inside a number.
             text = self._text[self._at : end]

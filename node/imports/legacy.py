@@ -1,8 +1,8 @@
 """Recomputes the ids that version 0.2 gave to the rows of a table.
 
-Those ids depend on the exact payloads of all earlier rows, so this module reproduces how 0.2 read a
-cell, including its mistakes. Do not correct them. The options of the earlier import are unknown, so
-each plausible combination is tried. Only receipts are looked up, which any token may do.
+Those ids depend on the exact payloads of all earlier rows, so this module reproduces how 0.2 parsed
+a cell, including its bugs. Do not fix them. The options of the earlier import are unknown, so each
+plausible combination is tried. Only receipts are looked up, which any token may do.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _ORDERS: Final = ("day-first", "month-first")
 
 
 class _Reading(NamedTuple):
-    """The options of one possible import by 0.2."""
+    """One combination of options that an import by version 0.2 could have used."""
 
     amount: str | None
     mark: str
@@ -64,7 +64,7 @@ class LegacyTable:
 
     @cached_property
     def _orders(self) -> dict[str, set[str]]:
-        """For each column, the date orders that its cells determine."""
+        """For each column, the date orders that its cells imply."""
         orders: dict[str, set[str]] = {}
         for _, cells in self._body():
             for name, cell in zip(self._names, cells, strict=False):
@@ -93,7 +93,7 @@ class LegacyTable:
         return found
 
     async def first_row(self, ledger: LedgerClient) -> dict[int, bytes | None]:
-        """Return the first row, if 0.2 was interrupted after it. Its id depends on all rows."""
+        """Return the first row if 0.2 stopped after recording it. Its id depends on all rows."""
         options = self._table.options
         name = self._table.columns.name("amount")
         amount = name if name in self._names and (options.amount or name == "amount") else None
@@ -103,7 +103,7 @@ class LegacyTable:
         return {rows[0]: min(found)} if found else {}
 
     def payloads(self, rows: set[int]) -> Iterator[list[Entry]]:
-        """Yield the given rows as entries, once for each possible reading."""
+        """Yield the given rows as entries, once for each plausible combination of 0.2 options."""
         chosen = [row for row in self._body() if row[0] in rows]
         for reading in self._readings():
             yield list(self._entries(chosen, reading))
@@ -129,7 +129,7 @@ class LegacyTable:
         return numbers, series
 
     def _entries(self, rows: Iterable[Row], reading: _Reading) -> Iterator[Entry]:
-        """Yield entries up to the first row that 0.2 rejected. An earlier file can end there."""
+        """Yield entries up to the first row that 0.2 rejected, where an older file may end."""
 
         def texts() -> Iterator[tuple[int, bytes]]:
             with suppress(CellError):
@@ -185,7 +185,7 @@ async def unsplit_rows(ledger: LedgerClient, table: Table) -> dict[int, bytes | 
 
 
 def reference_ids(user: str, reference: str) -> set[bytes]:
-    """Return the ids that 0.2 could derive from a reference that it rewrote as a date."""
+    """Return the ids that 0.2 may have derived from a reference after reformatting it as a date."""
     rewritten = {_date(reference, order) for order in _ORDERS} - {reference}
     return {id_of_reference(user, text) for text in rewritten}
 

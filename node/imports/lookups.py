@@ -38,7 +38,7 @@ class Rights(msgspec.Struct, frozen=True):
 
 
 async def read_rights(ledger: LedgerClient) -> Rights:
-    """Return the rights of the client's token. A client port can record but has no histories."""
+    """Return the rights of the client's token. The client port does not serve histories."""
     try:
         return await ledger._get("/api/v1/access", Rights, {})  # noqa: SLF001 - no public method
     except NoHttpError:
@@ -48,7 +48,7 @@ async def read_rights(ledger: LedgerClient) -> Rights:
 
 
 async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, Receipt]:
-    """Return the receipts of those ids that are committed."""
+    """Return the receipts for the given ids, omitting ids that are not committed."""
     found = {}
 
     async def look_up(identifier: bytes) -> None:
@@ -63,7 +63,7 @@ async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, R
 async def scan_histories(
     ledger: LedgerClient, users: Iterable[str], visit: Callable[[HistoryItem], None]
 ) -> None:
-    """Call `visit` with every transaction of some users."""
+    """Call `visit` with every transaction of the given users."""
 
     async def scan(user: str) -> None:
         async for item in ledger.transactions(user, page_size=_PAGE_SIZE):

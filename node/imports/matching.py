@@ -36,7 +36,7 @@ _SHARED_COLUMNS: Final = 2
 _SHOWN_CHARACTERS: Final = 100
 _MANY_LINES: Final = 10_000
 _LINES_PER_USER: Final = 10
-"""Above these numbers, reading the histories is faster than looking up each id."""
+"""Above both thresholds, reading the histories is faster than looking up each id."""
 
 
 class Match(NamedTuple):
@@ -48,13 +48,13 @@ class Match(NamedTuple):
 
 @dataclass(slots=True)
 class Matches:
-    """The rows of a table that are not simply new, by row number."""
+    """The table rows that match or conflict with recorded transactions, by row number."""
 
     known: dict[int, Match] = field(default_factory=dict)
     similar: dict[int, Match] = field(default_factory=dict)
     """Rows that may or may not be recorded already. The user must decide."""
     conflicts: dict[int, Match] = field(default_factory=dict)
-    """Rows whose own id or reference is recorded with other content."""
+    """Rows whose explicit id or reference is already recorded with different content."""
     is_unsplit: bool = False
     """Whether `similar` has rows that version 0.2 recorded as unsplit lines of text."""
 
@@ -62,7 +62,7 @@ class Matches:
 async def match_rows(
     ledger: LedgerClient, table: Table, staging: Staging, *, may_read: bool
 ) -> Matches:
-    """Classify the rows of a table."""
+    """Classify the rows of a table as new, already recorded, similar or conflicting."""
     legacy = LegacyTable(table, table.header.cells, table.body)
     old = await legacy.recorded_rows(ledger)
     if not old and not may_read:
@@ -79,7 +79,7 @@ async def match_rows(
         await _match_by_receipts(ledger, staging, legacy, old, matches)
     for number, text_id in ({} if old else await unsplit_rows(ledger, table)).items():
         if number not in matches.known:
-            matches.similar[number] = Match(text_id, "the line as text, imported by version 0.2")
+            matches.similar[number] = Match(text_id, "this line, imported by version 0.2 as text")
             matches.is_unsplit = True
     for skipped in staging.skipped:  # Version 0.2 also recorded rows such as totals.
         matches.known.pop(skipped.row, None)
@@ -110,7 +110,7 @@ async def last_copy(ledger: LedgerClient, staging: Staging) -> tuple[int, bool]:
 async def match_entries(
     ledger: LedgerClient, entries: Callable[[], Iterator[Entry]], *, may_read: bool
 ) -> tuple[set[bytes], set[int]]:
-    """Return a set with the entries' committed ids, and the lines that conflict with them."""
+    """Return the entries' ids that are already committed, and the lines that conflict with them."""
     users = Counter(entry.user_id for entry in entries())
     found: set[bytes] = set()
     if may_read and users.total() > _MANY_LINES + _LINES_PER_USER * len(users):
@@ -122,10 +122,10 @@ async def match_entries(
 
 
 async def differing(ledger: LedgerClient, entries: Iterable[Entry]) -> set[int]:
-    """Return the lines whose committed ids have other content.
+    """Return the lines whose ids are committed with different content.
 
-    The ids must be committed. Submitting them again then records nothing and returns the first
-    receipt or a conflict, which also works for a token that may not read.
+    The ids must be committed. Submitting them again then records nothing and returns the original
+    receipt or a conflict, so this check also works for a token without the `read` right.
     """
     lines = set()
     for batch in batches(entries):
@@ -177,12 +177,12 @@ class _Values(NamedTuple):
     dates: list[str]
     """The date, or all values if the date column is unknown."""
     cells: dict[str, str]
-    """The normalized values of the other columns that are not empty."""
+    """The normalized values of the remaining non-empty cells."""
 
 
 @dataclass(slots=True)
 class _Candidate:
-    """A recorded transaction that has none of the file's ids."""
+    """A recorded transaction whose id does not occur in the file."""
 
     match: Match
     amount: str | None
@@ -206,7 +206,7 @@ class _HistoryMatcher:
         self._rows: dict[bytes, int] = {one: row for row, one in old.items() if one is not None}
         self._own: dict[int, tuple[Match, _Values] | None] = {}
         self._shapes: set[frozenset[str]] = set()
-        """The sets of shared columns, for recorded transactions that have fewer columns."""
+        """The sets of columns that the table shares with transactions that have fewer columns."""
         self._equal: defaultdict[int, list[_Candidate]] = defaultdict(list)
         self._near: defaultdict[int, list[_Candidate]] = defaultdict(list)
 
@@ -239,7 +239,7 @@ class _HistoryMatcher:
 
     @cached_property
     def _wanted(self) -> set[int]:
-        """The keys of all rows. Recorded transactions without any of them are not kept."""
+        """The lookup keys of all rows. Recorded transactions that match no key are discarded."""
         rows = (self._values(row.entry.as_new()) for row in self._staging)
         return {key for values in rows for key in self._near_keys(values)}
 
@@ -248,7 +248,7 @@ class _HistoryMatcher:
         return (row for row in self._staging if row.row not in known and row.row not in conflicts)
 
     def _open_rows(self) -> Iterator[tuple[StagedRow, _Values]]:
-        """Yield the unmatched rows that can be compared. A row with its own UUID cannot."""
+        """Yield the unmatched rows to compare by value, excluding rows with an explicit UUID."""
         if self._near or self._equal or self._own or self._old:
             for row in self._unmatched():
                 if row.key is not None or self._own[row.row] is not None:
@@ -294,7 +294,7 @@ class _HistoryMatcher:
         return _Values(transaction.user_id, amount, currency, source, dates, cells)
 
     def _near_keys(self, values: _Values) -> Iterator[int]:
-        """Yield the keys under which a row and a similar recorded transaction meet."""
+        """Yield the lookup keys that a row would share with a similar recorded transaction."""
         if self._table.options.id_from:
             yield hash((values.user, values.cells.get(self._table.columns.name("id_from"))))
         elif self._is_by_day:
@@ -351,7 +351,7 @@ def _exact_key(values: _Values) -> int:
 
 
 def _days(values: _Values) -> set[tuple[int, int, int]]:
-    """Return the days that a transaction's date can mean, with two-digit years."""
+    """Return the possible interpretations of a transaction's date, with two-digit years."""
     readings = (
         day for one in filter(None, map(split_date, values.dates)) for day in one.readings.values()
     )

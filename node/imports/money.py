@@ -41,7 +41,7 @@ class MoneyColumns:
         return self._options.decimal or (next(iter(self._marks)) if len(self._marks) == 1 else None)
 
     def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
-        """Return the role and the cell for each amount column that is filled in a row."""
+        """Return the role and the cell of each non-empty amount column in a row."""
         found = ((role, self._columns.value(role, cells)) for role in self._roles)
         return [(role, cell) for role, cell in found if cell.strip(" \t\u00a0-\u2013\u2014")]
 
@@ -134,7 +134,7 @@ class MoneyColumns:
         return "" if "currency" in self._columns.roles else cell.symbol
 
     def _side(self, role: str, cells: list[str]) -> str | None:
-        """Return the role, or the side that the sign column gives. None is an unknown sign."""
+        """Return the sign column's `debit` or `credit` (None if invalid), or else `role`."""
         if "sign" not in self._columns.roles:
             return role
         word = sign_word(self._columns.value("sign", cells))

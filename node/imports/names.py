@@ -75,7 +75,7 @@ USUAL_NAMES: Final = {
     ),
     "status": _words("status, state, transaction status, statut, estado, stato, статус, info"),
 }
-"""For each role, the folded column names that assign it."""
+"""For each role, the normalized column names that are recognized automatically."""
 
 DEBIT_WORDS: Final = frozenset(
     _words("-, d, dr, db, dbit, debit, debet, s, Soll, af, out, outflow, expense, withdrawal, 支出")
@@ -106,7 +106,7 @@ _LABEL_CHARACTERS: Final = 50
 
 
 def summary_labels(cells: list[str]) -> dict[str, str]:
-    """Return the cells that label a row as a `balance` or a `total`, under those keys."""
+    """Return the cells that label a row as a summary, keyed by `balance` or `total`."""
     short = (cell for cell in cells if len(cell) <= _LABEL_CHARACTERS)
     return {kind: cell.strip() for cell in short if (kind := _label_kind(cell))}
 

@@ -26,7 +26,7 @@ Dates = Literal["day-first", "month-first", "year-first", "as-written"]
 
 
 class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How to read a file. None means that the file determines the setting."""
+    """How to read a file. None means that the setting is detected from the file."""
 
     user: str | None = None
     kind: str | None = None

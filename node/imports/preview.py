@@ -61,7 +61,7 @@ class Preview:
         return f"{min(self._days)} to {max(self._days)}" if self._days else None
 
     def sums(self) -> str | None:
-        """Return the sum per currency, and how many transactions are in no sum."""
+        """Return the sum per currency, and how many transactions the sums omit."""
         if not self._sums:
             return None
         ordered = sorted(self._sums.items(), key=lambda pair: pair[0] or "")

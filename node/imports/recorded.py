@@ -1,7 +1,8 @@
 """Determines how much of a JSON file is already recorded.
 
-It looks up a few ids from `series`, and bisects if only a part is recorded. If the file seems new,
-it also searches recent histories, because an edited or sorted file has different ids.
+This module looks up a few ids from `series`, and bisects if the file is partly recorded. If the
+file seems new, it also searches recent histories, because editing or sorting a file changes its
+ids.
 """
 
 from __future__ import annotations
@@ -39,14 +40,14 @@ class State(Enum):
 
     NEW = auto()
     INTERRUPTED = auto()
-    """An import of the same file recorded a part."""
+    """An earlier import of the same file stopped partway."""
     BEGUN = auto()
     """An import of another file recorded the first transactions."""
     COMPLETE = auto()
 
 
 class Recorded(NamedTuple):
-    """The progress of a file in its current or next turn."""
+    """How much of a file is recorded in import number `turn`, which `--again` increments."""
 
     state: State
     turn: int
@@ -67,11 +68,11 @@ async def find_recorded(
     is_again: bool,
     needs_keys: bool,
 ) -> Recorded:
-    """Return the progress of the transactions without ids.
+    """Return how many of the transactions without ids are already recorded.
 
-    If `is_again` is true, return the progress of the first incomplete turn. Both forms of id are
-    looked up, because another token may have imported the file. `user_at` returns the user of a
-    transaction, and `needs_keys` selects the form for a new import.
+    If `is_again` is true, report on the first repeated import that is incomplete. Both plain and
+    key-derived ids are looked up, because another token may have imported the file. `user_at`
+    returns the user of a transaction, and `needs_keys` selects key-derived ids for a new import.
     """
     turn, latest = 1, Recorded(State.NEW, 1, is_keyed=needs_keys)
     while True:
@@ -134,9 +135,9 @@ async def recent_of(ledger: LedgerClient, samples: Iterable[Entry]) -> list[Hist
 def find_double(
     recorded: Sequence[HistoryItem], entries: Iterable[Entry]
 ) -> tuple[Entry, HistoryItem] | None:
-    """Return the first of `_DOUBLES` entries that are recorded under other ids.
+    """Return the first entry recorded under another id, if at least `_DOUBLES` such entries exist.
 
-    Fewer matches can be a coincidence, such as two equal sales.
+    Fewer matches can be a coincidence, such as two identical sales.
     """
     by_content: dict[bytes, dict[bytes, HistoryItem]] = {}
     for item in recorded:
@@ -156,7 +157,7 @@ def find_double(
 def find_renamed(
     recorded: Sequence[HistoryItem], samples: Sequence[Entry]
 ) -> tuple[Entry, HistoryItem] | None:
-    """Return the first of several entries that are recorded with other payload keys."""
+    """Return the first entry recorded with different payload keys, if there are several."""
     renamed: list[tuple[Entry, HistoryItem]] = []
     for entry in samples:
         payload = entry.as_new().payload
@@ -167,7 +168,7 @@ def find_renamed(
 
 
 def _is_renamed(one: object, other: object) -> bool:
-    """Return whether two payloads have different keys, and one has all values of the other."""
+    """Return whether two payloads have different keys, but one contains all the other's values."""
     if not (isinstance(one, dict) and isinstance(other, dict)) or one.keys() == other.keys():
         return False
     fewer, more = sorted((set(map(str, row.values())) - {""} for row in (one, other)), key=len)

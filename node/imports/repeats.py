@@ -22,13 +22,13 @@ class RepeatedIds:
         self._buckets = [array("q") for _ in range(_BUCKETS)]
 
     def add(self, entries: Iterable[Entry]) -> None:
-        """Add entries that have an id."""
+        """Add entries, each of which must have an id."""
         for entry in entries:
             key = hash(entry.id_bytes)
             self._buckets[key % _BUCKETS].fromlist([key, hash(entry.raw), entry.line])
 
     def find(self) -> Iterator[tuple[int, int]]:
-        """Yield the line of each repetition, and the first line that has the id."""
+        """For each repeated id, yield its line and the line where the id first occurs."""
         for bucket in self._buckets:
             keys = bucket[::3]
             if len(set(keys)) == len(keys):

@@ -1,9 +1,9 @@
 """Derives ids for the JSON transactions that have none. The ids are the same in every run.
 
-An id is derived from a running digest of all transactions up to its own. A file that has grown
-therefore keeps its earlier ids, and two equal transactions get different ids. The first id also
-depends on the whole file, which distinguishes an interrupted import from another file that starts
-with the same lines. `turn` counts the deliberate copies that `--again` makes.
+A transaction's id is derived from a running digest of the file up to that transaction. A file that
+has grown therefore keeps its earlier ids, and two equal transactions get different ids. The first
+id also depends on the whole file, which distinguishes an interrupted import from another file that
+starts with the same lines. `turn` counts the deliberate copies that `--again` makes.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Series:
     def identifier(self, place: int, turn: int, *, is_alone: bool = False) -> bytes:
         """Return the id of the transaction at `place` among those without an id.
 
-        If `is_alone` is true, return the id that it has in a file that ends after it.
+        If `is_alone` is true, return the id that the transaction would have if it ended the file.
         """
         digest = self.digests(place, 1)
         whole = b""
@@ -63,7 +63,7 @@ class Series:
 
 
 class Numbering:
-    """Assigns the ids of one turn during the second pass over a file."""
+    """Assigns the ids for one import of a file, during the second pass over that file."""
 
     def __init__(self, series: Series, turn: int, *, is_keyed: bool) -> None:
         self._is_keyed = is_keyed
@@ -107,7 +107,7 @@ class Numbering:
 
 
 def series_key(identifier: bytes) -> str:
-    """Return the key that replaces an id for a scoped token, which must send ids with keys."""
+    """Return the idempotency key that a scoped token sends instead of a derived id."""
     return f"import:{identifier.hex()}"
 
 

@@ -91,7 +91,7 @@ class Staging:
             yield from msgspec.msgpack.decode(self._scratch.read(size), type=list[StagedRow])
 
     def rows(self, copy: int) -> Iterator[StagedRow]:
-        """Yield the rows. If `copy` is not 0, they have the ids of that copy made by `--again`."""
+        """Yield the rows. A nonzero `copy` selects the ids for that repeated import (`--again`)."""
         prefix = f"{KEY_PREFIX}{self._whole.hexdigest()[:32]}:{copy}:"
         position = 0
         for row in self:
@@ -160,7 +160,7 @@ def normalized(cell: str) -> str:
 
 
 def number_text(value: Decimal) -> str:
-    """Return a number without trailing zeros, and without the noise of floating point."""
+    """Format a number without trailing zeros or floating-point rounding errors."""
     if value != value.to_integral_value():
         value = _SPREADSHEET_DIGITS.plus(value)
     text = f"{value:f}" if value else "0"

@@ -1,7 +1,7 @@
 """Reads a table as typed records, and reports the rows that are invalid or are not transactions.
 
-The table is read twice. The first pass determines the conventions of each column, because one cell
-can be ambiguous when its column is not. This module does not use the ledger.
+The table is read twice. The first pass determines the conventions of each column, because the other
+cells in a column can disambiguate a cell. This module does not use the ledger.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ if TYPE_CHECKING:
 SOURCE_KEY: Final = "import_source"
 """The payload key for `--source`."""
 ROLE_KEYS: Final = ("amount", "currency", "date", "memo", "reference")
-"""The roles that the payload contains under their own names."""
+"""The roles whose names are also used as payload keys."""
 _SAMPLE_ROWS: Final = 1_100
 _SAMPLE_CHARACTERS: Final = 4 << 20
 _SHOWN_CHARACTERS: Final = 60
 _ROW_RANGE: Final = re.compile(r" *([0-9]{1,12})(?:-([0-9]{1,12}))? *")
 _JOINED_CELLS: Final = re.compile(r"[;,\t|].*[;,\t|] *\"?-?[0-9][0-9.,]*\"? *(?:[;,\t|]|$)")
-"""Matches a cell that is a whole row with another delimiter."""
+"""Matches a cell that contains a whole row separated by a different delimiter."""
 _MIN_SUMMED_ROWS: Final = 3
-"""A last row that equals the sum of fewer rows is often a coincidence, as in 10, 20, 30."""
+"""The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
 _BALANCE_ROW: Final = "a balance"
 _OTHER_HEADER: Final = (
     "another table with different columns starts here. Import each table separately, with "
@@ -69,9 +69,9 @@ class Record(NamedTuple):
     cells: list[str]
     """The cells that describe the row, in column order: all but the user and the money."""
     reference: str | None
-    """The cell of `--id-from`."""
+    """The value in the column that `--id-from` selects."""
     identifier: UUID | None
-    """The cell of an `id` column."""
+    """The value in the `id` column, if there is one."""
 
 
 class Skipped(NamedTuple):
@@ -90,7 +90,7 @@ class Table:
         options: FileOptions,
         split_at: Callable[[str], Iterator[Row]] | None = None,
     ) -> None:
-        """Find the header, assign the roles and survey the columns. Raises TableError."""
+        """Find the header, assign the roles and detect the column formats. Raises TableError."""
         self.options = options
         self.split_at = split_at
         """For CSV, returns the rows that a given delimiter produces."""
@@ -114,7 +114,7 @@ class Table:
         self._reasons: dict[int, str] = {}
         """The reason for each row that is skipped."""
         self._labels: dict[int, str] = {}
-        """The label of each other row that may be a summary."""
+        """The labels of the rows that are not skipped but may be summaries."""
         self._balance_rows: list[Row] = []
         self._survey()
 
@@ -209,7 +209,7 @@ class Table:
         self._dates.check_conversion()
 
     def _stated_balances(self) -> dict[int, Decimal]:
-        """Return the readable values that opening and closing rows have in the balance column."""
+        """Return the balances stated in opening and closing rows, omitting unparsable values."""
         stated = {}
         for row, cells in self._balance_rows:
             with suppress(CellError, TableError):
@@ -271,7 +271,7 @@ class Table:
         lacks_date = self.is_dated and split_date(day) is None
         if not (labels or lacks_date) or resembles_header(cells):
             return None
-        # If the label is the row's kind, the author may mean it as a transaction.
+        # If the label is in the kind column, the row may be a real transaction.
         kind = self.columns.value("kind", cells).strip()
         if self.is_dated and labels.get("balance") not in {None, kind}:
             return _BALANCE_ROW
@@ -279,7 +279,7 @@ class Table:
         lacks_amount = not any(map(str.isdigit, amounts))
         lacks_user = not self.columns.value("user", cells).strip()
         if labels and (lacks_date or lacks_amount or lacks_user):
-            # A mistyped date does not turn a payment to a company named Total into a sum.
+            # A payment to a company named Total is not a summary, even if its date is mistyped.
             return None if lacks_date and any(map(str.isdigit, day)) else "a total"
         is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])
         return "no date and no amount" if lacks_date and lacks_amount and not is_damaged else None
@@ -322,7 +322,7 @@ class Table:
         if row == self._last_row and summed >= _MIN_SUMMED_ROWS:
             is_sum |= not self.columns.value("balance", cells).strip()
         if label or is_sum:
-            cause = f"{label!r} may mark a summary" if label else "the amount is the sum so far"
+            cause = f"{label!r} may mark a summary" if label else "the amount looks like a total"
             raise CellError(
                 f"{cause}. Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a "
                 "transaction"
@@ -389,7 +389,7 @@ class Table:
         return at if not filled or any(map(_uuid, filled)) else None
 
     def _payload_keys(self) -> dict[int, str]:
-        """Return the payload key for each column that the payload contains as it is written."""
+        """Return the payload key for each column that is copied to the payload unchanged."""
         columns = self.columns
         moved = ["user", "kind", *["amount"] * (self.options.amount is not None)]
         dropped = {columns.roles.get(role) for role in moved} - {columns.roles.get("id_from")}

@@ -40,7 +40,7 @@ _BOUNDSHEET, _BOOLERR, _FORMULA, _RECALCID = 0x85, 0x205, 0x06, 0x1C1
 _ERROR_RESULT, _BLANK_RESULT = b"\x02\xff\xff", b"\x03\xff\xff"
 _CELL_RECORDS: Final = frozenset({_FORMULA, _BOOLERR, 0xBD, 0xD6, 0xFD, 0x203, 0x204, 0x27E})
 _END_OF_CHAIN: Final = 0xFFFFFFFA
-"""This and higher numbers are not sectors."""
+"""Sector numbers from this value upwards are special markers."""
 _MINI_STREAM_BYTES: Final = 4096
 
 
@@ -159,7 +159,7 @@ class _XlsxScanner:
         self._symbols = symbols
         self._symbol: str | None = None
         self._is_stale = is_stale
-        """Whether the workbook asks to be recalculated. Libraries then write 0 as each result."""
+        """True if the workbook is flagged for recalculation. Libraries then store 0 as results."""
         self._row = 0
         self._column = -1
         self._type: str | None = None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 MAX_CELLS: Final = 30_000_000
 _SPARSE_CELLS: Final = 500_000
 _CELLS_PER_FILLED_CELL: Final = 20
-"""A used range above `_SPARSE_CELLS` must have at least one filled cell in this many."""
+"""A used range larger than `_SPARSE_CELLS` may have at most this many cells per non-empty cell."""
 
 
 def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:

@@ -64,7 +64,7 @@ def test_a_file_of_other_users_ends_soon(tmp_path):
     assert ExitCode.NOT_ALLOWED == result.code
     errors = [document["error"].partition(";")[0] for document in result.documents]
     assert ["shop has no access to this user"] * 20 == errors[:20]
-    assert {"not sent, after 20 lines of users whom the token is not for"} == set(errors[20:])
+    assert {"not sent, because 20 lines had users outside the token's scope"} == set(errors[20:])
 
 
 def held_to_alice(folder):

@@ -218,7 +218,7 @@ def test_a_refused_line_is_corrected_before_the_same_command(node, submit, tmp_p
     node.refusals = {b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken")}
     file = write(tmp_path, [line_of(1), line_of(2, user_id="eve")])
     result = submit(file)
-    assert "; first correct the lines that are refused, or leave them out; " in result.error
+    assert "; first correct or remove the rejected lines; " in result.error
 
 
 @pytest.mark.parametrize("word", ["plain", "Zoë", "two  blanks", "it's", "line\nbreak", "a\\b"])

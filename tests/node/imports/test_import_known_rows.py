@@ -199,7 +199,7 @@ def test_repeated_reference_is_found_before_anything_is_recorded(options, node, 
     assert "row 1502: row 9 has the same id" in load(table, "--id-from", "ref", *options).error
     line = '{"user_id":"ada","kind":"k","payload":{"ref":"R","n":%d}}\n'
     error = load(line % 1 + line % 1 + line % 2, "--id-from", "ref", *options).error
-    assert "line 3: line 1 has the same id or reference, but other content" in error
+    assert "line 3: line 1 has the same id or reference but different data" in error
     assert [] == recorded(node)
 
 

@@ -51,7 +51,7 @@ def test_the_same_file_is_recorded_once(node, submit, tmp_path):
     second = submit(write(tmp_path, map(sale, range(5)), "other name"))
     assert ExitCode.ALREADY_THERE == second.code
     assert "the file is already recorded, since 2023-" in second.error
-    assert "5 recorded in blocks 1 to 3, all of them before\n" == submit(file, "--rest").stdout
+    assert "5 recorded in blocks 1 to 3, all of them previously\n" == submit(file, "--rest").stdout
     assert [0, 1, 2, 3, 4] == recorded(node)
 
 
@@ -76,9 +76,9 @@ def test_a_file_that_has_grown_is_asked_about(node, submit, tmp_path):
     asked = submit(file)
     assert ExitCode.ALREADY_THERE == asked.code
     assert "the start of the file is already recorded, 5 transactions, since 2023-" in asked.error
-    assert "--rest records the others, --again records all of them" in asked.error
+    assert "use --rest to record the remainder, or --again to record the whole file" in asked.error
     assert [*range(5)] == recorded(node)
-    assert "8 recorded in blocks 2 to 5, 5 of them before\n" == submit(file, "--rest").stdout
+    assert "8 recorded in blocks 2 to 5, 5 of them previously\n" == submit(file, "--rest").stdout
     assert [*range(8)] == recorded(node)
     assert ExitCode.ALREADY_THERE == submit(file).code
     assert 0 == submit(file, "--rest").code
@@ -101,7 +101,7 @@ def test_same_command_resumes_after_a_refusal(node, submit, tmp_path):
     assert ExitCode.LEDGER_FULL == full.code
     assert "2 recorded in blocks 1 to 2, 1 without a receipt, 1 not sent; to resume: " in full.error
     node.refusals = {}
-    assert "4 recorded in blocks 1 to 4, 2 of them before\n" == submit(file).stdout
+    assert "4 recorded in blocks 1 to 4, 2 of them previously\n" == submit(file).stdout
     assert [1, 3, 2, 4] == recorded(node)
 
 
@@ -112,9 +112,9 @@ def test_a_file_that_was_changed_between_runs_is_not_recorded_twice(node, submit
         changed = [*sales[:at], sale(99), *sales[at + 1 :]]
         result = submit(write(tmp_path, changed), *["--rest"] * (at > 0))
         assert ExitCode.ALREADY_THERE == result.code
-        assert f"line {at + 2} equals a transaction from 2023-" in result.error
+        assert f"line {at + 2} matches a transaction from 2023-" in result.error
     newest_first = submit(write(tmp_path, [sale(11), sale(10), *reversed(sales)]))
-    assert "line 3 equals a transaction" in newest_first.error
+    assert "line 3 matches a transaction" in newest_first.error
     assert [*range(10)] == recorded(node)
     assert 0 == submit(write(tmp_path, sales[1:]), "--again").code
 
