@@ -314,7 +314,11 @@ def test_payload_keeps_columns_and_adds_roles(payloads):
         (["26/03/25"], "", "Pass `--dates day-first` or `--dates year-first`"),
         (["12/31/99"], "--dates month-first", "has a two-digit year"),
         (["25/03/2026"], "--dates month-first", "row 2: Date: '25/03/2026' does not match"),
-        (["25/03/2026", "26/03/2026", "03/27/2026"], "", "row 4: Date: '03/27/2026' does not match"),
+        (
+            ["25/03/2026", "26/03/2026", "03/27/2026"],
+            "",
+            "row 4: Date: '03/27/2026' does not match",
+        ),
         (["13/04/2026", "04/13/2026"], "", "'13/04/2026' is day-first, but other dates are not"),
         (["2026-12-03", "13/03/2026"], "", "may have swapped their day and month"),
         (["2026-03-12", "13/03/2026"], "--dates day-first", "2026-03-12"),
