@@ -193,7 +193,7 @@ async def test_an_address_in_use_is_one_clear_error(members):
 )
 async def test_a_bind_address_that_makes_no_sense_is_one_clear_error(bind):
     """Only host:port is an address."""
-    with pytest.raises(TransportError, match=r"is not host:port|is not 0 to 65535"):
+    with pytest.raises(TransportError, match=r"is not host:port|must be 0 to 65535"):
         await Member(bind=bind).transport.start()
 
 
