@@ -81,7 +81,7 @@ def check_numbers(text: bytes) -> None:
 def precision_error(number: str) -> str:
     """Return the error message for a number that would lose precision."""
     short = number if len(number) <= _MAX_SHOWN else number[:_MAX_SHOWN] + "..."
-    return f"{short} would be recorded as {float(number)!r}: write it as text, in quotes"
+    return f"{short} would be recorded as {float(number)!r}: send it as a quoted string"
 
 
 def _check_number(number: str) -> None:

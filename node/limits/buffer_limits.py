@@ -1,4 +1,4 @@
-"""Limits the memory that all connections hold in large requests and unsent responses.
+"""Limits the total memory used to buffer large requests and unsent responses.
 
 A client that announces a large body and sends it slowly would tie up memory that other clients
 need. Each source therefore has a share of the budget (`ByteBudget`), and each large request has a

@@ -55,7 +55,7 @@ def test_accepted_number_reads_back_unchanged(number):
         (fault,) = error.problem.errors
         assert "$.payload" == fault.path
         is_whole = number.strip("-").isdigit()
-        assert "2^64-1" in fault.detail if is_whole else "write it as text" in fault.detail
+        assert "2^64-1" in fault.detail if is_whole else "a quoted string" in fault.detail
         return
     told = Decimal(recorded(raw))
     as_float = Decimal(f"{float(number):.16e}")
@@ -135,5 +135,5 @@ def test_the_refusal_names_the_number_and_what_to_do(fill):
     assert 422 == problem.status
     assert fault.path.startswith("$.transactions[300].payload")
     assert fault.detail == (
-        "99999999999999.99 would be recorded as 99999999999999.98: write it as text, in quotes"
+        "99999999999999.99 would be recorded as 99999999999999.98: send it as a quoted string"
     )
