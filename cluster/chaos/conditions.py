@@ -126,7 +126,7 @@ class EffectiveClock:
     """
 
     def __init__(self, machine: Iterable[Machine]) -> None:
-        """Build the conversion from samples in chronological order."""
+        """Build the clock from samples of CPU wait time, given in chronological order."""
         self._excused = 0
         self._times = [0]
         self._had = [0]

@@ -143,7 +143,7 @@ class TableImport:
         return (row.entry for row in self.staging.rows(self._copy) if row.row not in known)
 
     async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
-        """Use the ids of a repeated import if `--again` requests one or has already started one."""
+        """Select the set of row ids to use. Each completed `--again` import has its own set."""
         self._copy, is_complete = await last_copy(ledger, self.staging)
         is_again = self._request.again and not self._request.rest
         if is_again and is_complete and (self._copy or matches.known or matches.similar):
