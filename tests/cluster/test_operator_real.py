@@ -217,14 +217,13 @@ def say(text):
 
 
 @pytest.fixture
-def old_release(request):
-    """The environment of release 0.1, made once and kept in pytest's cache."""
+def old_release(tmp_path_factory):
+    """A virtual environment with release 0.1 installed."""
     if subprocess.run(["git", "-C", ROOT, "cat-file", "-e", OLD_COMMIT], check=False).returncode:
         pytest.skip(f"this clone lacks {OLD_COMMIT}")
-    place = request.config.cache.mkdir("release-0.1")
-    if not (place / "environment/bin/bitnexus").exists():
-        make = ["sh", "-c", OLD_ENVIRONMENT, "sh", ROOT, OLD_COMMIT]
-        subprocess.run(make, cwd=place, check=True)
+    place = tmp_path_factory.mktemp("release-0.1")
+    make = ["sh", "-c", OLD_ENVIRONMENT, "sh", ROOT, OLD_COMMIT]
+    subprocess.run(make, cwd=place, check=True)
     return place / "environment"
 
 
