@@ -212,7 +212,8 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     document = {"folder": str(output.absolute()), "manifest": manifest}
     print_result(
         document | {"last_block_time": sealed, "warning": warning},
-        f"{output} contains {manifest.cluster} through block {manifest.through}, {manifest.hash}",
+        f"{output} contains the cluster {manifest.cluster!r} through block {manifest.through}, "
+        f"{manifest.hash}",
         f"      {held}; every block was verified",
         f"      its last block was sealed at {sealed}",
         as_json=as_json,

@@ -46,6 +46,14 @@ _SHOWN_OF_BLOCK: Final = (
 )
 _HASH: Final = re.compile("[0-9a-fA-F]{64}")
 
+NewIdOption = Annotated[
+    str | None,
+    typer.Option(
+        "--id",
+        metavar="UUID",
+        help="The transaction id. Reuse it to retry safely. (default: a new id)",
+    ),
+]
 KeyOption = Annotated[
     str | None,
     typer.Option(
@@ -70,14 +78,7 @@ def submit(
     payload: Annotated[
         str | None, typer.Option(metavar="JSON", help="The payload: any JSON value.")
     ] = None,
-    transaction_id: Annotated[
-        str | None,
-        typer.Option(
-            "--id",
-            metavar="UUID",
-            help="The transaction id. Reuse it to retry safely. (default: a new id)",
-        ),
-    ] = None,
+    transaction_id: NewIdOption = None,
     key: KeyOption = None,
     file: Annotated[
         Path | None,

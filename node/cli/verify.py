@@ -200,8 +200,10 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> VerifyResult:
     nothing = VerifyResult(subject="index", where=str(data_dir / INDEX_DIRECTORY))
     try:
         index = open_index(data_dir, cluster_id=chain.cluster_id)
-    except (StoreMissingError, IndexUnusableError):  # the index is derived data
-        return replace(nothing, note="missing or unusable: the node will rebuild it")
+    except StoreMissingError:  # backups have no index, because it is derived data
+        return replace(nothing, note="not present: a node builds it from the chain at startup")
+    except IndexUnusableError:
+        return replace(nothing, note="unusable: the node will rebuild it")
     with closing(index):
         if index.applied_index < 0:
             return nothing

@@ -163,7 +163,7 @@ def test_an_index_that_is_absent_is_only_noted(stage):
     shutil.rmtree(stage.folder / "index")
     result = stage.verify()
     assert result.code == 0
-    assert "the node will rebuild it" in result.stdout
+    assert "not present: a node builds it" in result.stdout
 
 
 def test_the_genesis_given_is_trusted_before_the_folders(stage, tmp_path):
