@@ -1,6 +1,6 @@
 // Components and hooks shared by several views.
 
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { addressOf, isBack, isFirstVisit } from "./router.js";
 import { label, moment, number, utc } from "./format.js";
 
@@ -36,6 +36,8 @@ export function useQuery(name, load) {
       isCurrent = false;
     };
   }, [name, attempt]);
+  // Mark the result as recently used when the view stops showing it, so that Back still finds it.
+  useLayoutEffect(() => () => cache.has(name) && addToCache(name, cache.get(name)), [name]);
   const retry = () => setAttempt(attempt + 1);
   return { ...state, isLoading: state.name !== name || (!state.problem && state.data === undefined), retry };
 }

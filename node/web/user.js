@@ -1,6 +1,6 @@
 // The user view: totals, filters and a paginated list of transactions with expandable payloads.
 
-import { html, useState } from "./vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { addressOf, go } from "./router.js";
 import { writeJson } from "./api.js";
 import { Payload } from "./fields.js";
@@ -66,13 +66,22 @@ function Filters({ from, to, kind, onChoose }) {
   const field = (name) => (event) => onChoose({ [name]: event.target.value });
   return html`
     <form class="filters" aria-label="Filters" onSubmit=${(event) => event.preventDefault()}>
-      <label>From <input type="date" value=${from ?? ""} max=${to} onChange=${field("from")} /></label>
-      <label>To <input type="date" value=${to ?? ""} min=${from} onChange=${field("to")} /></label>
-      <label>Kind <input type="text" list="kinds" value=${kind ?? ""} placeholder="all" autocomplete="off" onChange=${field("kind")} /></label>
+      <label>From <${FilterInput} type="date" value=${from} max=${to} onChange=${field("from")} /></label>
+      <label>To <${FilterInput} type="date" value=${to} min=${from} onChange=${field("to")} /></label>
+      <label>Kind <${FilterInput} type="text" list="kinds" value=${kind} placeholder="all" autocomplete="off" onChange=${field("kind")} /></label>
       <datalist id="kinds">${KINDS.map((one) => html`<option value=${one} />`)}</datalist>
       ${(from || to || kind) && html`<button type="button" onClick=${() => onChoose({ from: "", to: "", kind: "" })}>Show all</button>`}
       <span class="soft zone">Time zone: ${timeZone()}</span>
     </form>`;
+}
+
+/** An input that is set only when `value` changes, so that polling does not erase text while it is typed. */
+function FilterInput({ value, ...attributes }) {
+  const input = useRef(null);
+  useLayoutEffect(() => {
+    if (input.current.value !== (value ?? "")) input.current.value = value ?? "";
+  }, [value]);
+  return html`<input ref=${input} ...${attributes} />`;
 }
 
 const Statement = ({ rows }) => html`

@@ -51,8 +51,10 @@ def test_double_clicks_turn_one_page_each(page, cluster):
     page.evaluate("scrollTo(0, 600)")
     page.evaluate("location.hash = '#chain'")  # a click on a link would scroll to it first
     expect(page.get_by_role("heading", name="Signed head")).to_be_visible()
+    expect(page.locator(".loading")).to_have_count(0)  # its results have entered the cache
     page.go_back()
     expect(page.locator(".statement .memo").first).to_have_text(f"row {PAGE_ROWS + 6}")
+    expect(page.get_by_text("No totals")).to_be_visible()
     assert 600 == page.evaluate("scrollY")
     page.goto("about:blank")
     page.goto(addresses[1])
@@ -93,5 +95,10 @@ def test_search_and_kind_filter_accept_spaces_and_plus_signs(page, cluster, text
     assert [f"{text} payer"] == [user["user_id"] for user in response.value.json()["users"]]
     page.get_by_role("option", name=f"{text} payer").click()
     page.get_by_label("Kind").fill(text)
+    for _ in range(2):  # each poll renders the page again, which must not erase the typed text
+        with page.expect_response("**/api/v1/cluster*"):
+            pass
     page.keyboard.press("Tab")
     expect(page.locator(".statement .memo")).to_have_text(["yes"])
+    page.get_by_role("button", name="Show all").click()
+    expect(page.get_by_label("Kind")).to_have_value("")
