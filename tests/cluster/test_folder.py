@@ -133,9 +133,7 @@ def test_client_ports_stay_where_they_were(tmp_path):
     folder.write_node_files({}, postgres_dsn=None, client_binds=first)
     assert first == folder.client_binds(None) == folder.client_binds(FREE_PORT)
     assert first == [load_config(tmp_path / one.name).client_bind for one in folder.members]
-    with socket.socket() as taken:
-        taken.bind(split_address(first[1]))
-        taken.listen()
+    with socket.create_server(split_address(first[1])):  # like a node, ignores TIME_WAIT
         assert first[1] not in folder.client_binds(None)
         with pytest.raises(ClusterError, match=f"client port of node1, {first[1]}") as caught:
             folder.client_binds(split_address(first[1])[1])

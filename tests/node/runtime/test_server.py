@@ -309,7 +309,7 @@ async def test_identity_that_is_no_member_is_refused(tmp_path):
     config = cluster_folders(tmp_path, 2)[0]
     (config.data_dir / "identity.key").unlink()
     create_identity(config.data_dir / "identity.key")
-    with pytest.raises(ConfigError, match="is not a member"):
+    with pytest.raises(ConfigError, match="does not belong to a cluster member"):
         await Node(config).start()
 
 
