@@ -1,6 +1,5 @@
 """A cluster that lets only some in, set up by hand as the documentation says."""
 
-import json
 import shutil
 import subprocess
 import sys
@@ -81,17 +80,19 @@ def test_a_cluster_lets_its_clients_in_and_nobody_else(tmp_path):
             site.run("transfer-leadership", "--node", url)
         status = site.run("status", "--json", "--node", site.urls[0]).document
         assert set(NAMES) == {one["name"] for one in status["nodes"] if one["reachable"]}
-        logs = "".join((tmp_path / f"{name}.log").read_text() for name in NAMES)
-        assert "event=change_made client=ops change=transfer-leadership leader=node" in logs
         running["node1"].close()
         recover = ("node", "recover", "--unsafe", "--json", "--data-dir", tmp_path / "node1")
         assert ["node2", "node3"] == site.run(*recover).document["answering"]
 
-        write_clients(site.access)
+        write_clients(tmp_path / "new.toml")
+        (tmp_path / "new.toml").replace(site.access)  # nodes must not read a partial file
         ask = ("transactions", "alice", "--node", site.urls[1])
         while ExitCode.OK == (refused := run_plain(*ask, env=site.env)).code:
             pass
         assert ExitCode.NOT_ALLOWED == refused.code
-        lines = (tmp_path / "node2.log").read_text().splitlines()
-        assert any("credentials_renewed clients=3" in line for line in lines)
-        assert site.env["BITNEXUS_TOKEN"] not in json.dumps(lines)
+
+    # Logs are written asynchronously, so they are complete only after the nodes have stopped.
+    logs = "".join((tmp_path / f"{name}.log").read_text() for name in NAMES)
+    assert "event=change_made client=ops change=transfer-leadership leader=node" in logs
+    assert "credentials_renewed clients=3" in logs
+    assert site.env["BITNEXUS_TOKEN"] not in logs
