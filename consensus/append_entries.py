@@ -7,14 +7,14 @@ block that conflicts with a local block. A difference that Raft's safety propert
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from bitnexus.consensus.block import InvalidBlockError, decode_block, verify_block
+from bitnexus.consensus.block import InvalidBlockError, Rule, decode_block, verify_block
 from bitnexus.consensus.messages import AppendRejection, AppendReply
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.log import Log
@@ -25,20 +25,37 @@ class ContradictionError(Exception):
     """Two logs differ in a way that Raft forbids, because of corruption or a malicious node."""
 
 
+class RejectedBlock(NamedTuple):
+    """An intact, signed block that violates the ledger's rules according to this member."""
+
+    block_index: int
+    detail: str
+
+
 class AppendHandler:
     """Applies the current leader's `Append` messages to a log."""
 
-    def __init__(self, log: Log, cluster_id: bytes, *, dropped: Counter[str]) -> None:
+    def __init__(
+        self, log: Log, cluster_id: bytes, *, max_chain_format: int, dropped: Counter[str]
+    ) -> None:
         """Create a handler that counts rejected blocks in `dropped`, keyed by the violated rule."""
         self._log = log
         self._cluster_id = cluster_id
+        self._max_chain_format = max_chain_format
         self._dropped = dropped
+        self.check_state: Callable[[Block], bool] = lambda _block: True
+        """Checks a block's ids and decisions. Returns False if it cannot check the block yet."""
+        self.is_postponed = False
+        """True if the last call stopped at a block that must be offered again later."""
+        self.rejected: RejectedBlock | None = None
+        """The block that the last call rejected because of the ledger's rules, if any."""
 
     def take(self, append: Append) -> AppendReply | AppendRejection:
         """Append the new valid blocks and return the reply to send once the blocks are saved.
 
         Raises ContradictionError if a block contradicts the local log. Earlier blocks are kept.
         """
+        self.is_postponed, self.rejected = False, None
         previous = append.previous_index
         if previous <= self._log.last_index and (
             self._log.hash_at(previous) == append.previous_hash
@@ -54,14 +71,15 @@ class AppendHandler:
         Return the index up to which both logs match. Append nothing if the blocks before `first`
         are not known to be committed locally. Raises ContradictionError.
         """
+        self.is_postponed, self.rejected = False, None
         log = self._log
         if not 0 < first <= log.commit_index + 1:
             return log.commit_index
         index = first - 1
         for raw in blocks:
             try:
-                if index + 1 > log.commit_index:
-                    self._enter(decode_block(raw), index + 1)
+                if index + 1 > log.commit_index and not self._enter(decode_block(raw), index + 1):
+                    break
             except InvalidBlockError as error:
                 self._dropped[f"invalid block: {error.rule}"] += 1
                 break
@@ -92,7 +110,7 @@ class AppendHandler:
         return index
 
     def _take_block(self, block: Block, index: int, leader_term: int) -> bool:
-        """Append the leader's block at `index`. Return False if its term is in the future.
+        """Append the leader's block at `index`. Return False if it was not appended.
 
         "If an existing entry conflicts with a new one (same index but different terms), delete the
         existing entry and all that follow it" (paper, figure 2), and only then. Raises
@@ -101,22 +119,41 @@ class AppendHandler:
         if block.term > leader_term:
             self._dropped["block of a future term"] += 1
             return False
-        self._enter(block, index)
-        return True
+        return self._enter(block, index)
 
-    def _enter(self, block: Block, index: int) -> None:
-        """Verify `block` and store it at `index`, truncating any conflicting blocks."""
+    def _enter(self, block: Block, index: int) -> bool:
+        """Verify `block` and store it at `index`, truncating any conflicting blocks.
+
+        Return False if the verification is postponed.
+        """
         log = self._log
         if index <= log.last_index and log.hash_at(index) == block.hash:
-            return
+            return True
         parent = log.tip_at(index - 1)
         electors = log.roster.electors(index)
         tip = verify_block(parent, block, cluster_id=self._cluster_id, sealers=electors)
         log.roster.verify(block)
         if index <= log.last_index:
             self._check_may_differ(index, block.term)
+        self.is_postponed = not self._check_rules(block)
+        if self.is_postponed:
+            return False
+        if index <= log.last_index:
             log.truncate_from(index)
         log.append(block, tip)
+        return True
+
+    def _check_rules(self, block: Block) -> bool:
+        """Check a block's format, ids and decisions. Return False if the check is postponed."""
+        version, newest = block.header.version, self._max_chain_format
+        try:
+            if version > newest:
+                detail = f"it switches to chain format {version}, but max_chain_format is {newest}"
+                raise InvalidBlockError(Rule.VERSION, detail)  # noqa: TRY301 - recorded below
+            return self.check_state(block)
+        except InvalidBlockError as error:
+            self.rejected = RejectedBlock(block.index, error.detail)
+            raise
 
     def _check_may_differ(self, index: int, term: int) -> None:
         """Raise ContradictionError unless a block of `term` may replace local block `index`."""

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum, unique
-from hashlib import sha256
+from hashlib import sha256, shake_256
+from itertools import count
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
+from bitnexus.consensus.decisions import SALT_BYTES, leaves_of
 from bitnexus.consensus.merkle import CompactRange, leaf_hash, transactions_root
 from bitnexus.consensus.payload import (
     DECODE_ERRORS,
@@ -25,6 +27,7 @@ from bitnexus.consensus.transaction import (
     MAX_KIND_BYTES,
     MAX_TRANSACTION_BYTES,
     MAX_USER_ID_BYTES,
+    RESERVED_KINDS,
     TRANSACTION_ID_BYTES,
     Transaction,
     check_transaction,
@@ -35,7 +38,7 @@ from bitnexus.consensus.transaction import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Iterator, Sequence
     from random import Random
 
     from nacl.signing import SigningKey
@@ -45,6 +48,7 @@ __all__ = [
     "HASH_BYTES",
     "MAX_BLOCK_BYTES",
     "MAX_BLOCK_TRANSACTIONS",
+    "MAX_CHAIN_FORMAT",
     "MAX_KIND_BYTES",
     "MAX_PAYLOAD_DEPTH",
     "MAX_TIMESTAMP_US",
@@ -53,6 +57,7 @@ __all__ = [
     "RESERVED_KINDS",
     "SIGNATURE_BYTES",
     "TRANSACTION_ID_BYTES",
+    "TRANSACTION_OVERHEAD_BYTES",
     "ZERO_HASH",
     "Block",
     "Header",
@@ -71,6 +76,7 @@ __all__ = [
     "decode_block",
     "decode_transaction",
     "encode_transaction",
+    "is_format_switch",
     "tip_after",
     "transaction_id",
     "transaction_ids",
@@ -78,6 +84,9 @@ __all__ = [
 ]
 
 FORMAT_VERSION = 1
+"""The header version of every block that is not a format switch."""
+MAX_CHAIN_FORMAT = 2
+"""The newest chain format that this release supports."""
 HASH_BYTES = 32
 ZERO_HASH = bytes(HASH_BYTES)
 SIGNATURE_BYTES = 64
@@ -88,8 +97,8 @@ MAX_BLOCK_BYTES = 1 << 20
 MAX_TIMESTAMP_US = 253_402_300_799_999_999
 """The last microsecond of the year 9999, the latest time that RFC 3339 can represent."""
 
-RESERVED_KINDS = frozenset({"genesis", "membership"})
-"""Transaction kinds that only the cluster records. The API rejects them."""
+TRANSACTION_OVERHEAD_BYTES = 5
+"""The maximum msgpack overhead per transaction in a block body."""
 
 # A frame adds a header of at most 225 bytes, a signature and a few length prefixes to the body.
 _MAX_ENCODED_BYTES = MAX_BLOCK_BYTES + 512
@@ -113,6 +122,8 @@ class Rule(StrEnum):
     SIGNATURE = "signature"
     SIZE = "size"
     MEMBERSHIP = "membership"
+    DUPLICATE = "duplicate"
+    DECISION = "decision"
 
 
 class InvalidBlockError(ValueError):
@@ -274,6 +285,16 @@ def _block(
     )
 
 
+def is_format_switch(block: Block) -> bool:
+    """Return True if `block` switches the chain to the format in its header's version.
+
+    A switch has no transactions. An older release rejects its version, and therefore never reads
+    the later blocks, whose headers have version 1 again.
+    """
+    header = block.header
+    return FORMAT_VERSION < header.version <= MAX_CHAIN_FORMAT and not header.transaction_count
+
+
 def tip_after(parent: Tip | None, block: Block) -> Tip:
     """Return the tip after appending `block` to `parent`, which is None for genesis."""
     history = CompactRange.EMPTY if parent is None else parent.history
@@ -296,7 +317,26 @@ class Sealer:
         self._cluster_id = cluster_id
         self._random = random
 
-    def seal(self, parent: Tip, *, term: int, transactions: Sequence[bytes], wall_us: int) -> Block:
+    def salts(self, parent: Tip, term: int) -> Iterator[bytes]:
+        """Yield the salts for the block that follows `parent` in `term`.
+
+        They derive from the signing key, because the output of `Random` can be predicted.
+        """
+        seed = b"bitnexus-salts" + bytes(self._signing_key) + parent.hash
+        for number in count():
+            size = SALT_BYTES << min(number + 2, 10)
+            stream = shake_256(seed + ENCODER.encode((term, number))).digest(size)
+            yield from [stream[start : start + SALT_BYTES] for start in range(0, size, SALT_BYTES)]
+
+    def seal(
+        self,
+        parent: Tip,
+        *,
+        term: int,
+        transactions: Sequence[bytes],
+        wall_us: int,
+        version: int = FORMAT_VERSION,
+    ) -> Block:
         """Create and sign the block that follows `parent`. `wall_us` is Unix time in µs.
 
         The transactions must be canonically encoded and fit within a block's limits. The timestamp
@@ -304,12 +344,12 @@ class Sealer:
         """
         assert term >= parent.term
         header = Header(
-            version=FORMAT_VERSION,
+            version=version,
             cluster_id=self._cluster_id,
             index=parent.index + 1,
             term=term,
             previous_hash=parent.hash,
-            transactions_root=transactions_root(transactions),
+            transactions_root=transactions_root(leaves_of(transactions)),
             transaction_count=len(transactions),
             history_root=parent.history.root(),
             timestamp_us=max(wall_us, parent.timestamp_us),
@@ -329,7 +369,7 @@ def verify_block(
 
     `sealers` holds the public keys of the members that may have sealed the block. Cheap checks run
     first and the signature check last. Raises InvalidBlockError for the first violated rule.
-    Transactions are not decoded, because the member that accepted them validated them.
+    Ids and decisions depend on the state, and are checked by `consensus.accounts.blocks`.
     """
     check_links(parent, block, cluster_id=cluster_id, sealers=sealers)
     check_content(block)
@@ -353,7 +393,11 @@ def check_content(block: Block) -> None:
     if block.header.transaction_count != len(block.transactions):
         detail = f"{len(block.transactions)} transactions, not {block.header.transaction_count}"
         raise InvalidBlockError(Rule.COUNT, detail)
-    if block.header.transactions_root != transactions_root(block.transactions):
+    try:
+        leaves = leaves_of(block.transactions)
+    except InvalidTransactionError as error:
+        raise InvalidBlockError(Rule.ENCODING, str(error)) from None
+    if block.header.transactions_root != transactions_root(leaves):
         raise InvalidBlockError(Rule.TRANSACTIONS_ROOT, "does not match the transactions")
 
 
@@ -369,7 +413,7 @@ def check_signature(block: Block) -> None:
 def _check_place(parent: Tip, block: Block, cluster_id: bytes) -> None:
     """Check that a header belongs to this cluster and correctly follows its parent."""
     header = block.header
-    if header.version != FORMAT_VERSION:
+    if header.version != FORMAT_VERSION and not is_format_switch(block):
         raise InvalidBlockError(Rule.VERSION, f"{header.version}, not {FORMAT_VERSION}")
     if header.cluster_id != cluster_id:
         raise InvalidBlockError(Rule.CLUSTER, f"{header.cluster_id.hex()}, not {cluster_id.hex()}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, assert_never
 
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.learners import Round
 from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
@@ -52,6 +53,8 @@ class RaftConfig:
     heartbeat_us: int = 50_000
     election_min_us: int = 300_000
     election_max_us: int = 600_000
+    max_chain_format: int = MAX_CHAIN_FORMAT
+    """The newest chain format that this member accepts."""
 
     @property
     def idle_heartbeat_us(self) -> int:
@@ -146,6 +149,17 @@ class Leadership:
                 ]
             )
         return now_us - self._majority_contact_us < within_us
+
+    def accepted_formats(self, now_us: int) -> dict[MemberId, int]:
+        """Return the newest chain format that each member accepts, or 0 if the member is silent.
+
+        An old report does not count, because the member may have been downgraded since.
+        """
+        since_us = now_us - self._config.election_max_us
+        return {self._member: self._config.max_chain_format} | {
+            member: progress.max_chain_format if progress.last_contact_us > since_us else 0
+            for member, progress in self.followers.items()
+        }
 
     def next_commit_index(self) -> int:
         """Return the highest index that can be committed, given the followers' match indexes.
@@ -318,6 +332,7 @@ class Leadership:
         progress = self.followers[source]
         progress.last_contact_us = now_us
         progress.is_disk_full = reply.is_disk_full
+        progress.max_chain_format = reply.max_chain_format
         progress.echoed_round = max(progress.echoed_round, min(reply.round, self._round))
         is_near = reply.last_index + 1 >= self._log.window_start
         # A follower with a stalled disk would buffer all further blocks in memory.

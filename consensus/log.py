@@ -39,7 +39,7 @@ class ChainView(Protocol):
         """Return (first index, term) for each term in ascending order."""
 
     def change_indexes(self) -> list[int]:
-        """Return the indexes of the saved membership-change blocks in ascending order."""
+        """Return the ascending indexes of the saved membership changes and format switches."""
 
     def tip(self, index: int) -> Tip:
         """Return the chain's tip as of the saved block at `index`."""

@@ -20,6 +20,7 @@ MemberId = bytes
 """A member's Ed25519 public key, 32 bytes."""
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """A 63-bit integer, so that a value from a peer can be incremented without overflowing msgpack."""
+MAX_DETAIL_LENGTH: Final = 300
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -124,7 +125,8 @@ class HeartbeatReply(Message, frozen=True):
 
     `last_index` and `saved_index` let the leader detect a lost append or acknowledgement, but do
     not imply that the logs match. `is_disk_full` means that the follower has no space for user
-    blocks, so it cannot lead or acknowledge them. `wall_us` is its Unix time in microseconds.
+    blocks, so it cannot lead or acknowledge them. `wall_us` is its Unix time in microseconds, and
+    `max_chain_format` is the newest chain format that it accepts.
     """
 
     term: Number
@@ -133,6 +135,18 @@ class HeartbeatReply(Message, frozen=True):
     saved_index: Number
     is_disk_full: bool
     wall_us: Number
+    max_chain_format: Number = 1
+
+
+class BlockRejection(Message, frozen=True):
+    """Reports that the leader's block `index` violates the ledger's rules.
+
+    The sender no longer follows the leader of `term`. The message only explains why.
+    """
+
+    term: Number
+    index: Number
+    detail: Annotated[str, msgspec.Meta(max_length=MAX_DETAIL_LENGTH)]
 
 
 class TimeoutNow(Message, frozen=True):
@@ -207,6 +221,19 @@ class ForwardRefusal(Message, frozen=True):
     is_disk_full: bool
 
 
+class SwitchRequest(Message, frozen=True):
+    """Asks the leader to switch the chain to a newer format."""
+
+    chain_format: Number
+
+
+class SwitchRefusal(Message, frozen=True):
+    """Lists each member that prevents a switch, with its newest format or 0 if it is silent."""
+
+    chain_format: Number
+    blockers: tuple[tuple[MemberId, Number], ...]
+
+
 AnyMessage = (
     PreVoteRequest
     | PreVoteReply
@@ -225,6 +252,9 @@ AnyMessage = (
     | RepairRequest
     | Forward
     | ForwardRefusal
+    | BlockRejection
+    | SwitchRequest
+    | SwitchRefusal
 )
 
 RaftMessage = (
@@ -240,6 +270,7 @@ RaftMessage = (
     | TimeoutNow
     | ReadRequest
     | ReadReply
+    | BlockRejection
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

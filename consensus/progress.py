@@ -43,6 +43,8 @@ class Progress:
     has_responded: bool = False
     is_disk_full: bool | None = None
     """True if the follower's disk is full, or None if the follower has not reported yet."""
+    max_chain_format: int = 0
+    """The newest chain format that the follower accepts, or 0 if it has not reported yet."""
     match_index: int = 0
     echoed_round: int = 0
     probing: bool = True

@@ -22,7 +22,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, assert_never
 
 from bitnexus.consensus.append_entries import AppendHandler, ContradictionError
-from bitnexus.consensus.block import TRANSACTION_ID_BYTES
+from bitnexus.consensus.block import FORMAT_VERSION, TRANSACTION_ID_BYTES
 from bitnexus.consensus.clocks import Clocks
 from bitnexus.consensus.election_timer import ElectionTimer
 from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR, is_disruptive, later_term
@@ -33,6 +33,7 @@ from bitnexus.consensus.messages import (
     Append,
     AppendRejection,
     AppendReply,
+    BlockRejection,
     Heartbeat,
     HeartbeatReply,
     PreVoteReply,
@@ -46,10 +47,11 @@ from bitnexus.consensus.messages import (
 from bitnexus.consensus.quorum import Poll
 from bitnexus.consensus.reads import ForwardedReads
 from bitnexus.consensus.ready import ConfirmedRead, Outgoing, Ready, Role
+from bitnexus.consensus.rejections import Rejections
 from bitnexus.consensus.send_after_save import SendAfterSave
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
     from random import Random
 
     from bitnexus.consensus.block import Block, Sealer
@@ -109,7 +111,10 @@ class Raft:
         assert self.log.last_term <= self.term, "a term is saved before its blocks"
         self.fetch_through = 0
         """The highest index up to which a leader has asked this member to fetch blocks."""
-        self._append_handler = AppendHandler(self.log, cluster_id, dropped=self.dropped)
+        self.appends = AppendHandler(
+            self.log, cluster_id, max_chain_format=config.max_chain_format, dropped=self.dropped
+        )
+        self.rejections = Rejections(self.log)
         self.leadership: Leadership | None = None
         self._send_after_save = SendAfterSave(hard_state)
         self._election_timer = ElectionTimer(config, random)
@@ -195,15 +200,42 @@ class Raft:
         elif self.alarm is None and self._accept_term(source, message):
             self._handle(source, message)
 
-    def propose(self, transactions: Sequence[bytes]) -> Block:
+    def propose(self, transactions: Sequence[bytes], *, version: int = FORMAT_VERSION) -> Block:
         """Seal `transactions` into the next block. Leader only. The caller removes duplicates."""
         assert self.leadership is not None, "only the leader seals"
-        time_us = self._clocks.stamp_us(self.voters, wall_us=self._wall_us, now_us=self._now_us)
         block = self._sealer.seal(
-            self.log.last_tip, term=self.term, transactions=transactions, wall_us=time_us
+            self.log.last_tip,
+            term=self.term,
+            transactions=transactions,
+            wall_us=self.next_timestamp_us,
+            version=version,
         )
         extend(self.log, block)
         return block
+
+    @property
+    def next_timestamp_us(self) -> int:
+        """The timestamp of a block that is sealed before the clocks advance again."""
+        time_us = self._clocks.stamp_us(self.voters, wall_us=self._wall_us, now_us=self._now_us)
+        return max(time_us, self.log.last_tip.timestamp_us)
+
+    def salts(self) -> Iterator[bytes]:
+        """Return the salts for the next block. Other members and clients cannot predict them."""
+        return self._sealer.salts(self.log.last_tip, self.term)
+
+    def switch_format(self, chain_format: int) -> tuple[tuple[MemberId, int], ...]:
+        """Seal the switch to a chain format, unless the log already has that format. Leader only.
+
+        If some members do not accept the format, seal nothing, and return each of them with its
+        newest format, or with 0 if it is silent.
+        """
+        if self.log.roster.format_at(self.log.last_index) >= chain_format:
+            return ()
+        accepted = self._require_leadership().accepted_formats(self._now_us)
+        blockers = tuple(sorted(one for one in accepted.items() if one[1] < chain_format))
+        if not blockers:
+            self.propose((), version=chain_format)
+        return blockers
 
     def change_membership(self, change: Change) -> Block:
         """Seal a block with one membership change, which takes effect immediately.
@@ -313,10 +345,12 @@ class Raft:
             return
         tip = self.log.last_tip
         try:
-            last_index = self._append_handler.take_committed(first, blocks)
+            last_index = self.appends.take_committed(first, blocks)
         except ContradictionError as error:
             self.raise_alarm(str(error))
             return
+        if self.appends.rejected is not None:
+            self.rejections.note(self.appends.rejected)
         known_term = max(self.term, self.log.last_term)
         if last_index > self.log.commit_index:
             known_term = later_term(known_term, term)
@@ -423,6 +457,8 @@ class Raft:
                 self._on_vote_reply(source, message)
             case TimeoutNow():
                 self._on_timeout_now(source)
+            case BlockRejection():
+                self._on_block_rejection(source, message)
             case ReadReply():
                 self._on_read_reply(message)
             case _:
@@ -526,7 +562,7 @@ class Raft:
     def _on_pre_vote_request(self, source: MemberId, request: PreVoteRequest) -> None:
         # Refuse an implausibly high term, because the real vote would be refused too.
         is_later = later_term(self.term, request.term) > self.term
-        if is_later and self._is_up_to_date(request):
+        if is_later and self._is_electable(source, request):
             self._send(source, PreVoteReply(term=request.term, granted=True))
         else:
             self._send(source, PreVoteReply(term=self.term, granted=False))
@@ -550,7 +586,7 @@ class Raft:
         first-come-first-served basis" (paper §5.2). The log comparison is from §5.4.1.
         """
         self._clocks.record(source, request.wall_us, self._now_us)
-        granted = self.vote in {None, source} and self._is_up_to_date(request)
+        granted = self.vote in {None, source} and self._is_electable(source, request)
         if granted:
             self.vote = source
             self._election_timer.reset(self._now_us)
@@ -567,6 +603,10 @@ class Raft:
             self._become_follower(self.term)
             # The pre-vote showed that this log can win, so the vote was split.
             self._election_timer.retry(self._now_us)
+
+    def _is_electable(self, source: MemberId, request: PreVoteRequest | VoteRequest) -> bool:
+        is_barred = self.rejections.bars(source, request.last_index, request.last_term)
+        return not is_barred and self._is_up_to_date(request)
 
     def _is_up_to_date(self, request: PreVoteRequest | VoteRequest) -> bool:
         """Compare logs by last term and then by length (paper §5.4.1)."""
@@ -633,11 +673,14 @@ class Raft:
         self.propose(())
 
     def _follow(self, source: MemberId) -> bool:
-        """Accept `source` as the leader. Return False if this term already has another leader.
+        """Accept `source` as the leader. Return False if it was rejected, or the term has a leader.
 
         Election Safety (paper §5.2) allows one leader per term, so a second claim is ignored as
         faulty.
         """
+        if (rejection := self.rejections.sent_to(source, self.term)) is not None:
+            self._send(source, rejection)
+            return False
         if self.leader not in {None, source}:
             self.dropped["second leader of a term"] += 1
             return False
@@ -682,7 +725,7 @@ class Raft:
         if not self._follow(source):
             return
         try:
-            reply = self._append_handler.take(append)
+            reply = self.appends.take(append)
         except ContradictionError as error:
             self.raise_alarm(str(error))
             return
@@ -691,6 +734,9 @@ class Raft:
             self._send(source, reply, reply.match_index)
         else:
             self._send(source, reply)
+        if (rejected := self.appends.rejected) is not None:
+            self._send(source, self.rejections.distrust(source, self.term, rejected))
+            self._become_follower(self.term)
 
     def _on_heartbeat(self, source: MemberId, heartbeat: Heartbeat) -> None:
         if not self._follow(source):
@@ -713,6 +759,11 @@ class Raft:
                 self._clocks.record(source, message.wall_us, self._now_us)
             elif isinstance(message, AppendReply):
                 self._advance_commit()
+
+    def _on_block_rejection(self, source: MemberId, rejection: BlockRejection) -> None:
+        """Record the reason. Check-quorum ends the leadership if a majority rejects the block."""
+        if self.leadership is not None:
+            self.rejections.received[source] = rejection
 
     def _commit(self, index: int) -> None:
         if index > self.log.commit_index:
@@ -767,6 +818,7 @@ class Raft:
             log.saved_index,
             self.is_disk_full,
             self._wall_us,
+            self.config.max_chain_format,
         )
 
     def _send(self, target: MemberId, message: RaftMessage, match_index: int = 0) -> None:

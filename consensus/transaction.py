@@ -29,6 +29,8 @@ TRANSACTION_ID_BYTES = 16
 MAX_TRANSACTION_BYTES = 64 * 1024
 MAX_USER_ID_BYTES = 256
 MAX_KIND_BYTES = 64
+RESERVED_KINDS = frozenset({"genesis", "membership"})
+"""Transaction kinds that only the cluster records. The API rejects them."""
 
 _TransactionId = Annotated[
     bytes, msgspec.Meta(min_length=TRANSACTION_ID_BYTES, max_length=TRANSACTION_ID_BYTES)
@@ -57,8 +59,8 @@ def encode_transaction(*, transaction_id: bytes, user_id: str, kind: str, payloa
     """
     if type(transaction_id) is not bytes or len(transaction_id) != TRANSACTION_ID_BYTES:
         raise InvalidTransactionError("id", f"must be {TRANSACTION_ID_BYTES} bytes")
-    _check_text("user_id", user_id, MAX_USER_ID_BYTES)
-    _check_text("kind", kind, MAX_KIND_BYTES)
+    check_text("user_id", user_id, MAX_USER_ID_BYTES)
+    check_text("kind", kind, MAX_KIND_BYTES)
     raw_payload = msgspec.Raw(encode_payload(payload))
     raw = ENCODER.encode(Transaction(transaction_id, user_id, kind, raw_payload))
     if len(raw) > MAX_TRANSACTION_BYTES:
@@ -88,8 +90,8 @@ def check_transaction(raw: bytes) -> Transaction:
         detail = f"has {len(raw)} bytes; the limit is {MAX_TRANSACTION_BYTES}"
         raise InvalidTransactionError("transaction", detail)
     transaction = decode_transaction(raw)
-    _check_text("user_id", transaction.user_id, MAX_USER_ID_BYTES)
-    _check_text("kind", transaction.kind, MAX_KIND_BYTES)
+    check_text("user_id", transaction.user_id, MAX_USER_ID_BYTES)
+    check_text("kind", transaction.kind, MAX_KIND_BYTES)
     check_payload(bytes(transaction.payload))
     if ENCODER.encode(transaction) != raw:
         raise InvalidTransactionError("transaction", "is not in its canonical encoding")
@@ -111,8 +113,8 @@ def transaction_ids(transactions: Sequence[bytes]) -> list[bytes]:
     return list(map(_ID_OF, transactions))
 
 
-def _check_text(field: str, text: str, max_bytes: int) -> None:
-    """Check that a user id or kind is non-empty UTF-8 without NUL, of at most `max_bytes`."""
+def check_text(field: str, text: str, max_bytes: int) -> None:
+    """Check that a text is non-empty UTF-8 without NUL, of at most `max_bytes`."""
     if not isinstance(text, str):
         raise InvalidTransactionError(field, f"must be text, not {type(text).__name__}")
     if not text:

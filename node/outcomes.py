@@ -69,7 +69,19 @@ class Refusal:
     retry_after_s: int | None = None
 
 
-Outcome = Receipt | Accepted | Refusal
+class Decided(msgspec.Struct, frozen=True, gc=False):
+    """A committed operation, which may have been declined. See `decode_decision`."""
+
+    receipt: Receipt
+    decision: bytes
+
+    @property
+    def id(self) -> bytes:
+        """The operation's id."""
+        return self.receipt.id
+
+
+Outcome = Receipt | Decided | Accepted | Refusal
 
 
 @unique
@@ -239,6 +251,10 @@ class UnknownChangeError(LedgerError):
     Either it may still commit, or a new leader overwrote it. The message specifies which. Check the
     member list for the result.
     """
+
+
+class ChainFormatError(LedgerError):
+    """A request needs a newer chain format, but the chain was not switched. It was not recorded."""
 
 
 class LostChainError(LedgerError):

@@ -177,6 +177,10 @@ class NothingIndexed:
         del user_id, after, limit, newest_first, kind
         return []
 
+    def open_holds(self, *, after: bytes, limit: int) -> list[bytes]:
+        del after, limit
+        return []
+
 
 class MemoryHost:
     """The `Host` of one member, with a chain in memory and the event queue of `Members`."""

@@ -16,12 +16,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import Boundary
+from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.membership.changes import is_internal_block, may_use_reserve
 from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.rows import StoredParts, header_record
 from bitnexus.storage.errors import DamagedBlockError, NoSpaceError
-from bitnexus.storage.index.recent import Place, id_of, user_of
+from bitnexus.storage.index.recent import Place, id_of, listings_of
+from bitnexus.storage.index.subjects import update_holds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -199,7 +201,8 @@ class SimulatedIndex:
         self.applied_index = 0
         self._disk = disk
         self._places: dict[bytes, Place] = {}
-        self._histories: dict[bytes, list[Place]] = {}
+        self._histories: dict[str, list[Place]] = {}
+        self._holds: dict[bytes, bool] = {}
 
     def apply(self, blocks: Sequence[Block | StoredBody]) -> None:
         """Index the blocks after `applied_index`. Raise NoSpaceError if the disk is full."""
@@ -210,13 +213,20 @@ class SimulatedIndex:
             for position, raw in enumerate(block.transactions):
                 transaction_id = id_of(raw)
                 assert transaction_id not in self._places, "an id is indexed twice"
-                place = Place(block.index, position)
-                self._places[transaction_id] = place
-                self._histories.setdefault(user_of(raw), []).append(place)
+                self._places[transaction_id] = Place(block.index, position)
+            for position, subject, _ in listings_of(block.transactions):
+                self._histories.setdefault(subject, []).append(Place(block.index, position))
+            for _, decision in decisions_in(block.transactions):
+                update_holds(self._holds, decision)
             self.applied_index = block.index
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
         return [self._places.get(transaction_id) for transaction_id in ids]
+
+    def open_holds(self, *, after: bytes, limit: int) -> list[bytes]:
+        return sorted(key for key, is_open in self._holds.items() if is_open and key > after)[
+            :limit
+        ]
 
     def history(
         self,
@@ -229,7 +239,7 @@ class SimulatedIndex:
     ) -> list[Place]:
         """Return the positions of a user's transactions, starting after `after`."""
         assert kind is None, "simulated clients do not filter by kind"
-        rows = self._histories.get(user_id.encode(), [])
+        rows = self._histories.get(user_id, [])
         if newest_first:
             end = len(rows) if after is None else bisect_left(rows, after)
             return rows[max(0, end - limit) : end][::-1]

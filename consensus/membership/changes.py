@@ -26,6 +26,7 @@ from bitnexus.consensus.block import (
     check_transaction,
     decode_transaction,
     encode_transaction,
+    is_format_switch,
     transaction_id,
 )
 from bitnexus.consensus.membership.members import (
@@ -56,6 +57,7 @@ __all__ = [
     "has_misplaced_change",
     "is_internal_block",
     "is_membership_change",
+    "is_roster_change",
     "may_use_reserve",
     "recorded_change",
 ]
@@ -212,6 +214,11 @@ def is_membership_change(block: Block) -> bool:
     if len(block.transactions) != 1 or block.index == 0:
         return False
     return block.transactions[0].startswith(_MARK, _MARK_OFFSET)
+
+
+def is_roster_change(block: Block) -> bool:
+    """Return True if `block` changes the members or the chain format. Stores list these blocks."""
+    return is_membership_change(block) or is_format_switch(block)
 
 
 def has_misplaced_change(block: Block) -> bool:

@@ -1,4 +1,4 @@
-"""The membership history of one chain.
+"""The history of one chain's memberships and formats.
 
 "A server always uses the latest configuration in its log, regardless of whether the entry is
 committed" (Ongaro's dissertation, §4.1). If that block is truncated, the previous membership
@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from bitnexus.consensus.block import InvalidBlockError, Rule
+from bitnexus.consensus.block import FORMAT_VERSION, InvalidBlockError, Rule, is_format_switch
 from bitnexus.consensus.membership.changes import (
     ChangeError,
     ChangeKind,
@@ -47,9 +47,11 @@ class Roster:
     """The history of memberships in one log, starting with the genesis membership."""
 
     def __init__(self, genesis: Block, changes: Iterable[Block] = ()) -> None:
-        """Build the history from the ordered membership blocks. Raises InvalidBlockError."""
+        """Build the history from the ordered roster changes. Raises InvalidBlockError."""
         first = Membership.of_genesis(genesis_of(genesis))
         self._entries: list[Entry] = []
+        self._formats = [(0, FORMAT_VERSION)]
+        """Each chain format with the index of the block that switched to it."""
         self._add(Entry(0, first, genesis.hash, {}))
         for block in changes:
             self.verify(block)
@@ -57,8 +59,16 @@ class Roster:
 
     @property
     def change_indexes(self) -> list[int]:
-        """The indexes of the membership-change blocks in ascending order."""
-        return [entry.index for entry in self._entries[1:]]
+        """The ascending indexes of the membership changes and format switches."""
+        switches = [index for index, _ in self._formats[1:]]
+        return sorted([entry.index for entry in self._entries[1:]] + switches)
+
+    def format_at(self, index: int) -> int:
+        """Return the chain format in effect after the block at `index` was appended."""
+        for start, chain_format in reversed(self._formats):
+            if start <= index:
+                return chain_format
+        return FORMAT_VERSION
 
     @property
     def incarnation(self) -> bytes:
@@ -111,10 +121,13 @@ class Roster:
             _refuse_former(change.member, self._entries[-1])
 
     def verify(self, block: Block) -> None:
-        """Raise InvalidBlockError if `block` contains an invalid membership change.
+        """Raise InvalidBlockError if `block` is an invalid membership change or format switch.
 
         Only earlier blocks are considered, because `block` may replace the block at its index.
         """
+        if is_format_switch(block) and block.header.version <= self.format_at(block.index - 1):
+            detail = f"the chain already has format {self.format_at(block.index - 1)}"
+            raise InvalidBlockError(Rule.VERSION, detail)
         if not is_membership_change(block):
             if has_misplaced_change(block):
                 detail = "a membership change must be the only transaction in its block"
@@ -134,6 +147,8 @@ class Roster:
 
     def append(self, block: Block) -> bool:
         """Process a sealed or verified block. Return True if it changed the membership."""
+        if is_format_switch(block):
+            self._formats.append((block.index, block.header.version))
         if not is_membership_change(block):
             return False
         assert block.index > self.latest_index, "changes come in the order of their blocks"
@@ -150,8 +165,9 @@ class Roster:
         return True
 
     def truncate_from(self, index: int) -> None:
-        """Undo the membership changes in the blocks from `index` onward."""
+        """Undo the changes in the blocks from `index` onward."""
         assert index > 0, "genesis is never truncated"
+        self._formats = [switch for switch in self._formats if switch[0] < index]
         kept = self._position(index - 1)
         del self._entries[kept + 1 :]
         self._add(self._entries.pop())

@@ -178,4 +178,5 @@ def _outcome_shape(outcome: Outcome) -> Receipt | Pending | Problem:
         return receipt_shape(outcome)
     if isinstance(outcome, Accepted):
         return Pending(id=uuid_text(outcome.id), status="pending")
+    assert isinstance(outcome, Refusal), "this route accepts only plain records"
     return refusal_problem(outcome)

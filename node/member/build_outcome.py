@@ -5,7 +5,8 @@ from __future__ import annotations
 from itertools import count, repeat
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.outcomes import Outcome, Receipt, Refusal, RefusalReason
+from bitnexus.consensus.decisions import is_decision, records_request
+from bitnexus.node.outcomes import Decided, Outcome, Receipt, Refusal, RefusalReason
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -28,11 +29,13 @@ def receipts(
 
 
 def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: int) -> Outcome:
-    """Return the receipt for a recorded id, or a conflict if `raw` has different content."""
-    if block.transactions[position] != raw:
+    """Return the outcome of a recorded id, or a conflict if `raw` has different content."""
+    stored = block.transactions[position]
+    if not records_request(stored, raw):
         detail = "a transaction with this id is already recorded with different content"
         return Refusal(transaction_id, RefusalReason.CONFLICT, detail)
-    return receipts((transaction_id,), (block.index, position), block.hash, block.timestamp_us)[0]
+    receipt = Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
+    return Decided(receipt, stored) if is_decision(stored) else receipt
 
 
 def queue_full(transaction_id: bytes) -> Refusal:

@@ -190,6 +190,13 @@ class CatchUp:
             self._arrived[first] = fetched._replace(first=first, blocks=rest)
         return fetched._replace(blocks=fetched.blocks[:count])
 
+    def put_back(self, fetched: FetchedRange, commit_index: int) -> None:
+        """Keep the blocks after `commit_index` of a range that `take` returned, to retry them."""
+        first = commit_index + 1
+        self._arrived[first] = fetched._replace(
+            first=first, blocks=fetched.blocks[first - fetched.first :]
+        )
+
     def _through(self, source: MemberId, first: int) -> int | None:
         """Return the end of the range requested from `source`, or None if no reply is needed.
 

@@ -98,7 +98,10 @@ class BlockFetcher:
         fetched = catch_up.take(log.commit_index, SLICE_BYTES)
         if fetched is not None:
             self._raft.take_fetched(fetched.term, fetched.first, fetched.blocks)
-            if log.commit_index < fetched.last_index:
+            if log.commit_index < fetched.last_index and self._raft.appends.is_postponed:
+                catch_up.put_back(fetched, log.commit_index)
+                fetched = None
+            elif log.commit_index < fetched.last_index:
                 catch_up.back_off(fetched.source, now_us)
         catch_up.target_index = max(catch_up.target_index, self._raft.fetch_through)
         has_room = (

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.consensus.messages import Forward
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from bitnexus.node.member.pending_submissions import PendingSubmissions
 
@@ -39,6 +39,13 @@ class ForwardQueue:
     def clear(self) -> None:
         """Empty the queue."""
         self._ids.clear()
+
+    def whole(self, batch: Mapping[bytes, bytes]) -> Forward:
+        """Return one message with all transactions of an ordered batch, bypassing the queue."""
+        self._number += 1
+        for transaction_id in batch:
+            self._pending.note_forward(transaction_id, self._number)
+        return Forward(self._number, tuple(batch.values()))
 
     def take(self) -> Forward | None:
         """Remove and return the oldest unsettled transactions that fit in one message, or None."""

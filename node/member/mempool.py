@@ -6,11 +6,16 @@ The caller validates the transactions and excludes ids that are in the chain or 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
+from bitnexus.consensus.block import (
+    MAX_BLOCK_BYTES,
+    MAX_BLOCK_TRANSACTIONS,
+    TRANSACTION_OVERHEAD_BYTES,
+)
 
-TRANSACTION_OVERHEAD_BYTES = 5
-"""The maximum msgpack overhead per transaction in a block body."""
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,22 +71,26 @@ class Mempool:
         is_long = len(self._queue) + count > limits.transactions
         return not is_long and self.size_bytes + size_bytes <= limits.size_bytes
 
-    def take_block(self) -> dict[bytes, bytes]:
-        """Remove and return the oldest transactions that fit in one block, keyed by id."""
+    def next_block(self) -> Mapping[bytes, bytes]:
+        """Return the oldest transactions that fit in one block, keyed by id."""
         if self._fits_block:
-            taken, self._queue, self.size_bytes = self._queue, {}, 0
-            return taken
-        taken = {}
+            return self._queue
+        taken: dict[bytes, bytes] = {}
         room_bytes = MAX_BLOCK_BYTES - TRANSACTION_OVERHEAD_BYTES
         for transaction_id, raw in self._queue.items():
             room_bytes -= len(raw) + TRANSACTION_OVERHEAD_BYTES
             if room_bytes < 0 or len(taken) == MAX_BLOCK_TRANSACTIONS:
                 break
             taken[transaction_id] = raw
-        for transaction_id, raw in taken.items():
-            del self._queue[transaction_id]
-            self.size_bytes -= len(raw)
         return taken
+
+    def remove(self, ids: Iterable[bytes]) -> None:
+        """Remove the transactions that were sealed. Ids that are not queued are ignored."""
+        if ids is self._queue:
+            self._queue, self.size_bytes = {}, 0
+            return
+        for transaction_id in ids:
+            self.size_bytes -= len(self._queue.pop(transaction_id, b""))
 
     @property
     def _fits_block(self) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.consensus.block import transaction_ids
 from bitnexus.node.member.build_outcome import receipts, recorded_outcome, timed_out
 from bitnexus.node.outcomes import Accepted, Outcome, Receipt, Refusal, Wait
@@ -29,7 +30,8 @@ class Submission:
     `on_done` is called once, when every transaction has an outcome. `on_settled` is called for each
     run of consecutive outcomes, with the first slot of the run. `on_end` is called at least once
     when the submission ends, just before the last `on_settled`. A submission that does not wait for
-    the commit ends only when `PendingSubmissions` holds none of its transactions.
+    the commit ends only when `PendingSubmissions` holds none of its transactions. For
+    `is_ordered`, see `node.member.ordered_batches`.
     """
 
     __slots__ = (
@@ -42,6 +44,7 @@ class Submission:
         "_outcomes",
         "_slots",
         "ids",
+        "is_ordered",
         "transactions",
         "wait",
     )
@@ -51,11 +54,17 @@ class Submission:
         transactions: Sequence[bytes],
         *,
         wait: Wait,
+        is_ordered: bool = False,
         on_done: Callable[[list[Outcome]], None] | None = None,
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
         on_end: Callable[[Submission], None] | None = None,
     ) -> None:
         assert transactions, "a submission must not be empty"
+        if is_ordered:
+            assert wait is Wait.COMMITTED, "an ordered batch waits for its commit"
+            assert len(transactions) <= MAX_BATCH_OPERATIONS, "a batch must fit in one message"
+            assert sum(map(len, transactions)) <= MAX_BATCH_BYTES, "a batch must fit in one message"
+        self.is_ordered = is_ordered
         self.transactions = transactions
         self.ids = transaction_ids(transactions)
         self.wait = wait
@@ -195,10 +204,24 @@ class PendingSubmissions:
         return fresh.keys().isdisjoint(self._entries.keys())
 
     def unsettled(self, ids: Sequence[bytes]) -> list[bytes]:
-        """Return the unsettled ids among `ids`. Optimized for an empty result."""
+        """Return the unsettled ids among `ids`, except those that only ordered batches await."""
         if self._entries.keys().isdisjoint(ids):
             return []
-        return [transaction_id for transaction_id in ids if transaction_id in self._entries]
+        return [one for one in ids if not all(call.is_ordered for call in self._submissions(one))]
+
+    def unsettled_part(self, batch: Submission) -> dict[bytes, bytes]:
+        """Return the unsettled transactions of a batch by id, in order."""
+        part: dict[bytes, bytes] = {}
+        for slot, transaction_id in enumerate(batch.ids):
+            if batch.is_open(slot) and transaction_id in self._entries:
+                part.setdefault(transaction_id, batch.transactions[slot])
+        return part
+
+    def _submissions(self, transaction_id: bytes) -> list[Submission]:
+        entry = self._entries.get(transaction_id)
+        if isinstance(entry, _Entry):
+            return [waiter.submission for waiter in entry.waiters]
+        return [] if entry is None else [entry]
 
     def may_join(self, transaction_id: bytes, submission: Submission) -> bool:
         """Return True if the id can take another waiter, or `submission` is already a waiter."""
@@ -312,25 +335,30 @@ class PendingSubmissions:
 
     def refuse(
         self, transaction_id: bytes, number: int, refusal_of: Callable[[bytes], Refusal]
-    ) -> None:
+    ) -> list[Submission]:
         """Process the leader's refusal of an id in the forwarded batch `number`.
 
         The waiters receive the refusal only if the id was sent exactly once. Otherwise another copy
         may still commit, so they wait until their deadline. Transactions that were accepted without
         waiting for the commit are kept and resent. This requires a transport that delivers at most
         once, because the leader could accept a duplicate of the batch.
+
+        Returns the ordered batches that received the refusal.
         """
         entry = self._find(transaction_id)
         if entry is None or not entry.is_traceable or entry.forward != number:
-            return
+            return []
+        batches = [waiter.submission for waiter in entry.waiters if waiter.submission.is_ordered]
         for waiter in entry.waiters:
             if waiter.submission.wait is not Wait.ACCEPTED:
                 waiter.submission.settle(waiter.slot, refusal_of(transaction_id))
         self._keep(transaction_id, lambda waiter: waiter.submission.wait is Wait.ACCEPTED)
+        return batches
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
         """Set the outcome of a submission, or one slot, to unknown. `cause` explains the delay."""
-        slots = range(len(submission.ids)) if slot is None else range(slot, slot + 1)
+        is_whole = slot is None or submission.is_ordered
+        slots = range(len(submission.ids)) if is_whole else range(slot or 0, (slot or 0) + 1)
         ids = submission.ids[slots.start : slots.stop]
         if submission.is_held:
             # Keep the submission's order, not hash order, because it becomes the forwarding order.

@@ -9,28 +9,36 @@ transaction is always safe (`deduplication.py`).
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
+from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.messages import (
+    Append,
     BlocksReply,
     BlocksRequest,
     Forward,
     ForwardRefusal,
     RepairRequest,
+    SwitchRefusal,
+    SwitchRequest,
 )
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.apply import BlockApplier
+from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.build_outcome import no_space, queue_full, unavailable
 from bitnexus.node.member.channel import Channel, channel_of
 from bitnexus.node.member.deduplication import Deduplicator
 from bitnexus.node.member.effects import Effects, Envelope, Load
 from bitnexus.node.member.fetching import BlockFetcher
+from bitnexus.node.member.format_switch import FormatSwitch
 from bitnexus.node.member.forward_checks import settle_refusal, valid_transactions
 from bitnexus.node.member.forward_queue import ForwardQueue
 from bitnexus.node.member.mempool import Mempool, QueueLimits
+from bitnexus.node.member.ordered_batches import OrderedBatches
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.resend_schedule import ResendSchedule
@@ -61,6 +69,7 @@ A limit of one produces smaller blocks without shortening event-loop stalls.
 RECENT_TRANSACTIONS: Final = 500_000
 """Sealing and fetching pause when this many applied transactions are not yet indexed."""
 FORWARDS_PER_PUMP: Final = 4
+MAX_POSTPONED_APPENDS: Final = 32
 RESEND_US: Final = 1_000_000
 """The initial delay before an unsettled transaction is resent. It doubles each time."""
 
@@ -78,10 +87,12 @@ class Replica:
         seeds: Mapping[MemberId, Member] | None = None,
         seeds_index: int = 0,
         decoding: Callable[[], int] = lambda: 0,
+        read_row: Callable[[Place], bytes | None] = lambda _place: None,
     ) -> None:
         """`lookup` must cover every applied block. For `seeds`, see `find_members`.
 
         `decoding` estimates the transactions that are about to be submitted; see `SealingPace`.
+        For `read_row`, see `MemberBooks`.
         """
         self.raft = raft
         self.dropped: Counter[str] = Counter()
@@ -112,6 +123,12 @@ class Replica:
         self._barriers = ReadBarriers(timeout_us=raft.config.election_min_us)
         self.fetching = BlockFetcher(raft, seeds or {}, seeds_index)
         self.block_repair = self.fetching.block_repair
+        self.books = MemberBooks(raft, lookup, read_row=read_row, on_damage=self._on_damage)
+        raft.appends.check_state = self.books.verify
+        self._appends: deque[tuple[MemberId, Append]] = deque()
+        """The leader's messages whose blocks cannot be verified yet, oldest first."""
+        self._batches = OrderedBatches(RESEND_US)
+        self.format_switch = FormatSwitch(raft, self._send)
 
     @property
     def applied_index(self) -> int:
@@ -122,7 +139,7 @@ class Replica:
         """Return the time of the next deadline, at which the replica must be pumped."""
         due_us = min(self.raft.wake_us(), self.seal_us, self._resends.due_us)
         if self._leader is not None:
-            due_us = min(due_us, self._barriers.due_us)
+            due_us = min(due_us, self._barriers.due_us, self._batches.due_us)
         return min(due_us, self.fetching.wake_us(self._pumped_us))
 
     @property
@@ -153,7 +170,7 @@ class Replica:
             return False
         if (raft.leader, raft.term) != (self._leader, self._leader_term):
             return False
-        return not (self._pending or self._barriers) and self.fetching.is_idle
+        return not (self._pending or self._barriers or self._appends) and self.fetching.is_idle
 
     @property
     def halt_reason(self) -> str | None:
@@ -199,20 +216,49 @@ class Replica:
                 settle_refusal(self._pending, message)
             case BlocksRequest() | BlocksReply() | RepairRequest():
                 self.fetching.receive(source, message, self._now_us)
+            case SwitchRequest() | SwitchRefusal():
+                self.format_switch.receive(source, message)
+            case Append():
+                self._on_append(source, message)
             case _:
                 self._step(source, message)
+
+    def _on_append(self, source: MemberId, append: Append) -> None:
+        """Process an append after the postponed appends. The leader resends a dropped append."""
+        if len(self._appends) == MAX_POSTPONED_APPENDS:
+            self.dropped["too many postponed appends"] += 1
+            return
+        self._appends.append((source, append))
+        if len(self._appends) == 1:
+            self._step_appends()
+
+    def _step_appends(self) -> None:
+        handler = self.raft.appends
+        while self._appends:
+            handler.is_postponed = False
+            self._step(*self._appends[0])
+            if handler.is_postponed:
+                return
+            self._appends.popleft()
 
     def _step(self, source: MemberId, message: RaftMessage) -> None:
         """Pass a message to Raft. Drop it if it needs a damaged block; the peer will resend it."""
         try:
             self.raft.step(source, message)
         except DamagedBlockError as error:
-            self.dropped["needs a damaged block"] += 1
-            self.block_repair.note(error.index, error.what)
+            self._on_damage(error)
+
+    def _on_damage(self, error: DamagedBlockError) -> None:
+        self.dropped["needs a damaged block"] += 1
+        self.block_repair.note(error.index, error.what)
+
+    def _send(self, envelope: Envelope) -> None:
+        self._envelopes.append(envelope)
 
     def submit(self, *submissions: Submission) -> None:
         """Accept clients' transactions, which must be canonical and not of a reserved kind.
 
+        Operations may be submitted only after the switch to their format has been applied here.
         The ids of all submissions are looked up together, because each index read has a fixed cost.
         """
         waiting = [submission for submission in submissions if not submission.is_done]
@@ -223,12 +269,17 @@ class Replica:
             return
         ids = [transaction_id for one in waiting for transaction_id in one.ids]
         places = self._lookup.places(ids)
-        if len(waiting) > 1 and self._queue_whole(waiting, places):
+        are_unordered = not any(submission.is_ordered for submission in waiting)
+        if len(waiting) > 1 and are_unordered and self._queue_whole(waiting, places):
             offered = ids
         else:
             rest, offered = iter(places), []
             for submission in waiting:
-                offered += self._offer(submission, list(islice(rest, len(submission.ids))))
+                own = list(islice(rest, len(submission.ids)))
+                if submission.is_ordered:
+                    self._offer_batch(submission, own)
+                else:
+                    offered += self._offer(submission, own)
         if offered:
             self._pace.arrived(len(offered))
             self._resends.add(offered, now_us=self._now_us, wait_us=RESEND_US)
@@ -284,6 +335,32 @@ class Replica:
             else:
                 submission.settle(slot, queue_full(transaction_id))
         return offered
+
+    def _offer_batch(self, batch: Submission, places: Sequence[Place | None]) -> None:
+        """Accept all new transactions of an ordered batch, or refuse all of them."""
+        new = [slot for slot, place in enumerate(places) if place is None]
+        size_bytes = sum(len(batch.transactions[slot]) for slot in new)
+        fits = (
+            self._has_room(size_bytes, len(new))
+            and (self._leadership is None or self._mempool.has_room(size_bytes, len(new)))
+            and all(self._pending.may_join(batch.ids[slot], batch) for slot in new)
+        )
+        is_disk_full = self.raft.lacks_disk_space
+        for slot, place in enumerate(places):
+            transaction_id = batch.ids[slot]
+            if not batch.is_open(slot):
+                continue  # the client gave up
+            if place is not None:
+                self._dedup.settle_retry(batch, slot, place)
+            elif is_disk_full:
+                batch.settle(slot, no_space(transaction_id, self.no_space_reason))
+            elif fits:
+                self._pending.add(transaction_id, Waiter(batch.transactions[slot], batch, slot))
+            else:
+                batch.settle(slot, queue_full(transaction_id))
+        if batch.is_held:
+            self._pace.arrived(len(new))
+            self._batches.add(batch)
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
         """Set the outcome of a submission's unsettled slots, or of one slot, to unknown."""
@@ -347,6 +424,7 @@ class Replica:
 
     def flushed(self, index: int) -> bool:
         """Drop blocks up to `index` from the in-memory index. Call again if this returns False."""
+        self.books.rescan_holds()
         return self._recent.drop_through(index)
 
     # Outputs
@@ -354,7 +432,10 @@ class Replica:
     def pump(self) -> Effects:
         """Do all work that is possible without waiting, and return the I/O to perform."""
         self._pumped_us = self._now_us
+        self.books.begin_pump()
+        self._step_appends()
         self._note_leader()
+        self._send_batches()
         has_more = self._seal() or self._send_forwards()
         self._ask_read()
         # Pause fetching while the index is behind.
@@ -373,7 +454,8 @@ class Replica:
         recorded, self._dedup.retries = tuple(self._dedup.retries), []
         has_new_members = self.fetching.note_members()
         if ready.committed:  # more may be committed, or can now be sealed
-            has_more = has_more or self.raft.has_committed or bool(self._mempool)
+            has_more = has_more or self.raft.has_committed or bool(self._mempool or self._appends)
+        has_more = has_more or self.books.is_out_of_budget
         if ready.reads:  # other reads may be queued behind them
             has_more = has_more or self._barriers.has_waiting
         servings, save = self.fetching.take_servings(), ready.save
@@ -391,6 +473,7 @@ class Replica:
             self._mempool.clear()
             self._dedup.reset(is_leader=leadership is not None)
             self._pace = SealingPace()
+            self.books.rescan_holds()
         self._leader, self._leader_term = leader, self.raft.term
         self._forward_queue.clear()
         if leader is not None:
@@ -398,6 +481,7 @@ class Replica:
 
     def _offer_everything_again(self) -> None:
         self._resends.clear()
+        self._batches.restart()
         self._offer_again(list(self._pending), wait_us=RESEND_US)
 
     def _has_room(self, size_bytes: int, count: int = 1) -> bool:
@@ -450,17 +534,17 @@ class Replica:
         time.
         """
         self.seal_us = NEVER_US
-        if not self._mempool or not self.raft.may_propose or self.raft.lacks_disk_space:
+        if not self.raft.may_propose or not self._has_unsealed() or self.raft.lacks_disk_space:
             return False
         log = self.raft.log
         for _ in range(SEALS_PER_PUMP):
-            if not self._mempool or self._recent.transactions >= RECENT_TRANSACTIONS:
+            if not self._has_unsealed() or self._recent.transactions >= RECENT_TRANSACTIONS:
                 return False
             is_full = self._mempool.fills_block
             limit = PIPELINE_BLOCKS if is_full else SMALL_PIPELINE_BLOCKS
             if log.last_index - log.commit_index >= limit:
                 return False  # wait for a commit, not for this member's own disk
-            if not is_full:
+            if self._mempool and not is_full:
                 to_apply = 1 if self.raft.has_committed else 0  # applied later in this pump
                 due_us = self._pace.due_us(
                     self._now_us,
@@ -472,12 +556,18 @@ class Replica:
                 if due_us > self._now_us:
                     self.seal_us = due_us
                     return False
-            taken = self._mempool.take_block()
-            self.raft.propose(tuple(taken.values()))
-            self._pace.sealed(self._now_us)
-            self._dedup.unapplied.update(taken)
-            self.blocks_sealed += 1
+            sealed = self.books.seal(self._mempool.next_block())
+            if sealed is None:
+                return False
+            if sealed:
+                self._mempool.remove(sealed)
+                self._pace.sealed(self._now_us)
+                self._dedup.unapplied.update(sealed)
+                self.blocks_sealed += 1
         return True
+
+    def _has_unsealed(self) -> bool:
+        return bool(self._mempool or self.books.due_holds())
 
     # Forwarding
 
@@ -492,8 +582,27 @@ class Replica:
             self._envelopes.append(Envelope(self._leader, Channel.BULK, forward))
         return bool(self._forward_queue)
 
+    def _send_batches(self) -> None:
+        """Queue or forward each ordered batch that is due, as a whole."""
+        for batch in self._batches.take_due(self._now_us):
+            if self._leader is None:
+                continue  # the next leader receives all batches
+            part = self._pending.unsettled_part(batch)
+            if self._leadership is None:
+                self._send(Envelope(self._leader, Channel.BULK, self._forward_queue.whole(part)))
+                continue
+            for transaction_id in part:
+                self._pending.note_queued(transaction_id)
+            new = {one: raw for one, raw in part.items() if not self._dedup.is_in_flight(one)}
+            size_bytes = sum(map(len, new.values()))
+            if self._mempool.has_room(size_bytes, len(new)):
+                self._mempool.add_all(new, size_bytes)
+
     def _on_forward(self, source: MemberId, forward: Forward) -> None:
-        """Queue a follower's new transactions, and send a refusal for those that do not fit."""
+        """Queue a follower's new transactions, and send a refusal for those that do not fit.
+
+        A message with operations may be an ordered batch, so it is queued or refused as a whole.
+        """
         self._note_leader()
         if source not in self.raft.log.roster.latest.keys:
             self.dropped["forward of a former member"] += 1
@@ -509,11 +618,14 @@ class Replica:
         news = self._dedup.without_duplicates(forward.transactions, self.dropped)
         self._pace.arrived(len(news))
         is_disk_full = self.raft.lacks_disk_space
-        refused = [
-            transaction_id
-            for transaction_id, raw in valid_transactions(news, self.dropped)
-            if is_disk_full or not self._offer_one(transaction_id, raw)
-        ]
+        log = self.raft.log
+        has_accounts = log.roster.format_at(log.last_index) >= ACCOUNTS_FORMAT
+        valid = valid_transactions(news, self.dropped, has_accounts=has_accounts)
+        refuses_all = is_disk_full or (
+            max(forward.transactions, default=b"") >= OPERATION_MARK
+            and not self._mempool.has_room(sum(len(raw) for _, raw in valid), len(valid))
+        )
+        refused = [one for one, raw in valid if refuses_all or not self._offer_one(one, raw)]
         if refused:
             refusal = ForwardRefusal(forward.number, tuple(refused), is_disk_full)
             self._envelopes.append(Envelope(source, Channel.CONTROL, refusal))
@@ -522,6 +634,7 @@ class Replica:
 
     def _apply(self, block: Block) -> None:
         before = len(self._pending)
+        self.books.apply(block)
         count = self._applier.apply(block)
         self.transactions_applied += count
         left = len(self._pending)

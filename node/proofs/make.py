@@ -15,6 +15,8 @@ from uuid import UUID
 
 import msgspec
 
+from bitnexus.consensus.decisions import leaves_of
+from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import inclusion_proof, leaf_hash
 from bitnexus.node.outcomes import LedgerError
@@ -110,7 +112,7 @@ class ProofBuilder:
     def _prove(self, receipt: Receipt, size: int) -> Proof:
         changes = self._changes(size)
         block = self._chain.block(receipt.index)
-        leaves = [leaf_hash(one) for one in block.transactions]
+        leaves = [leaf_hash(one) for one in leaves_of(block.transactions)]
         return Proof(
             format=FORMAT,
             cluster_id=self._cluster_id.hex(),
@@ -128,6 +130,7 @@ class ProofBuilder:
         """Return block 0 and the membership changes, which must include this node's key."""
         indexes = (index for index in self._chain.change_indexes() if index < size)
         genesis, *changes = [self._chain.block(index) for index in (0, *indexes)]
+        changes = list(filter(is_membership_change, changes))
         if bytes(self._signing_key.verify_key) not in signers_of(Roster(genesis, changes)):
             detail = f"this node was not yet a member when the chain had {size} blocks"
             raise UnprovenError(f"{detail}; try another node or request a larger size")

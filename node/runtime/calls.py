@@ -61,6 +61,7 @@ class SubmissionTracker:
         *,
         wait: Wait,
         timeout_s: float,
+        is_ordered: bool = False,
         on_done: Callable[[list[Outcome]], None] | None = None,
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
     ) -> Submission:
@@ -68,6 +69,7 @@ class SubmissionTracker:
         submission = Submission(
             transactions,
             wait=wait,
+            is_ordered=is_ordered,
             on_done=on_done,
             on_settled=on_settled,
             on_end=self._on_end,

@@ -150,6 +150,10 @@ class MemberLoop:
         """Start a leadership transfer; see `Raft.transfer_leadership`. Raises ChangeError."""
         self._call(lambda: self._replica.raft.transfer_leadership(target))
 
+    def request_format(self, chain_format: int) -> None:
+        """Ask the leader to switch the chain's format; see `FormatSwitch.request`."""
+        self._call(lambda: self._replica.format_switch.request(chain_format))
+
     async def wait_leader_change(self) -> None:
         """Wait until the term or the leader changes."""
         await self._leader_waiters.wait()

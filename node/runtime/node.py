@@ -59,6 +59,7 @@ from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
 from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
+from bitnexus.node.runtime.format_switch import switch_format
 from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.runtime.members_watch import MemberMonitor
@@ -206,13 +207,21 @@ class Node:
         return outcome
 
     async def submit(
-        self, transactions: Sequence[bytes], *, wait: Wait = Wait.COMMITTED, timeout_s: float
+        self,
+        transactions: Sequence[bytes],
+        *,
+        wait: Wait = Wait.COMMITTED,
+        timeout_s: float,
+        is_ordered: bool = False,
     ) -> list[Outcome]:
         """Record encoded transactions and return one outcome for each, in order.
 
         The transactions must be canonical and must not use a reserved kind. A rejected transaction
         yields a `Refusal`, not an exception. After `timeout_s`, unsettled transactions have an
         unknown outcome and are no longer resent, even if `wait` did not ask for the commit.
+
+        Call `require_format` before submitting operations. With `is_ordered`, the transactions are
+        one batch that keeps its order (`node.member.ordered_batches`).
 
         Raises:
             NodeFailedError: the node is not running.
@@ -221,7 +230,9 @@ class Node:
             return []
         done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
         own = tuple(transactions)  # the caller may reuse its list before all are settled
-        call = self.begin_submit(own, wait=wait, timeout_s=timeout_s, on_done=resolver(done))
+        call = self.begin_submit(
+            own, wait=wait, timeout_s=timeout_s, is_ordered=is_ordered, on_done=resolver(done)
+        )
         try:
             return await done
         except asyncio.CancelledError:
@@ -234,6 +245,7 @@ class Node:
         *,
         wait: Wait,
         timeout_s: float,
+        is_ordered: bool = False,
         on_done: Callable[[list[Outcome]], None] | None = None,
         on_settled: Callable[[int, Sequence[Outcome]], None] | None = None,
     ) -> Submission:
@@ -244,8 +256,31 @@ class Node:
         """
         self._check_running()
         return self._calls.begin(
-            transactions, wait=wait, timeout_s=timeout_s, on_done=on_done, on_settled=on_settled
+            transactions,
+            wait=wait,
+            timeout_s=timeout_s,
+            is_ordered=is_ordered,
+            on_done=on_done,
+            on_settled=on_settled,
         )
+
+    @property
+    def chain_format(self) -> int:
+        """The chain's format as of the last applied block. Accounts need format 2."""
+        return self._replica.format_switch.applied_format
+
+    async def require_format(self, wanted: int, *, may_switch: bool, timeout_s: float) -> None:
+        """Wait until this node has applied the switch to a chain format, and request it if allowed.
+
+        Raises:
+            ChainFormatError: the chain has an older format, and was not switched.
+            NoLeaderError, BehindError, NodeFailedError: see `read_barrier`.
+        """
+        if self.chain_format < wanted:
+            await self.read_barrier(timeout_s=timeout_s)
+            await switch_format(
+                self._loop, self._replica, wanted, may_switch=may_switch, timeout_s=timeout_s
+            )
 
     def abandon(self, call: Submission, slot: int | None = None) -> None:
         """Stop resending a submission, or one of its slots, and set the outcome to unknown."""
@@ -527,6 +562,7 @@ class Node:
             seeds=self._bootstrap.seeds,
             seeds_index=self._bootstrap.seeds_index,
             decoding=lambda: self.decoding,
+            read_row=lambda place: self._queries.stored_transaction(place),  # noqa: PLW0108 - set below
         )
         self._disk_space = ChainDiskSpace(self._chain, config)
         self._loop = MemberLoop(

@@ -13,6 +13,8 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.member.build_outcome import receipts
 from bitnexus.node.outcomes import (
     HistoryPart,
@@ -102,7 +104,7 @@ class QueryService:
         )
         own = [place for place in places if _is_within(wanted, place)]
         is_end = len(own) < len(places) or len(own) < (limit if wanted.kind is None else 1)
-        found = await self._rows_at(own)
+        found = await self.rows_at(own)
         try:
             rows = rows_of(wanted.user_id, found)
         except IndexMismatchError as error:
@@ -141,7 +143,7 @@ class QueryService:
         (place,) = self._looked_up(lambda: self._lookup.places([transaction_id]))
         if place is None:
             return None
-        row = (await self._rows_at([place]))[place]
+        row = (await self.rows_at([place]))[place]
         recorded = _recorded(transaction_id, place, row)
         if recorded is None:
             raise self._mistaken(f"the index maps an id to the wrong transaction, at {place}")
@@ -202,7 +204,7 @@ class QueryService:
     def _in_memory(self, index: int) -> Block | None:
         return self._recent(index) or self._chain.cached_block(index)
 
-    async def _rows_at(self, places: Sequence[Place]) -> _Rows:
+    async def rows_at(self, places: Sequence[Place]) -> _Rows:
         """Return the rows at `places`, in the same order. Raises like `history`."""
         blocks = {index: self._in_memory(index) for index in {place.index for place in places}}
         old = [place for place in places if blocks[place.index] is None]
@@ -225,6 +227,12 @@ class QueryService:
             row = None if table is None else self._chain.stored_row(place, table)
             rows[place] = row or _row_in(self._chain.block(place.index), place)
         return rows
+
+    def stored_transaction(self, place: Place) -> bytes | None:
+        """Read one transaction on this thread. Return None if its whole block must be read."""
+        table = self._table(place.index)
+        row = None if table is None else self._chain.stored_row(place, table)
+        return None if row is None else row.transaction
 
     def _table(self, index: int) -> bytes | None:
         """Read one block's row offsets, in a short read that does not hold up the event loop."""
@@ -302,12 +310,15 @@ def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[Histor
     user = user_id.encode()
     own = []
     for place, row in rows.items():
-        found = None if row is None else user_of(row.transaction)
-        if row is None or found is None or user_key(found.decode()) != user_key(user_id):
+        record = None if row is None else row.transaction
+        if record is not None and is_decision(record):
+            record = decode_decision(record).record
+        found = b"" if record is None else user_of(record)
+        if row is None or record is None or user_key(found.decode()) != user_key(user_id):
             what = f"the index lists {place} for a user who has no transaction there"
             raise IndexMismatchError(what)
         if found == user:
-            own.append(HistoryRow(place, row.transaction, row.timestamp_us))
+            own.append(HistoryRow(place, record, row.timestamp_us))
     return own
 
 

@@ -101,7 +101,20 @@ def alarms_of(
     waits = indexer.wait_reason if damage is None else None
     clocks = clock_alarm(replica.raft)
     found = (replica.halt_reason, replica.no_space_reason, clocks, damage, checkpoint, waits)
-    return tuple(alarm for alarm in found if alarm)
+    return (*filter(None, found), *_rejection_alarms(replica.raft))
+
+
+def _rejection_alarms(raft: Raft) -> list[str]:
+    """Return the alarms about blocks on whose validity the members disagree."""
+    names = {member.public_key: member.name for member in raft.log.roster.latest.members}
+    alarms = [
+        f"REJECTED: {names.get(member, 'a former member')} rejected block {rejection.index} "
+        f"of this node: {rejection.detail}"
+        for member, rejection in raft.rejections.received.items()
+    ]
+    if (own := raft.rejections.unresolved) is not None:
+        alarms.append(f"REJECTED: this node rejected block {own.block_index}: {own.detail}")
+    return alarms
 
 
 def members_metrics(watch: MemberMonitor) -> dict[str, int]:

@@ -28,7 +28,7 @@ from bitnexus.consensus.block import HASH_BYTES, TRANSACTION_ID_BYTES
 from bitnexus.node.api.problems import TYPE_PREFIX, refusal_problem
 from bitnexus.node.api.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.api.transaction_decoder import MAX_BODY_BYTES
-from bitnexus.node.outcomes import Accepted, Receipt, Wait
+from bitnexus.node.outcomes import Accepted, Receipt, Refusal, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -205,6 +205,7 @@ def outcome_fields(outcome: Outcome) -> Fields:
         )
     if isinstance(outcome, Accepted):
         return (_ACCEPTED, outcome.id)
+    assert isinstance(outcome, Refusal), "the client port accepts only plain records"
     return problem_fields(refusal_problem(outcome))
 
 

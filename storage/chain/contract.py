@@ -65,7 +65,7 @@ class Chain(Protocol):
         """Return (first index, term) for each term in ascending order. Genesis is (0, 0)."""
 
     def change_indexes(self) -> list[int]:
-        """Return the indexes of the membership-change blocks in ascending order."""
+        """Return the ascending indexes of the membership changes and format switches."""
 
     def header(self, index: int) -> StoredHeader:
         """Return the verified header at `index`."""

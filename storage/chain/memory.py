@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import tip_after
-from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.merkle import consistency_proof, inclusion_proof, leaf_hash
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import QUARANTINED, StoredHeader, check_links, check_save
@@ -126,8 +126,8 @@ class MemoryChain:
         return starts
 
     def change_indexes(self) -> list[int]:
-        """Return the indexes of the membership-change blocks in ascending order."""
-        return [block.index for block in self._blocks if is_membership_change(block)]
+        """Return the ascending indexes of the membership changes and format switches."""
+        return [block.index for block in self._blocks if is_roster_change(block)]
 
     def header(self, index: int) -> StoredHeader:
         """Return the header at `index`; raises BlockNotFoundError."""

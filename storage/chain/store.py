@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Self
 from bitnexus.consensus.block import Tip, tip_after
 from bitnexus.consensus.membership.changes import (
     is_internal_block,
-    is_membership_change,
+    is_roster_change,
     may_use_reserve,
 )
 from bitnexus.consensus.merkle import EMPTY_ROOT
@@ -326,7 +326,7 @@ class ChainStore:
         return self._environment.read(work)
 
     def change_indexes(self) -> list[int]:
-        """Return the indexes of the membership-change blocks in ascending order."""
+        """Return the ascending indexes of the membership changes and format switches."""
         if self._environment.readonly:
             return read_changes(self._environment)
         return list(self._changes)
@@ -639,7 +639,7 @@ class ChainStore:
         last_index = self._tip.index
         news = None if hard_state == self._hard_state else hard_state
         changes = [index for index in self._changes if index <= parent.index]
-        changes += [block.index for block in blocks if is_membership_change(block)]
+        changes += [block.index for block in blocks if is_roster_change(block)]
         needed_bytes = (last_index - parent.index) * _CUT_OVERHEAD_BYTES
         needed_bytes += sum(block.size_bytes + _BLOCK_OVERHEAD_BYTES for block in blocks)
         urgent = may_use_reserve(blocks)

@@ -6,6 +6,8 @@ window from the store and rows inside the window from memory. A flushed block st
 until `drop_through`, so the window alone determines the source of a block, and no row is duplicated
 or missed. These classes are not thread-safe.
 
+Accounts, transfers and references have histories like users (`storage.index.subjects`).
+
 Each entry in a user's history has a *tag*, a one-byte hash of the transaction's kind. A query for a
 rare kind therefore reads few unrelated transactions and needs no separate table.
 """
@@ -22,8 +24,10 @@ from zlib import crc32
 
 import msgspec
 
+from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, TRANSACTION_ID_BYTES, transaction_ids
 from bitnexus.storage.errors import DuplicateTransactionError
+from bitnexus.storage.index.subjects import MARKS, subjects_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -81,6 +85,9 @@ class PlaceSource(Protocol):
         end.
         """
 
+    def open_holds(self, *, after: bytes, limit: int) -> list[bytes]:
+        """Return the ascending keys (`subjects.HOLD_KEY`) of the open holds that follow `after`."""
+
 
 def ids_of(block: Block) -> list[bytes]:
     """Return the ids of a block's transactions, in order."""
@@ -123,9 +130,19 @@ _LENGTH_BYTES: Final = 4
 
 
 def outlines_of(transactions: Sequence[bytes]) -> list[Outline]:
-    """Decode the id, user and kind of each transaction, in a single msgspec call."""
+    """Decode the id, user and kind of each plain record, in a single msgspec call."""
     head = _ARRAY_32 + len(transactions).to_bytes(_LENGTH_BYTES, "big")
     return _OUTLINES.decode(head + b"".join(transactions))
+
+
+def listings_of(transactions: Sequence[bytes]) -> list[tuple[int, str, str]]:
+    """Return (position, subject, kind) for each history entry of a block's transactions."""
+    outlines = outlines_of(transactions[: count_plain(transactions)])
+    listings = [(position, one.user_id, one.kind) for position, one in enumerate(outlines)]
+    for position, decision in decisions_in(transactions):
+        kind = decision.operation.kind
+        listings += [(position, subject, kind) for subject in subjects_of(decision)]
+    return listings
 
 
 @lru_cache(maxsize=1024)
@@ -239,16 +256,16 @@ class RecentIndex:
     def _read_users(self) -> None:
         """Decode the oldest undecoded block and add its transactions to the users' histories."""
         entry = self._take_unread()
-        outlines = outlines_of(entry.transactions)
-        entry.users = [outline.user_id for outline in outlines]
+        listings = listings_of(entry.transactions)
+        entry.users = [subject for _, subject, _ in listings]
         entry.transactions = ()
         start = entry.index << POSITION_BITS
         histories = self._histories
-        for place, outline in enumerate(outlines, start):
-            tagged = place << TAG_BITS | kind_tag(outline.kind)
-            history = histories.get(outline.user_id)
+        for position, subject, kind in listings:
+            tagged = start + position << TAG_BITS | kind_tag(kind)
+            history = histories.get(subject)
             if history is None:
-                histories[outline.user_id] = [tagged]
+                histories[subject] = [tagged]
             else:
                 history.append(tagged)
 
@@ -296,7 +313,9 @@ class RecentIndex:
         """Return up to `limit` sorted user ids that start with `prefix` and sort after `after`."""
         while self._unread:
             self._read_users()
-        found = (user for user in self._histories if user > after and user.startswith(prefix))
+        found = (user for user in self._histories if user.startswith(prefix) and user > after)
+        if not prefix:
+            found = (user for user in found if not user.startswith(MARKS))
         return nsmallest(limit, found)
 
     def _record_duplicate(self, rows: Sequence[tuple[bytes, int, int]]) -> list[bytes]:
@@ -321,6 +340,10 @@ class Lookup:
     def recent_users(self, prefix: str, *, after: str, limit: int) -> list[str]:
         """Return the user ids in the window that start with `prefix` and sort after `after`."""
         return self._recent.users(prefix, after=after, limit=limit)
+
+    def open_holds(self, *, after: bytes, limit: int) -> list[bytes]:
+        """Return the keys of the holds that were open when the store was last written."""
+        return self._store.open_holds(after=after, limit=limit)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
         """Return the location of each transaction id, or None if the id is not in the chain."""

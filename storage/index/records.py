@@ -9,8 +9,12 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bitnexus.consensus.accounts.operations import Condition, Open
+from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.compiled import LIBRARY, read_heads
+from bitnexus.consensus.decisions import has_decisions
 from bitnexus.consensus.hashing import HASH_BYTES
+from bitnexus.consensus.transaction import transaction_ids
 from bitnexus.storage.chain.rows import count_of
 from bitnexus.storage.index.recent import (
     POSITION_BITS,
@@ -19,6 +23,7 @@ from bitnexus.storage.index.recent import (
     kind_tag,
     outlines_of,
 )
+from bitnexus.storage.index.subjects import encode_subject, subjects_of, update_holds
 from bitnexus.storage.sorted_runs import lazy_numpy as np
 from bitnexus.storage.sorted_runs.columns import columns_of_keys, in_order
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
@@ -49,7 +54,9 @@ class Records(NamedTuple):
     user_records: Columns
     """The records keyed by `user_key`. Each location includes the transaction's kind tag."""
     names: set[str]
-    """All user ids in these blocks."""
+    """All user ids in these blocks, and the subjects of the accounts that they open."""
+    holds: dict[bytes, bool]
+    """Whether each hold that these blocks open or end is open afterwards, by its key."""
 
 
 class Heads(NamedTuple):
@@ -72,7 +79,10 @@ def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
     if LIBRARY is not None and count > FEW:
         heads = read_heads(LIBRARY, [block.body for block in blocks], count)
     if heads is None:
-        read = read_in_python([raw for block in blocks for raw in block.transactions])
+        bodies = [block.transactions for block in blocks]
+        if any(map(has_decisions, bodies)):
+            return _records_with_decisions([block.index for block in blocks], bodies)
+        read = read_in_python([raw for body in bodies for raw in body])
     else:
         read = read_columns(heads)
     # A place is the transaction's position in the batch plus an offset for its block.
@@ -84,6 +94,38 @@ def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
         np.vstack((read.id_keys, places)),
         np.vstack((read.user_keys, places << np.uint64(TAG_BITS) | read.tags)),
         read.names,
+        {},
+    )
+
+
+def _records_with_decisions(indexes: Sequence[int], bodies: Sequence[Sequence[bytes]]) -> Records:
+    """Return the records of blocks in which a transaction can have any number of subjects."""
+    ids: list[bytes] = []
+    places: list[int] = []
+    listings: list[tuple[int, str, str]] = []
+    names: set[str] = set()
+    holds: dict[bytes, bool] = {}
+    for index, transactions in zip(indexes, bodies, strict=True):
+        start = index << POSITION_BITS
+        ids += transaction_ids(transactions)
+        places += range(start, start + len(transactions))
+        outlines = outlines_of(transactions[: count_plain(transactions)])
+        listings += [(place, one.user_id, one.kind) for place, one in enumerate(outlines, start)]
+        names.update(one.user_id for one in outlines)
+        for position, decision in decisions_in(transactions):
+            subjects, operation = subjects_of(decision), decision.operation
+            listings += [(start + position, subject, operation.kind) for subject in subjects]
+            if isinstance(operation.terms, Open | Condition):
+                names.update(subjects)
+            update_holds(holds, decision)
+    tagged = [place << TAG_BITS | kind_tag(kind) for place, _, kind in listings]
+    keys = columns_of_keys([user_key(subject) for _, subject, _ in listings])
+    return Records(
+        ids,
+        np.vstack((columns_of_keys(ids), np.array(places, np.uint64))),
+        np.vstack((keys, np.array(tagged, np.uint64))),
+        names,
+        holds,
     )
 
 
@@ -131,5 +173,5 @@ def _names_of(users: Users, user_keys: Columns) -> set[str]:
 
 @lru_cache(maxsize=_KNOWN_USERS)
 def user_key(user_id: str) -> bytes:
-    """Return a user's index key, a 128-bit hash with a negligible chance of collision."""
-    return sha256(user_id.encode()).digest()[:KEY_BYTES]
+    """Return a subject's index key, a 128-bit hash with a negligible chance of collision."""
+    return sha256(encode_subject(user_id)).digest()[:KEY_BYTES]

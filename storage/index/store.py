@@ -5,11 +5,13 @@ format, or belongs to another cluster or chain. The applied index is written in 
 transaction as the rows that it covers. Sub-databases:
 
     meta    "cluster" -> 32 bytes; "applied" -> u64 number of blocks || hash of the last block;
-            "salt" -> 16 random bytes, if the MAC keys are derived from a node's secret
+            "salt" -> 16 random bytes, if the MAC keys are derived from a node's secret;
+            "hold" || u64 deadline || id -> empty, for each open hold. These rows have no MAC,
+            because the rules check every hold that the leader tries to expire
     ids     sorted runs (`storage.sorted_runs.runs`): 16-byte transaction id -> place
-    users   sorted runs: first 16 bytes of SHA-256(user id) -> place with the kind's tag
+    users   sorted runs: first 16 bytes of SHA-256(subject) -> place with the kind's tag
             (`storage.index.recent`): u40 index || u16 position || u8 tag
-    names   sorted runs of all user ids (`storage.sorted_runs.names`); after a large backlog at
+    names   sorted runs of all users and accounts (`storage.sorted_runs.names`); after a backlog at
             startup, this table is filled in the background and is incomplete until then
     stretches  u64 index of a non-empty block -> its offset table (`storage.index.row_offsets`)
 
@@ -41,9 +43,16 @@ from bitnexus.storage.errors import (
 )
 from bitnexus.storage.index.keyed_sums import KEY_BYTES as SUM_KEY_BYTES
 from bitnexus.storage.index.keyed_sums import NO_KEY, derive_key
-from bitnexus.storage.index.recent import TAG_BITS, Place, ids_of, kind_tag, outlines_of
+from bitnexus.storage.index.recent import TAG_BITS, Place, ids_of, kind_tag, listings_of
 from bitnexus.storage.index.records import records_of, user_key
 from bitnexus.storage.index.row_offsets import row_offsets_of
+from bitnexus.storage.index.subjects import (
+    ACCOUNT,
+    HOLD_KEY,
+    decode_subject,
+    describe,
+    encode_subject,
+)
 from bitnexus.storage.lmdb.environment import (
     META,
     MIB,
@@ -93,6 +102,7 @@ _LAYOUT: Final = Layout("index", 9, _TABLES)
 _CLUSTER_KEY: Final = b"cluster"
 _SALT_KEY: Final = b"salt"
 _SALT_BYTES: Final = 16
+_HOLD_PREFIX: Final = b"hold"
 _NUMBER_BYTES: Final = 8
 _INDEX_BYTES: Final = 6
 _POSITION_BYTES: Final = 2
@@ -232,7 +242,7 @@ class IndexStore:
         try:
             read = records_of(blocks)
             id_records = self._refuse_duplicates(read.ids, read.id_records)
-            self._write(blocks, (id_records, read.user_records), read.names)
+            self._write(blocks, (id_records, read.user_records), read.names, read.holds)
         except DuplicateKeyError as error:
             self._forget_merges()
             raise _duplicate(error.first, error.second[KEY_BYTES:]) from error
@@ -251,7 +261,7 @@ class IndexStore:
         """Update the user list from the blocks after `named_index`. See `apply` for the errors."""
         assert blocks[0].index == self.named_index + 1, "blocks are applied in order"
         assert blocks[-1].index <= self.applied_index, "ids are indexed before user names"
-        names = {one.user_id for block in blocks for one in outlines_of(block.transactions)}
+        names = records_of(blocks).names
         reach = blocks[-1].index + 1
         try:
             plan = self._lookup(
@@ -271,24 +281,41 @@ class IndexStore:
     def users(self, prefix: str, *, after: str, limit: int) -> list[str] | None:
         """Return up to `limit` sorted user ids that start with `prefix` and sort after `after`.
 
-        Return None while the user list is incomplete.
+        A prefix that starts with `subjects.ACCOUNT` lists accounts instead. Return None while the
+        user list is incomplete.
         """
         self._proven_keys()
-        wanted = prefix.encode()
-        start = max(wanted, after.encode() + b"\0") if after else wanted
+        wanted = encode_subject(prefix)
+        start = max(wanted, encode_subject(after) + b"\0") if after else wanted
+        end = wanted + encode_subject(ACCOUNT)  # this byte sorts after all UTF-8
 
         def work(txn: Transaction) -> list[str] | None:
             if self._read_applied(txn)[0] >= self._names.manifest(txn).blocks:
                 return None
-            names = takewhile(
-                lambda name: name.startswith(wanted), self._names.names_from(txn, start)
-            )
-            return [name.decode() for name in islice(names, limit)]
+            names = takewhile(end.__gt__, self._names.names_from(txn, start))
+            return [decode_subject(name) for name in islice(names, limit)]
+
+        return self._lookup(self._environment.read, work)
+
+    def open_holds(self, *, after: bytes, limit: int) -> list[bytes]:
+        """Return the ascending keys (`subjects.HOLD_KEY`) of the open holds that follow `after`."""
+
+        def work(txn: Transaction) -> list[bytes]:
+            with txn.cursor(self._databases[META]) as cursor:
+                if not cursor.set_range(_HOLD_PREFIX + after + b"\0"):
+                    return []
+                rows = takewhile(
+                    lambda key: key.startswith(_HOLD_PREFIX), cursor.iternext(values=False)
+                )
+                keys = [key.removeprefix(_HOLD_PREFIX) for key in islice(rows, limit)]
+            if any(len(key) != HOLD_KEY.size for key in keys):
+                raise CorruptRunError("its list of holds is corrupt")
+            return keys
 
         return self._lookup(self._environment.read, work)
 
     def _new_names(self, names: set[str]) -> list[bytes]:
-        return [name.encode() for name in names - self._written_names]
+        return [encode_subject(name) for name in names - self._written_names]
 
     def _remember_names(self, names: set[str]) -> None:
         if len(self._written_names) > _KNOWN_NAMES:
@@ -330,8 +357,9 @@ class IndexStore:
         if missing is not None:
             place = _untagged(missing[KEY_BYTES:])
             block = next(block for block in blocks if block.index == place.index)
-            user = outlines_of(block.transactions)[place.position].user_id
-            what = f"the entry for user {user!r} in block {block.index} is missing or wrong"
+            subjects = (subject for _, subject, _ in listings_of(block.transactions))
+            subject = next(one for one in subjects if user_key(one) == missing[:KEY_BYTES])
+            what = f"the entry for {describe(subject)} in block {block.index} is missing or wrong"
             raise IndexMismatchError(what)
 
     def places(self, ids: Sequence[bytes]) -> list[Place | None]:
@@ -424,6 +452,7 @@ class IndexStore:
         blocks: Sequence[Block | StoredBody],
         records: tuple[Columns, Columns],
         names: set[str],
+        holds: dict[bytes, bool],
     ) -> None:
         last = blocks[-1]
         key = self._proven_keys().row_offsets
@@ -452,11 +481,17 @@ class IndexStore:
             for writer, plan in zip(self._writers, plans, strict=True):
                 writer.write(txn, plan)
             self._names.write(txn, names_plan)
+            for hold, is_open in holds.items():
+                if is_open:
+                    txn.put(_HOLD_PREFIX + hold, b"", db=self._databases[META])
+                else:
+                    txn.delete(_HOLD_PREFIX + hold, db=self._databases[META])
             with txn.cursor(self._databases[_ROW_OFFSETS]) as cursor:
                 cursor.putmulti(offsets, append=True)
 
         needed_bytes = sum(plan.size_bytes for plan in plans)
         needed_bytes += sum(len(table) for _, table in offsets) + names_plan.size_bytes
+        needed_bytes += len(holds) * INDEXED_BYTES
         self._environment.write(work, needed_bytes=needed_bytes, may_use_reserve=False)
         self._remember_names(new_names)
 

@@ -30,12 +30,17 @@ TICK_US = 10_000
 class EmptyIndex:
     """An index store that holds nothing: everything applied stays in `RecentIndex`."""
 
+    applied_index = 0
+
     def places(self, ids):
         """Nothing is known."""
         return [None] * len(ids)
 
     def history(self, user_id, *, after, limit, newest_first):
         """Nothing is known."""
+        return []
+
+    def open_holds(self, *, after, limit):
         return []
 
 
@@ -47,6 +52,8 @@ class Host:
         self.key = key
         self.member = bytes(key.verify_key)
         self.chain = chain
+        self.index = EmptyIndex()
+        self.config = RaftConfig()
         self.replica = None
         self.save = None
 
@@ -85,17 +92,17 @@ class ReplicaNetwork:
         recent = RecentIndex()
         sealer = Sealer(host.key, self.genesis.hash, self.random)
         raft = Raft(
-            config=RaftConfig(),
+            config=host.config,
             member=member,
             cluster_id=self.genesis.hash,
             sealer=sealer,
             chain=host.chain,
             hard_state=host.chain.hard_state,
-            applied_index=0,
+            applied_index=host.index.applied_index,
             random=self.random,
         )
         host.replica = Replica(
-            raft=raft, recent=recent, lookup=Lookup(EmptyIndex(), recent), limits=self.limits
+            raft=raft, recent=recent, lookup=Lookup(host.index, recent), limits=self.limits
         )
         host.replica.tick(self.now_us, GENESIS_US + self.now_us)
         return host.replica
@@ -155,10 +162,12 @@ class ReplicaNetwork:
                 return self.leader
         raise AssertionError("no leader within ten seconds")
 
-    def submit(self, replica, *transactions, wait=Wait.COMMITTED):
+    def submit(self, replica, *transactions, wait=Wait.COMMITTED, is_ordered=False):
         """Submits; the list is filled once every outcome is there."""
         outcomes = []
-        self.last_submission = Submission(transactions, wait=wait, on_done=outcomes.extend)
+        self.last_submission = Submission(
+            transactions, wait=wait, is_ordered=is_ordered, on_done=outcomes.extend
+        )
         replica.submit(self.last_submission)
         return outcomes
 

@@ -1,0 +1,54 @@
+"""Exact amounts of money. Nothing is ever rounded.
+
+An operation states an amount as *canonical text*, such as "19.9", so that its bytes do not depend
+on any account. An account counts in *units* of its last decimal, so 19.90 EUR is 1990 units.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+MAX_DIGITS: Final = 38
+MAX_DECIMALS: Final = 18
+UNITS_LIMIT: Final = 10**MAX_DIGITS
+"""Every amount, balance and floor has an absolute value below this many units."""
+
+_TEXT: Final = re.compile(r"([+-]?)([0-9]+)(?:\.([0-9]+))?")
+_MAX_TEXT_LENGTH: Final = 100
+_CACHED_AMOUNTS: Final = 4096
+
+
+class InvalidAmountError(ValueError):
+    """A text is not an amount. The message completes a sentence that starts with the field."""
+
+
+@lru_cache(maxsize=_CACHED_AMOUNTS)
+def canonical_amount(text: str) -> str:
+    """Remove the plus sign and the needless zeros from an amount. Raises InvalidAmountError."""
+    match = _TEXT.fullmatch(text) if len(text) <= _MAX_TEXT_LENGTH else None
+    if match is None:
+        raise InvalidAmountError(f'must be a decimal number such as "19.99", not {text!r:.60}')
+    sign, whole, fraction = match[1], match[2].lstrip("0"), (match[3] or "").rstrip("0")
+    if len(fraction) > MAX_DECIMALS:
+        raise InvalidAmountError(f"has more than {MAX_DECIMALS} decimals")
+    if len(whole) + len(fraction) > MAX_DIGITS:
+        raise InvalidAmountError(f"has more than {MAX_DIGITS} digits")
+    digits = f"{whole or 0}.{fraction}" if fraction else whole or "0"
+    return f"-{digits}" if sign == "-" and digits != "0" else digits
+
+
+@lru_cache(maxsize=_CACHED_AMOUNTS)
+def to_units(amount: str, decimals: int) -> int | None:
+    """Convert canonical text to units. Return None if it has more than `decimals` decimals."""
+    whole, _, fraction = amount.partition(".")
+    return None if len(fraction) > decimals else int(whole + fraction.ljust(decimals, "0"))
+
+
+def format_units(units: int, decimals: int) -> str:
+    """Format units with exactly `decimals` decimals: 1990 with 2 decimals is "19.90"."""
+    if not decimals:
+        return str(units)
+    digits = str(abs(units)).rjust(decimals + 1, "0")
+    return f"{'-' if units < 0 else ''}{digits[:-decimals]}.{digits[-decimals:]}"

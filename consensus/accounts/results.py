@@ -1,0 +1,240 @@
+"""The results that a decision records, their encoding, and the decoded form of a decision.
+
+An account's state is its newest result, so reading a balance or rebuilding the index needs no
+rules. Numbers of units are encoded as decimal text, because they can exceed 64 bits.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum, unique
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from bitnexus.consensus.accounts.amounts import canonical_amount, format_units
+from bitnexus.consensus.accounts.operations import (
+    Condition,
+    Expire,
+    Movement,
+    Operation,
+    Posting,
+    Reverse,
+    Transfer,
+    Void,
+    decode_operation,
+)
+from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is_decision
+from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, InvalidTransactionError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+
+@unique
+class DeclineReason(StrEnum):
+    """Why an operation was declined."""
+
+    INSUFFICIENT_FUNDS = "insufficient_funds"
+    UNKNOWN_ACCOUNT = "unknown_account"
+    ACCOUNT_EXISTS = "account_exists"
+    ACCOUNT_CLOSED = "account_closed"
+    ACCOUNT_NOT_EMPTY = "account_not_empty"
+    CURRENCY_MISMATCH = "currency_mismatch"
+    TOO_MANY_DECIMALS = "too_many_decimals"
+    OVERFLOW = "overflow"
+    CONDITION_FAILED = "condition_failed"
+    UNKNOWN_TRANSFER = "unknown_transfer"
+    NOT_HELD = "not_held"
+    HOLD_EXPIRED = "hold_expired"
+    EXCEEDS_HOLD = "exceeds_hold"
+    NOT_DIVISIBLE = "not_divisible"
+    ALREADY_REVERSED = "already_reversed"
+    NOT_REVERSIBLE = "not_reversible"
+
+
+@unique
+class TransferStatus(StrEnum):
+    """The status of a transfer. Only `POSTED` and `HELD` can change, and only once."""
+
+    POSTED = "posted"
+    HELD = "held"
+    CAPTURED = "captured"
+    VOIDED = "voided"
+    EXPIRED = "expired"
+    REVERSED = "reversed"
+    DECLINED = "declined"
+
+
+class _Result(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """An immutable msgpack array that starts with the number of its type."""
+
+
+class AccountState(_Result, frozen=True, tag=1):
+    """An account after one change. All amounts are in units, and version 1 is the opening."""
+
+    name: str
+    currency: str
+    decimals: int
+    version: int
+    amount: int
+    """The change of the balance since the previous version."""
+    balance: int
+    held: int
+    floor: int | None
+    initial_floor: int | None
+    closed: bool
+
+    @property
+    def available(self) -> int:
+        """The balance that is not reserved by holds."""
+        return self.balance - self.held
+
+
+class StatusChange(_Result, frozen=True, tag=2):
+    """The new status of a hold or of a reversed transfer. Only a hold has a deadline."""
+
+    transfer: bytes
+    status: TransferStatus
+    deadline_us: int | None
+
+
+class DeclineFacts(_Result, frozen=True, tag=3):
+    """The facts behind a decline. `available` is text with the account's decimals."""
+
+    account: str | None = None
+    available: str | None = None
+    last: bytes | None = None
+
+
+Result = AccountState | StatusChange | DeclineFacts
+
+# Without `strict`, the decoder converts decimal text to integers.
+_DECODER: Final = msgspec.msgpack.Decoder(Result, strict=False)
+
+
+class Decision(msgspec.Struct, frozen=True, gc=False):
+    """A decoded decision. `reason` is None if the operation was accepted."""
+
+    operation: Operation
+    reason: DeclineReason | None
+    results: list[Result]
+
+    @property
+    def accounts(self) -> list[AccountState]:
+        """The new state of each account that changed."""
+        return [result for result in self.results if isinstance(result, AccountState)]
+
+    @property
+    def status_change(self) -> StatusChange | None:
+        """The change of a hold or of a reversed transfer, if there is one."""
+        return next((one for one in self.results if isinstance(one, StatusChange)), None)
+
+    @property
+    def facts(self) -> DeclineFacts:
+        """The facts behind a decline. All are None for an accepted operation."""
+        return next((one for one in self.results if isinstance(one, DeclineFacts)), DeclineFacts())
+
+    @property
+    def status(self) -> TransferStatus | None:
+        """The status that the transfer had when it was recorded, or None for other operations."""
+        terms = self.operation.terms
+        if not isinstance(terms, Movement):
+            return None
+        if self.reason is not None:
+            return TransferStatus.DECLINED
+        if isinstance(terms, Void | Expire):
+            return TransferStatus.VOIDED if isinstance(terms, Void) else TransferStatus.EXPIRED
+        is_hold = isinstance(terms, Transfer) and terms.hold_s is not None
+        return TransferStatus.HELD if is_hold else TransferStatus.POSTED
+
+    @property
+    def postings(self) -> tuple[Posting, ...]:
+        """The postings as requested, or the net postings of a capture or a reversal."""
+        if isinstance(self.operation.terms, Transfer):
+            return self.operation.terms.postings
+        return tuple(
+            Posting(
+                one.name, canonical_amount(format_units(one.amount, one.decimals)), one.currency
+            )
+            for one in self.accounts
+            if one.amount
+        )
+
+    @property
+    def is_reversible(self) -> bool:
+        """True if this is a posted transfer or a capture."""
+        terms = self.operation.terms
+        return self.status is TransferStatus.POSTED and not isinstance(terms, Reverse)
+
+    @property
+    def record(self) -> bytes | None:
+        """An accepted conditional record, encoded as a plain record. Otherwise None."""
+        operation = self.operation
+        if self.reason is not None or not isinstance(operation.terms, Condition):
+            return None
+        return ENCODER.encode((operation.id, operation.user_id, operation.kind, operation.payload))
+
+
+def encode_result(result: Result) -> bytes:
+    """Return the canonical bytes of a result, without a salt."""
+    if not isinstance(result, AccountState):
+        return ENCODER.encode(result)
+    floor, initial_floor = result.floor, result.initial_floor
+    return ENCODER.encode(
+        (
+            1,
+            result.name,
+            result.currency,
+            result.decimals,
+            result.version,
+            str(result.amount),
+            str(result.balance),
+            str(result.held),
+            None if floor is None else str(floor),
+            None if initial_floor is None else str(initial_floor),
+            result.closed,
+        )
+    )
+
+
+def decode_result(part: bytes) -> Result:
+    """Decode the result in a salted part. Raises InvalidTransactionError."""
+    try:
+        result: Result = _DECODER.decode(part[SALT_BYTES:])
+    except DECODE_ERRORS as error:
+        raise InvalidTransactionError("result", str(error)) from None
+    return result
+
+
+def decode_decision(raw: bytes) -> Decision:
+    """Decode a decision from a verified block. Raises InvalidTransactionError."""
+    stored = decode_stored(raw)
+    request, *results = stored.parts
+    try:
+        reason = None if stored.verdict == ACCEPTED else DeclineReason(stored.verdict)
+    except ValueError as error:
+        raise InvalidTransactionError("verdict", str(error)) from None
+    operation = decode_operation(request[SALT_BYTES:])
+    return Decision(operation, reason, [decode_result(part) for part in results])
+
+
+def decisions_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, Decision]]:
+    """Yield the position and the decoded form of each decision in a verified block."""
+    for position in range(count_plain(transactions), len(transactions)):
+        yield position, decode_decision(transactions[position])
+
+
+def records_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield the position and the plain encoding of each accepted record in a verified block."""
+    yield from enumerate(transactions[: count_plain(transactions)])
+    for position, decision in decisions_in(transactions):
+        if (record := decision.record) is not None:
+            yield position, record
+
+
+def count_plain(transactions: Sequence[bytes]) -> int:
+    """Return the number of records without a condition, which come first in a valid block."""
+    count = len(transactions)
+    while count and is_decision(transactions[count - 1]):
+        count -= 1
+    return count

@@ -1,0 +1,130 @@
+"""The books at the tip of a member's log: the applied state plus the unapplied blocks.
+
+The tail is a cache of the log. Before each use it is compared with the log by block hash, and it is
+rebuilt from the blocks' results if they differ. A truncation therefore needs no undo records.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+from uuid import UUID
+
+from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.rules import Books
+from bitnexus.consensus.block import InvalidBlockError, Rule
+from bitnexus.consensus.decisions import has_decisions
+from bitnexus.consensus.transaction import transaction_ids
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.log import Log
+
+
+class AppliedBooks(Books, Protocol):
+    """The books as of the last applied block."""
+
+    def first_recorded(self, ids: Sequence[bytes]) -> bytes | None:
+        """Return the first id that is in an applied block, or None."""
+
+
+class _Unapplied(NamedTuple):
+    block: Block
+    ids: set[bytes]
+    changes: BlockChanges
+
+
+class Tail:
+    """The books as of the block that was last passed to `move_to`."""
+
+    def __init__(self, log: Log, applied: AppliedBooks) -> None:
+        self._log = log
+        self._applied = applied
+        self._applied_index = log.applied_index
+        self._blocks: deque[_Unapplied] = deque()
+        self._ids: set[bytes] = set()
+        self._accounts: dict[str, AccountState] = {}
+
+    def account(self, name: str) -> AccountState | None:
+        """See `Books.account`."""
+        return self._accounts.get(name) or self._applied.account(name)
+
+    def decision(self, operation_id: bytes) -> Decision | None:
+        """See `Books.decision`."""
+        if operation_id not in self._ids:
+            return self._applied.decision(operation_id)
+        found = (one.changes.decisions.get(operation_id) for one in self._blocks)
+        return next((decode_decision(raw) for raw in found if raw), None)
+
+    def status_change(self, transfer_id: bytes) -> StatusChange | None:
+        """See `Books.status_change`."""
+        found = (one.changes.status_changes.get(transfer_id) for one in self._blocks)
+        return next(filter(None, found), None) or self._applied.status_change(transfer_id)
+
+    def last_record(self, user_id: str) -> bytes | None:
+        """See `Books.last_record`."""
+        found = (one.changes.last_records.get(user_id) for one in reversed(self._blocks))
+        return next(filter(None, found), None) or self._applied.last_record(user_id)
+
+    def move_to(self, index: int) -> bool:
+        """Make the tail end at the log's block `index`, which must not be below the applied index.
+
+        Return False if blocks that are only on disk must be applied first, as after a restart.
+        """
+        assert index >= self._applied_index, "the applied state cannot be rolled back"
+        if self._blocks:
+            last = self._blocks[-1].block
+            if last.index > index or self._log.hash_at(last.index) != last.hash:
+                self._clear()
+        for missing in range(self._applied_index + len(self._blocks) + 1, index + 1):
+            block = self._log.recent_block(missing)
+            if block is None:
+                return False
+            self.append(block, BlockChanges.of(block))
+        return True
+
+    def verify(self, block: Block) -> None:
+        """Check the next block's ids and decisions, and append it. Raises InvalidBlockError."""
+        chain_format = self._log.roster.format_at(block.index - 1)
+        changes = check_decisions(block, self, chain_format=chain_format)
+        ids = unique_ids(block)
+        reused = min(ids & self._ids, default=None)
+        reused = reused or self._applied.first_recorded(transaction_ids(block.transactions))
+        if reused is not None:
+            detail = f"the id {UUID(bytes=reused)} is already recorded"
+            raise InvalidBlockError(Rule.DUPLICATE, detail)
+        self.append(block, changes, ids)
+
+    def append(self, block: Block, changes: BlockChanges, ids: set[bytes] | None = None) -> None:
+        """Append the next block with its changes, and with its ids if the caller has them."""
+        assert block.index == self._applied_index + len(self._blocks) + 1, "the tail has no gaps"
+        ids = ids or set(transaction_ids(block.transactions))
+        self._blocks.append(_Unapplied(block, ids, changes))
+        self._ids |= ids
+        self._accounts.update(changes.accounts)
+
+    def take_applied(self, block: Block) -> dict[str, AccountState]:
+        """Remove the block that is being applied, and return the accounts that it changes."""
+        assert block.index == self._applied_index + 1, "blocks are applied in order"
+        self._applied_index = block.index
+        if not self._blocks or self._blocks[0].block.hash != block.hash:
+            self._clear()
+            return BlockChanges.of(block).accounts if has_decisions(block.transactions) else {}
+        _, ids, changes = self._blocks.popleft()
+        if not self._blocks:
+            self._clear()
+            return changes.accounts
+        self._ids -= ids
+        for name, account in changes.accounts.items():
+            if self._accounts[name] is account:
+                del self._accounts[name]
+        return changes.accounts
+
+    def _clear(self) -> None:
+        self._blocks.clear()
+        self._ids.clear()
+        self._accounts.clear()

@@ -1,0 +1,91 @@
+"""The stored form of a decision, and the Merkle leaves of a block's transactions.
+
+A block holds plain records, followed by decisions. A decision is msgpack `[id, verdict, parts]`.
+Each part is a 16-byte salt followed by data: first the operation, then each result. The decision's
+leaf is the same array with every part replaced by its hash. A proof therefore always shows the
+verdict, but discloses only the parts that its reader may see, and the salts prevent guessing the
+other parts. The header is the same as in format 1, so proofs of plain records do not change.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+
+from bitnexus.consensus.hashing import leaf_hashes
+from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, InvalidTransactionError
+from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+SALT_BYTES: Final = 16
+ACCEPTED: Final = "accepted"
+"""The verdict of an operation that took effect. Any other verdict is the reason for a decline."""
+
+# The first byte of a transaction is the msgpack header of an array of 3, 4 or 6 fields.
+DECISION_MARK: Final = b"\x93"
+RECORD_MARK: Final = b"\x94"
+OPERATION_MARK: Final = b"\x96"
+
+
+class StoredDecision(
+    msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False
+):
+    """A decision whose parts are not decoded. In a leaf, `parts` holds their hashes."""
+
+    id: Annotated[
+        bytes, msgspec.Meta(min_length=TRANSACTION_ID_BYTES, max_length=TRANSACTION_ID_BYTES)
+    ]
+    verdict: str
+    parts: Annotated[list[bytes], msgspec.Meta(min_length=1)]
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(StoredDecision)
+
+
+def is_decision(raw: bytes) -> bool:
+    """Return True if a block's transaction is a decision, and False for a plain record."""
+    return raw.startswith(DECISION_MARK)
+
+
+def has_decisions(transactions: Sequence[bytes]) -> bool:
+    """Return True if the transactions of a valid block include a decision."""
+    return bool(transactions) and is_decision(transactions[-1])
+
+
+def decode_stored(raw: bytes) -> StoredDecision:
+    """Decode a decision or its leaf. Raises InvalidTransactionError."""
+    try:
+        return _DECODER.decode(raw)
+    except DECODE_ERRORS as error:
+        raise InvalidTransactionError("decision", str(error)) from None
+
+
+def records_request(stored: bytes, request: bytes) -> bool:
+    """Return True if a block's transaction records exactly this plain record or operation."""
+    if is_decision(stored):
+        return decode_stored(stored).parts[0][SALT_BYTES:] == request
+    return stored == request
+
+
+def leaves_of(transactions: Sequence[bytes]) -> Sequence[bytes]:
+    """Return the unhashed Merkle leaf of each transaction.
+
+    Raises InvalidTransactionError unless every decision is canonically encoded, so the leaves
+    determine every byte of the transactions.
+    """
+    if min(transactions, default=RECORD_MARK) >= RECORD_MARK:
+        return transactions
+    positions = [position for position, raw in enumerate(transactions) if is_decision(raw)]
+    decisions = [decode_stored(transactions[position]) for position in positions]
+    hashes = iter(leaf_hashes([part for decision in decisions for part in decision.parts]))
+    leaves = list(transactions)
+    for position, decision in zip(positions, decisions, strict=True):
+        if ENCODER.encode(decision) != transactions[position]:
+            raise InvalidTransactionError("decision", "is not in its canonical encoding")
+        hidden = list(islice(hashes, len(decision.parts)))
+        leaves[position] = ENCODER.encode((decision.id, decision.verdict, hidden))
+    return leaves

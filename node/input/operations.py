@@ -1,0 +1,251 @@
+"""Builds operations from an application's values, for the HTTP API, the clients and `Node`.
+
+Each function returns canonical bytes or raises InvalidTransactionError with the field's name. The
+bytes depend only on the request, so that a retry at any node is recognized.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import hashlib
+from decimal import Decimal
+from enum import Enum
+from typing import TYPE_CHECKING, Final, Literal, TypeVar
+
+import msgspec
+
+from bitnexus.consensus.accounts.amounts import (
+    MAX_DIGITS,
+    InvalidAmountError,
+    canonical_amount,
+)
+from bitnexus.consensus.accounts.operations import (
+    Capture,
+    Condition,
+    Open,
+    Posting,
+    Reverse,
+    Transfer,
+    Update,
+    Void,
+    encode_operation,
+    kind_of,
+    scope_of,
+)
+from bitnexus.consensus.currencies import DECIMALS
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.consensus.transaction import MAX_USER_ID_BYTES, check_text
+from bitnexus.node.input.references import uuid8
+from bitnexus.node.input.user_names import name_fault
+from bitnexus.node.input.uuid7 import id_bytes, new_transaction_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from bitnexus.consensus.accounts.operations import Terms
+    from bitnexus.node.input.identifiers import IdLike
+
+AmountLike = str | Decimal | int
+DateLike = str | dt.date
+_Value = TypeVar("_Value")
+
+MAX_KEY_BYTES: Final = 1024
+
+
+class Unchanged(Enum):
+    """The type of `UNCHANGED`, which is distinct from a floor of None."""
+
+    UNCHANGED = "unchanged"
+
+
+UNCHANGED: Final = Unchanged.UNCHANGED
+
+
+def open_operation(
+    account: str,
+    *,
+    currency: str,
+    floor: AmountLike | None = "0",
+    decimals: int | None = None,
+    operation_id: IdLike | None = None,
+    key: str | None = None,
+) -> bytes:
+    """Build the operation that opens an account. `decimals` defaults to ISO 4217."""
+    if (fault := name_fault(_typed("account", account, str))) is not None:
+        raise InvalidTransactionError("account", fault)
+    known = DECIMALS.get(_typed("currency", currency, str).upper())
+    decimals = known if decimals is None else _typed("decimals", decimals, int)
+    if decimals is None:
+        detail = f"is required, because {currency!r:.40} is not an ISO 4217 currency"
+        raise InvalidTransactionError("decimals", detail)
+    terms = Open(currency, decimals, None if floor is None else amount_text("floor", floor))
+    return _encode(terms, account, operation_id, key)
+
+
+def update_operation(
+    account: str,
+    *,
+    floor: AmountLike | Unchanged | None = UNCHANGED,
+    closed: bool | None = None,
+    operation_id: IdLike | None = None,
+    key: str | None = None,
+) -> bytes:
+    """Build the operation that changes an account's floor, closes it or reopens it."""
+    text = None if floor is None or floor is UNCHANGED else amount_text("floor", floor)
+    terms = Update(floor is not UNCHANGED, text, _optional("closed", closed, bool))
+    return _encode(terms, _typed("account", account, str), operation_id, key)
+
+
+def simple_postings(
+    source: str, target: str, amount: AmountLike, currency: str
+) -> tuple[Posting, Posting]:
+    """Return the two postings that move a positive amount from `source` to `target`."""
+    check_text("from", source, MAX_USER_ID_BYTES)
+    check_text("to", target, MAX_USER_ID_BYTES)
+    text = amount_text("amount", amount)
+    if text == "0" or text.startswith("-"):
+        raise InvalidTransactionError("amount", "must be positive")
+    if source == target:
+        raise InvalidTransactionError("to", "must differ from the debited account")
+    _typed("currency", currency, str)
+    return Posting(source, f"-{text}", currency), Posting(target, text, currency)
+
+
+def postings_of(lines: Iterable[tuple[str, AmountLike, str]]) -> tuple[Posting, ...]:
+    """Convert (account, amount, currency) tuples. A negative amount debits the account."""
+    return tuple(
+        Posting(
+            _typed(f"postings[{number}].account", account, str),
+            amount_text(f"postings[{number}].amount", amount),
+            _typed(f"postings[{number}].currency", currency, str),
+        )
+        for number, (account, amount, currency) in enumerate(lines)
+    )
+
+
+def transfer_operation(
+    postings: tuple[Posting, ...],
+    *,
+    hold_s: int | None = None,
+    if_version: Mapping[str, int] | None = None,
+    date: DateLike | None = None,
+    memo: str | None = None,
+    reference: str | None = None,
+    metadata: object = None,
+    operation_id: IdLike | None = None,
+    key: str | None = None,
+) -> bytes:
+    """Build a transfer, or a hold if `hold_s` is set."""
+    versions = [
+        (_typed("if_version", account, str), _typed("if_version", version, int))
+        for account, version in (if_version or {}).items()
+    ]
+    terms = Transfer(
+        postings=postings,
+        hold_s=_optional("hold_s", hold_s, int),
+        if_version=tuple(sorted(versions)),
+        **_booking(date, memo, reference),
+    )
+    return _encode(terms, scope_of(terms), operation_id, key, metadata)
+
+
+def follow_up_operation(
+    action: Literal["capture", "void", "reverse"],
+    original: IdLike,
+    *,
+    amount: AmountLike | None = None,
+    date: DateLike | None = None,
+    memo: str | None = None,
+    reference: str | None = None,
+    metadata: object = None,
+    operation_id: IdLike | None = None,
+    key: str | None = None,
+) -> bytes:
+    """Build the capture, void or reversal of the transfer with the id `original`."""
+    booking, original_id = _booking(date, memo, reference), id_bytes(original)
+    terms: Capture | Void | Reverse
+    if action == "capture":
+        text = None if amount is None else amount_text("amount", amount)
+        terms = Capture(original=original_id, amount=text, **booking)
+    elif amount is not None:
+        raise InvalidTransactionError("amount", "is allowed only in a capture")
+    else:
+        terms = (Void if action == "void" else Reverse)(original=original_id, **booking)
+    return _encode(terms, scope_of(terms), operation_id, key, metadata)
+
+
+def conditional_record(
+    *, transaction_id: bytes, user_id: str, kind: str, payload: object, if_last: IdLike | None
+) -> bytes:
+    """Build a record that is accepted only if `if_last` is its user's newest record."""
+    try:
+        terms = Condition(None if if_last is None else id_bytes(if_last))
+    except InvalidTransactionError as error:
+        raise InvalidTransactionError("if_last", error.detail) from None
+    return encode_operation(
+        terms, operation_id=transaction_id, user_id=user_id, kind=kind, payload=payload
+    )
+
+
+def id_of_key(kind: str, scope: str, key: str) -> bytes:
+    """Derive an operation's id from its kind, its scope and an idempotency key."""
+    check_text("account", scope, MAX_USER_ID_BYTES)
+    check_text("key", key, MAX_KEY_BYTES)
+    return uuid8(hashlib.sha256(msgspec.msgpack.encode(("operation", kind, scope, key))).digest())
+
+
+def amount_text(field: str, amount: object) -> str:
+    """Return the canonical text of a str, a Decimal or an int. A float is not exact."""
+    if isinstance(amount, Decimal):
+        is_near = amount.is_finite() and abs(amount.adjusted()) <= 2 * MAX_DIGITS
+        amount = f"{amount:f}" if is_near else str(amount)
+    elif type(amount) is int:
+        amount = str(amount) if amount.bit_length() < 8 * MAX_DIGITS else "9" * (MAX_DIGITS + 1)
+    if not isinstance(amount, str):
+        detail = f'must be a string such as "19.99" or a Decimal, not {type(amount).__name__}'
+        advice = ", because a float cannot hold most amounts exactly" * isinstance(amount, float)
+        raise InvalidTransactionError(field, detail + advice)
+    try:
+        return canonical_amount(amount)
+    except InvalidAmountError as error:
+        raise InvalidTransactionError(field, str(error)) from None
+
+
+def _booking(
+    date: DateLike | None, memo: str | None, reference: str | None
+) -> dict[str, str | None]:
+    """Return the terms that all transfers share. An empty text equals a missing text."""
+    text = date.isoformat() if type(date) is dt.date else _optional("date", date, str)
+    return {
+        "date": text,
+        "memo": _optional("memo", memo, str) or None,
+        "reference": _optional("reference", reference, str) or None,
+    }
+
+
+def _encode(
+    terms: Terms, scope: str, given: IdLike | None, key: str | None, metadata: object = None
+) -> bytes:
+    if key is None:
+        operation_id = new_transaction_id() if given is None else id_bytes(given)
+    else:
+        operation_id = id_of_key(kind_of(terms), scope, key)
+        if given is not None and id_bytes(given) != operation_id:
+            detail = "is not the id derived from `key`: pass only one of them"
+            raise InvalidTransactionError("id", detail)
+    try:
+        return encode_operation(terms, operation_id=operation_id, user_id=scope, payload=metadata)
+    except InvalidTransactionError as error:
+        field = error.field.replace("payload", "metadata", 1)
+        raise InvalidTransactionError(field, error.detail) from None
+
+
+def _typed(field: str, value: object, wanted: type[_Value]) -> _Value:
+    if not isinstance(value, wanted) or (isinstance(value, bool) and wanted is int):
+        detail = f"must be of type {wanted.__name__}, not {type(value).__name__}"
+        raise InvalidTransactionError(field, detail)
+    return value
+
+
+def _optional(field: str, value: object, wanted: type[_Value]) -> _Value | None:
+    return None if value is None else _typed(field, value, wanted)

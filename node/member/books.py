@@ -1,0 +1,245 @@
+"""A member's books: decides the leader's blocks and verifies the blocks of other members.
+
+An account's applied state is its newest result in the chain, which the index locates. A bounded
+cache holds recently used accounts. A read that misses the cache blocks the event loop, so each pump
+has a budget for such reads. When the budget is spent or a block is damaged, the work is postponed
+and nothing is decided. Damage is therefore never mistaken for a missing account.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.accounts.blocks import decide_block
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.tail import Tail
+from bitnexus.consensus.block import transaction_id
+from bitnexus.consensus.decisions import OPERATION_MARK, is_decision
+from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
+from bitnexus.storage.index.subjects import ACCOUNT, HOLD_KEY, TRANSFER
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping, Sequence
+
+    from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.raft import Raft
+    from bitnexus.storage.index.recent import Lookup, Place
+
+CACHED_ACCOUNTS: Final = 200_000
+READS_PER_PUMP: Final = 200
+"""The budget of a pump, in reads that miss the cache. Each takes about 0.1 ms."""
+DECISIONS_PER_READ: Final = 8
+"""The number of decisions that cost as much of the budget as one read."""
+EXPIRIES_PER_BLOCK: Final = 200
+
+
+class _BudgetSpentError(Exception):
+    """A read must wait for the next pump."""
+
+
+class IndexedBooks:
+    """The books as of the last applied block. Reads raise the errors of the index and the chain."""
+
+    def __init__(self, lookup: Lookup, read: Callable[[Place], bytes]) -> None:
+        """`read` returns the verified transaction at a location."""
+        self.budget = READS_PER_PUMP
+        self._lookup = lookup
+        self._read = read
+        self._accounts: dict[str, AccountState] = {}
+        """The cache of accounts. The accounts that changed longest ago come first."""
+        self._found: dict[str | bytes, bytes | None] = {}
+        """The transactions read since the last applied block, so that postponed work advances."""
+
+    def cached_account(self, name: str) -> AccountState | None:
+        """Return an account if it is in the cache. None does not mean that it does not exist."""
+        return self._accounts.get(name)
+
+    def account(self, name: str) -> AccountState | None:
+        """See `Books.account`."""
+        account = self._accounts.get(name)
+        if account is None and (raw := self._find(ACCOUNT + name)) is not None:
+            changed = decode_decision(raw).accounts if is_decision(raw) else []
+            account = next((one for one in changed if one.name == name), None)
+            if account is None:
+                raise IndexMismatchError(f"the index lists a wrong entry for account {name!r}")
+            self._accounts[name] = account
+        return account
+
+    def decision(self, operation_id: bytes) -> Decision | None:
+        """See `Books.decision`."""
+        raw = self._find(operation_id)
+        if raw is not None and transaction_id(raw) != operation_id:
+            raise IndexMismatchError("the index maps an id to the wrong transaction")
+        return decode_decision(raw) if raw is not None and is_decision(raw) else None
+
+    def status_change(self, transfer_id: bytes) -> StatusChange | None:
+        """See `Books.status_change`."""
+        raw = self._find(TRANSFER + transfer_id.hex())
+        if raw is None:
+            return None
+        change = decode_decision(raw).status_change if is_decision(raw) else None
+        if change is None or change.transfer != transfer_id:
+            raise IndexMismatchError("the index lists a wrong entry for a transfer")
+        return change
+
+    def last_record(self, user_id: str) -> bytes | None:
+        """See `Books.last_record`."""
+        raw = self._find(user_id)
+        return None if raw is None else transaction_id(raw)
+
+    def first_recorded(self, ids: Sequence[bytes]) -> bytes | None:
+        """See `AppliedBooks.first_recorded`."""
+        places = self._lookup.places(ids)
+        return ids[places.index(next(filter(None, places)))] if any(places) else None
+
+    def apply(self, accounts: Mapping[str, AccountState]) -> None:
+        """Advance by one block that changes `accounts`.
+
+        Only this method evicts accounts, so postponed work never loses what it has read.
+        """
+        self._found.clear()
+        cache = self._accounts
+        for name in accounts:
+            cache.pop(name, None)
+        cache.update(accounts)
+        if len(cache) > CACHED_ACCOUNTS:
+            for name in list(islice(cache, len(cache) - CACHED_ACCOUNTS * 15 // 16)):
+                del cache[name]
+
+    def _find(self, key: str | bytes) -> bytes | None:
+        """Return the newest transaction of a subject, or the transaction with an id."""
+        if key not in self._found:
+            if self.budget <= 0:
+                raise _BudgetSpentError
+            self.budget -= 1
+            if isinstance(key, bytes):
+                (place,) = self._lookup.places([key])
+            else:
+                places = self._lookup.history(key, after=None, limit=1, newest_first=True)
+                place = places[0] if places else None
+            self._found[key] = None if place is None else self._read(place)
+        return self._found[key]
+
+
+class MemberBooks:
+    """Seals and verifies blocks against the state at the log's tip."""
+
+    def __init__(
+        self,
+        raft: Raft,
+        lookup: Lookup,
+        *,
+        read_row: Callable[[Place], bytes | None],
+        on_damage: Callable[[DamagedBlockError], None],
+    ) -> None:
+        """`read_row` reads one transaction without its block, or returns None if it cannot."""
+        self._raft = raft
+        self._lookup = lookup
+        self._read_row = read_row
+        self._on_damage = on_damage
+        self.applied = IndexedBooks(lookup, self._read)
+        self._tail = Tail(raft.log, self.applied)
+        self._expired_through = b""
+        """The key of the last hold that this leader has tried to expire."""
+        self._next_holds: list[bytes] | None = None
+        """The keys of the indexed holds after that hold, or None if they must be read again."""
+
+    @property
+    def is_out_of_budget(self) -> bool:
+        """True if postponed work can continue in the next pump."""
+        return self.applied.budget <= 0
+
+    def begin_pump(self) -> None:
+        """Renew the budget."""
+        self.applied.budget = READS_PER_PUMP
+
+    def verify(self, block: Block) -> bool:
+        """Check a block's ids and decisions. Return False if the check must be repeated later.
+
+        Raises InvalidBlockError.
+        """
+        if self.is_out_of_budget or not self._tail.move_to(block.index - 1):
+            return False
+        try:
+            self._tail.verify(block)
+        except _BudgetSpentError:
+            return False
+        except DamagedBlockError as error:
+            self._on_damage(error)
+            return False
+        if block.transactions and is_decision(block.transactions[-1]):
+            self.applied.budget -= len(block.transactions) // DECISIONS_PER_READ
+        return True
+
+    def seal(self, requests: Mapping[bytes, bytes]) -> Collection[bytes] | None:
+        """Seal the due expiries and as many of the requests as fit. Leader only.
+
+        Return the ids in the new block, or None if sealing must be repeated later.
+        """
+        raft, due = self._raft, self.due_holds()
+        if not due and max(requests.values()) < OPERATION_MARK:
+            raft.propose(tuple(requests.values()))
+            return requests
+        if self.is_out_of_budget or not self._tail.move_to(raft.log.last_index):
+            return None
+        try:
+            changes = decide_block(
+                list(requests.values()),
+                self._tail,
+                timestamp_us=raft.next_timestamp_us,
+                due_holds=[HOLD_KEY.unpack(key)[1] for key in due],
+                salts=raft.salts(),
+            )
+        except _BudgetSpentError:
+            return None
+        except DamagedBlockError as error:
+            self._on_damage(error)
+            return None
+        if due:
+            self._expired_through, self._next_holds = due[-1], None
+        self.applied.budget -= len(changes.decisions) // DECISIONS_PER_READ
+        if changes.records or changes.decisions:
+            self._tail.append(
+                raft.propose((*changes.records, *changes.decisions.values())), changes
+            )
+        return [*map(transaction_id, changes.records), *changes.decisions]
+
+    def due_holds(self) -> list[bytes]:
+        """Return the keys of the next holds whose deadline has passed. Some may have ended.
+
+        Only indexed holds are found, so an expiry can be a second late. Correctness does not depend
+        on it, because the rules decline a capture from the deadline on.
+        """
+        log = self._raft.log
+        if log.roster.format_at(log.applied_index) < ACCOUNTS_FORMAT:
+            return []
+        if self._next_holds is None:
+            after = self._expired_through
+            self._next_holds = self._lookup.open_holds(after=after, limit=EXPIRIES_PER_BLOCK)
+        if not self._next_holds:
+            return []
+        later = HOLD_KEY.pack(self._raft.next_timestamp_us + 1, b"")
+        return (
+            [key for key in self._next_holds if key < later] if self._next_holds[0] < later else []
+        )
+
+    def rescan_holds(self) -> None:
+        """Search the holds from the start, because the index or the leader has changed."""
+        self._expired_through, self._next_holds = b"", None
+
+    def apply(self, block: Block) -> None:
+        """Advance the applied state to the next committed block."""
+        self.applied.apply(self._tail.take_applied(block))
+
+    def _read(self, place: Place) -> bytes:
+        log = self._raft.log
+        block = log.recent_block(place.index)
+        if block is None and (row := self._read_row(place)) is not None:
+            return row
+        if place.index <= log.applied_index:
+            for raw in (block or log.block(place.index)).transactions[place.position :][:1]:
+                return raw
+        raise IndexMismatchError(f"the index lists {place}, which does not exist")

@@ -1,0 +1,69 @@
+"""The subjects under which the index lists a transaction: users, accounts, transfers, references.
+
+All subjects share the table of user histories, so the index has the same format in chain formats 1
+and 2. A subject that is not a user starts with a mark. Each mark is a lone surrogate that stands
+for a byte that never occurs in UTF-8, so no user id can collide with another subject.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.accounts.operations import Condition, Movement
+from bitnexus.consensus.accounts.results import AccountState, StatusChange, TransferStatus
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.accounts.results import Decision
+
+ACCOUNT: Final = "\udcff"
+"""Followed by an account's name: every decision that gives the account a new version."""
+TRANSFER: Final = "\udcfe"
+"""Followed by a transfer's id in hex: the decision that ends or reverses that transfer."""
+REFERENCE: Final = "\udcfd"
+"""Followed by a reference: every transfer with that reference, including declined transfers."""
+_NOUNS: Final = {ACCOUNT: "account", TRANSFER: "transfer", REFERENCE: "reference"}
+MARKS: Final = tuple(_NOUNS)
+
+HOLD_KEY: Final = Struct(">Q16s")
+"""The key of an open hold: its deadline in microseconds, and its id."""
+
+
+def subjects_of(decision: Decision) -> list[str]:
+    """Return the subjects under which the index lists a decision."""
+    operation, subjects = decision.operation, []
+    for result in decision.results:
+        if isinstance(result, AccountState):
+            subjects.append(ACCOUNT + result.name)
+        elif isinstance(result, StatusChange) and result.status is not TransferStatus.HELD:
+            subjects.append(TRANSFER + result.transfer.hex())
+    terms = operation.terms
+    if isinstance(terms, Movement) and terms.reference is not None:
+        subjects.append(REFERENCE + terms.reference)
+    elif isinstance(terms, Condition) and decision.reason is None:
+        subjects.append(operation.user_id)
+    return subjects
+
+
+def update_holds(holds: dict[bytes, bool], decision: Decision) -> None:
+    """If a decision opens or ends a hold, store under the hold's key whether it is open."""
+    change = decision.status_change
+    if change is not None and change.deadline_us is not None:
+        key = HOLD_KEY.pack(change.deadline_us, change.transfer)
+        holds[key] = change.status is TransferStatus.HELD
+
+
+def describe(subject: str) -> str:
+    """Name a subject in a message, for example "account 'ada'"."""
+    noun = _NOUNS.get(subject[:1])
+    return f"user {subject!r}" if noun is None else f"{noun} {subject[1:]!r}"
+
+
+def encode_subject(subject: str) -> bytes:
+    """Encode a subject, or a prefix of one. A user id is encoded as plain UTF-8."""
+    return subject.encode(errors="surrogateescape")
+
+
+def decode_subject(raw: bytes) -> str:
+    """Decode the output of `encode_subject`."""
+    return raw.decode(errors="surrogateescape")
