@@ -88,7 +88,7 @@ def describe(message):
         if isinstance(message, Append) and name == "blocks":
             blocks = [decode_block(raw) for raw in message.blocks]
             parts.append(f"[{' '.join(f'{block.index}/{block.term}' for block in blocks)}]")
-        elif name == "wall_us":
+        elif name in {"wall_us", "max_chain_format"}:
             continue  # the same as the line's own
         elif name == "is_disk_full" and not value:
             continue  # a rare word, said where it is true

@@ -11,6 +11,7 @@ from bitnexus.consensus.messages import (
     Append,
     AppendRejection,
     AppendReply,
+    BlockRejection,
     BlocksReply,
     BlocksRequest,
     Forward,
@@ -24,6 +25,8 @@ from bitnexus.consensus.messages import (
     ReadReply,
     ReadRequest,
     RepairRequest,
+    SwitchRefusal,
+    SwitchRequest,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -51,6 +54,9 @@ EVERY_MESSAGE = [
     RepairRequest(1, hash=b"hash"),
     Forward(7, (b"one", b"two")),
     ForwardRefusal(7, (bytes(16), bytes(16)), is_disk_full=False),
+    BlockRejection(1, index=2, detail="an id occurs twice in the block"),
+    SwitchRequest(2),
+    SwitchRefusal(2, blockers=((bytes(32), 1),)),
 ]
 
 FIRST_FIELDS = {
@@ -71,6 +77,9 @@ FIRST_FIELDS = {
     "RepairRequest": "index hash",
     "Forward": "number transactions",
     "ForwardRefusal": "number transaction_ids is_disk_full",
+    "BlockRejection": "term index detail",
+    "SwitchRequest": "chain_format",
+    "SwitchRefusal": "chain_format blockers",
 }
 """Those that each message was released with."""
 
@@ -84,6 +93,7 @@ def test_every_message_is_listed():
     } - {messages.Message}
     assert defined == {type(message) for message in EVERY_MESSAGE} == set(AnyMessage.__args__)
     between_replicas = {BlocksRequest, BlocksReply, RepairRequest, Forward, ForwardRefusal}
+    between_replicas |= {SwitchRequest, SwitchRefusal}
     assert defined - between_replicas == set(RaftMessage.__args__)
 
 
@@ -126,7 +136,8 @@ def test_a_message_only_grows():
 def test_missing_and_wrong_fields_are_refused(message):
     """Nothing is made up for them."""
     fields = msgspec.msgpack.decode(encode_message(message))
-    for wrong in (fields[:-1], [*fields[:-1], {"x": 1}], fields[:1]):
+    required = len(FIRST_FIELDS[type(message).__name__].split())
+    for wrong in (fields[:required], [*fields[:-1], {"x": 1}], fields[:1]):
         with pytest.raises(InvalidMessageError):
             decode_message(msgspec.msgpack.encode(wrong))
 

@@ -84,11 +84,27 @@ def test_higher_term_in_a_vote_request_is_taken_over():
     [
         (
             append_of([1], 0, term=1),
-            HeartbeatReply(2, round=0, last_index=0, saved_index=0, is_disk_full=False, wall_us=0),
+            HeartbeatReply(
+                2,
+                round=0,
+                last_index=0,
+                saved_index=0,
+                is_disk_full=False,
+                wall_us=0,
+                max_chain_format=2,
+            ),
         ),
         (
             Heartbeat(1, 0, round=1, fetch_through=0),
-            HeartbeatReply(2, round=0, last_index=0, saved_index=0, is_disk_full=False, wall_us=0),
+            HeartbeatReply(
+                2,
+                round=0,
+                last_index=0,
+                saved_index=0,
+                is_disk_full=False,
+                wall_us=0,
+                max_chain_format=2,
+            ),
         ),
         (
             VoteRequest(1, last_index=9, last_term=1, transfer=False, wall_us=0),
@@ -326,7 +342,9 @@ def test_candidate_rejects_a_leader_of_the_past():
     network = network_in_role(Role.CANDIDATE)
     network.step("a", "b", append_of([], 0, term=0))
     assert network.role("a") is Role.CANDIDATE
-    assert [HeartbeatReply(1, 0, 0, 0, is_disk_full=False, wall_us=0)] == network.sent("a", "b")
+    assert [
+        HeartbeatReply(1, 0, 0, 0, is_disk_full=False, wall_us=0, max_chain_format=2)
+    ] == network.sent("a", "b")
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])

@@ -1,0 +1,45 @@
+"""Books in dictionaries, and a chain of sealed blocks on top of them."""
+
+from random import Random
+
+from nacl.signing import SigningKey
+
+from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.block import Sealer, Tip, check_content
+from bitnexus.consensus.merkle import CompactRange
+
+PARENT = Tip(0, 0, bytes(32), 0, CompactRange.EMPTY.append(bytes(32)))
+SEALER = Sealer(SigningKey(bytes(32)), bytes(32), Random(1))
+
+
+class MemoryBooks:
+    def __init__(self):
+        self.now_us = 0
+        self.accounts, self.decisions, self.status_changes, self.last_records = {}, {}, {}, {}
+        self.account = self.accounts.get
+        self.status_change = self.status_changes.get
+        self.last_record = self.last_records.get
+
+    def decision(self, operation_id):
+        raw = self.decisions.get(operation_id)
+        return raw and decode_decision(raw)
+
+    def decide(self, *requests, due_holds=()):
+        """Returns the transactions of the next block, without applying them."""
+        salts = SEALER.salts(PARENT, len(self.decisions))
+        changes = decide_block(
+            requests, self, timestamp_us=self.now_us, due_holds=due_holds, salts=salts
+        )
+        return [*changes.records, *changes.decisions.values()]
+
+    def follow(self, transactions, chain_format=2):
+        """Verifies a block of these transactions like a follower, and applies it."""
+        block = SEALER.seal(PARENT, term=1, transactions=transactions, wall_us=self.now_us)
+        check_content(block)
+        changes = check_decisions(block, self, chain_format=chain_format)
+        self.accounts.update(changes.accounts)
+        self.decisions.update(changes.decisions)
+        self.status_changes.update(changes.status_changes)
+        self.last_records.update(changes.last_records)
+        return block
