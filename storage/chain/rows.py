@@ -9,6 +9,9 @@ All numbers are big-endian, so that keys sort numerically:
     terms    u64 term -> u64 index of the first block of that term
     history  u8 level || u64 position -> hash of a complete inner node (`storage.chain.history`)
 
+The store's format version is that of the chain's last format switch. It changes in the same write
+as that block, so an older release refuses the store instead of treating the block as damage.
+
 LMDB has no checksums and no chain hash covers a signature, so each header row has its own digest.
 """
 
@@ -21,7 +24,15 @@ from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
-from bitnexus.consensus.block import Header, InvalidBlockError, Tip, block_from_parts, check_content
+from bitnexus.consensus.block import (
+    FORMAT_VERSION,
+    MAX_CHAIN_FORMAT,
+    Header,
+    InvalidBlockError,
+    Tip,
+    block_from_parts,
+    check_content,
+)
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.contract import StoredHeader
@@ -29,7 +40,7 @@ from bitnexus.storage.chain.hard_state import CLUSTER_KEY, put_hard_state
 from bitnexus.storage.chain.history import completed_by
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, SUM_BYTES, keyed_sum
-from bitnexus.storage.lmdb.environment import META, Layout, create_environment
+from bitnexus.storage.lmdb.environment import FORMAT_KEY, META, Layout, create_environment
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,7 +48,12 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.storage.lmdb.environment import Databases, Transaction
 
-LAYOUT: Final = Layout("chain", 1, ("headers", "bodies", "terms", "history"))
+LAYOUT: Final = Layout(
+    "chain",
+    FORMAT_VERSION,
+    ("headers", "bodies", "terms", "history"),
+    later_versions=tuple(range(FORMAT_VERSION + 1, MAX_CHAIN_FORMAT + 1)),
+)
 RESTORED_KEY: Final = b"restored"
 NUMBER: Final = Struct(">Q")
 NODE: Final = Struct(">BQ")
@@ -142,11 +158,18 @@ def append_block(txn: Transaction, databases: Databases, parent: Tip | None, blo
     assert is_appended, "no header is stored beyond the tip"
     is_appended = txn.put(key, block.body, append=True, db=databases["bodies"])
     assert is_appended, "no body is stored beyond the tip"
+    if block.header.version != FORMAT_VERSION:
+        put_format(txn, databases, block.header.version)
     if parent is None or block.term > parent.term:
         txn.put(NUMBER.pack(block.term), key, append=True, db=databases["terms"])
     history = CompactRange.EMPTY if parent is None else parent.history
     for node in completed_by(history, leaf_hash(block.hash)):
         txn.put(NODE.pack(node.level, node.position), node.hash, db=databases["history"])
+
+
+def put_format(txn: Transaction, databases: Databases, chain_format: int) -> None:
+    """Set the store's format version to that of the chain."""
+    txn.put(FORMAT_KEY, f"{LAYOUT.kind}/{chain_format}".encode("ascii"), db=databases[META])
 
 
 def overwrite_block(txn: Transaction, databases: Databases, block: Block) -> None:

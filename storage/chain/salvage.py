@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.block import FORMAT_VERSION, tip_after
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.storage.chain.hard_state import put_changes, put_hard_state
@@ -35,6 +35,7 @@ from bitnexus.storage.chain.rows import (
     StoredParts,
     create_chain,
     header_record,
+    put_format,
     tip_after_header,
     verified_header,
 )
@@ -452,8 +453,8 @@ def _refuse_newer(path: Path, pages: PageFile, meta: Meta) -> None:
     """Raise FormatVersionError for a newer format, whose rows this release cannot validate."""
     form = pages.find(meta.root, (META.encode(), FORMAT_KEY)) or b""
     version = form.decode("ascii", "replace").partition("/")[2]
-    if version.isdecimal() and int(version) > LAYOUT.version:
-        raise FormatVersionError(path, found=version, expected=str(LAYOUT.version))
+    if version.isdecimal() and int(version) > LAYOUT.newest_version:
+        raise FormatVersionError(path, found=version, expected=str(LAYOUT.newest_version))
 
 
 def _key_of(index: int) -> bytes:
@@ -481,6 +482,8 @@ def _put_rows(txn: Transaction, *, databases: Databases, parent: Tip, rows: Sequ
         txn.put(key, header_record(stored), db=databases["headers"])
         if body is not None:
             txn.put(key, body, db=databases["bodies"])
+        if header.version != FORMAT_VERSION:
+            put_format(txn, databases, header.version)
         if header.term > tip.term:
             txn.put(NUMBER.pack(header.term), key, db=databases["terms"])
         for node in completed_by(tip.history, leaf_hash(stored.hash)):

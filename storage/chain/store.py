@@ -7,10 +7,11 @@ stored format.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
-from bitnexus.consensus.block import Tip, tip_after
+from bitnexus.consensus.block import FORMAT_VERSION, Tip, tip_after
 from bitnexus.consensus.membership.changes import (
     is_internal_block,
     is_roster_change,
@@ -47,6 +48,7 @@ from bitnexus.storage.chain.rows import (
     has_sum,
     number,
     overwrite_block,
+    put_format,
     tip_after_header,
     verified_header,
 )
@@ -638,8 +640,8 @@ class ChainStore:
         """Truncate to `parent`, append `blocks`, and return the new tip."""
         last_index = self._tip.index
         news = None if hard_state == self._hard_state else hard_state
-        changes = [index for index in self._changes if index <= parent.index]
-        changes += [block.index for block in blocks if is_roster_change(block)]
+        kept = [index for index in self._changes if index <= parent.index]
+        changes = kept + [block.index for block in blocks if is_roster_change(block)]
         needed_bytes = (last_index - parent.index) * _CUT_OVERHEAD_BYTES
         needed_bytes += sum(block.size_bytes + _BLOCK_OVERHEAD_BYTES for block in blocks)
         urgent = may_use_reserve(blocks)
@@ -650,6 +652,8 @@ class ChainStore:
         def work(txn: Transaction) -> Tip:
             if parent.index < last_index:
                 cut_blocks(txn, self._databases, keep=parent.index, last_index=last_index)
+            if kept != self._changes:
+                self._lower_format(txn, kept)
             tip = parent
             for block in blocks:
                 append_block(txn, self._databases, tip, block)
@@ -672,6 +676,13 @@ class ChainStore:
             raise
         self._changes = changes
         return tip
+
+    def _lower_format(self, txn: Transaction, changes: Sequence[int]) -> None:
+        """Reset the store's format version after a truncation that may have removed a switch."""
+        with suppress(DamagedBlockError):  # a damaged block may be a switch, so keep the version
+            headers = [verified_header(one, self._read_header(txn, one)).header for one in changes]
+            chain_format = max((header.version for header in headers), default=FORMAT_VERSION)
+            put_format(txn, self._databases, chain_format)
 
     def _put_write_marker(self, txn: Transaction) -> None:
         """Record the resulting durable state. Runs at the end of every write transaction."""

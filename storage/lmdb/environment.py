@@ -104,6 +104,13 @@ class Layout:
     databases: tuple[str, ...]
     migrations: Mapping[int, Migration] = field(default_factory=dict)
     """Maps each format version to the migration that upgrades it to the next version."""
+    later_versions: tuple[int, ...] = ()
+    """Newer versions that are opened as they are, because only the stored content differs."""
+
+    @property
+    def newest_version(self) -> int:
+        """The newest format version that this release reads."""
+        return max((self.version, *self.later_versions))
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -302,7 +309,7 @@ class Environment:
         kind, _, version = (found or b"").decode("ascii", "replace").partition("/")
         if kind != layout.kind:
             raise DamagedStoreError(self.path, f"this is not a store of kind {layout.kind}")
-        if version != str(layout.version):
+        if version not in map(str, (layout.version, *layout.later_versions)):
             self._migrate(layout, version, meta)
         others = {
             name: self._lmdb.open_db(name.encode(), create=False) for name in layout.databases
@@ -314,7 +321,7 @@ class Environment:
         version = int(found) if found.isdecimal() else layout.version
         steps = range(version, layout.version)
         if self.readonly or not steps or not all(step in layout.migrations for step in steps):
-            raise FormatVersionError(self.path, found=found, expected=str(layout.version))
+            raise FormatVersionError(self.path, found=found, expected=str(layout.newest_version))
         for step in steps:
 
             def work(txn: Transaction, step: int = step) -> None:

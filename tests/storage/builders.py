@@ -52,10 +52,11 @@ class Author:
         self.tip = tip_after(None, self.genesis)
         self._sealer = Sealer(make_key(seed), self.genesis.hash, self.random)
 
-    def seal(self, transactions=(), *, term=1):
+    def seal(self, transactions=(), *, term=1, version=1):
         """Seal the block after the tip, which moves to it."""
+        wall_us = CREATED_US + self.tip.index
         block = self._sealer.seal(
-            self.tip, term=term, transactions=transactions, wall_us=CREATED_US + self.tip.index
+            self.tip, term=term, transactions=transactions, wall_us=wall_us, version=version
         )
         self.tip = tip_after(self.tip, block)
         return block

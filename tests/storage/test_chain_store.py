@@ -111,14 +111,14 @@ def say_version(version, _):
 def test_another_format_version_is_refused_in_one_line(stored, path):
     """The error names the folder, both versions, and what to do; nothing is changed."""
     for version, advice in (
-        (2, "a newer release wrote it, so use that release"),
+        (3, "a newer release wrote it, so use that release"),
         (0, "start the node to migrate the store, if its version is supported"),
     ):
         edit(path, "meta", b"format", partial(say_version, version))
         content = (path / "data.mdb").read_bytes()
         with pytest.raises(FormatVersionError) as caught:
             open_store(path, genesis=stored[0])
-        told = f"{path}: has format version {version}, but this release reads 1; {advice}"
+        told = f"{path}: has format version {version}, but this release reads 2; {advice}"
         assert told == str(caught.value)
         assert content == (path / "data.mdb").read_bytes()
 

@@ -138,7 +138,7 @@ def test_a_newer_chain_is_refused_before_any_row_of_it_is_judged(tmp_path):
     with closing(open_store(path, genesis=author.genesis)) as chain:
         chain.save(hard_state=None, truncate_from=None, blocks=author.blocks(1))
     edit(path, "meta", WRITE_MARKER_KEY, lengthen)
-    edit(path, "meta", b"format", lambda _: f"chain/{LAYOUT.version + 1}".encode())
+    edit(path, "meta", b"format", lambda _: f"chain/{LAYOUT.newest_version + 1}".encode())
     with pytest.raises(FormatVersionError, match="a newer release wrote it"):
         check_pages(path, everything=False)
 
@@ -149,7 +149,7 @@ def test_a_node_says_that_it_has_brought_its_chain_up_to_date(tmp_path, monkeypa
     blocks = author.blocks(3)
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:
         chain.save(hard_state=None, truncate_from=None, blocks=blocks)
-    newer = replace(LAYOUT, version=2, migrations={1: lambda _txn, _open: None})
+    newer = replace(LAYOUT, version=2, later_versions=(), migrations={1: lambda _txn, _open: None})
     monkeypatch.setattr(bitnexus.storage.chain.store, "LAYOUT", newer)
     create_identity(tmp_path / "identity.key")
     config = NodeConfig(data_dir=tmp_path, name="node-1", http_port=0)

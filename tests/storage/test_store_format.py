@@ -1,0 +1,88 @@
+"""The store's format version follows the chain's last format switch, on every write path."""
+
+from contextlib import closing
+
+import pytest
+
+from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.membership.changes import Change, ChangeKind, change_transaction
+from bitnexus.consensus.membership.history import Roster
+from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd
+from bitnexus.storage.chain.salvage import Salvage
+from tests.storage.builders import RESERVE_BYTES
+from tests.storage.chain_folder import MIB, append, open_store, rows_of
+
+
+def format_of(path):
+    return dict(rows_of(path)[b"meta"])[b"format"]
+
+
+def save(path, author, *blocks, truncate_from=None):
+    with closing(open_store(path, genesis=author.genesis)) as store:
+        store.save(hard_state=None, truncate_from=truncate_from, blocks=blocks)
+
+
+def move(author):
+    """Seal a membership change, which the store lists together with the switches."""
+    members = Roster(author.genesis).latest
+    old = members.members[0]
+    change = Change(ChangeKind.MOVE, type(old)(old.name, old.public_key, old.peer, "moved:1"))
+    return author.seal([change_transaction(change, members, change_id=bytes(16))])
+
+
+def test_only_the_switch_raises_the_version(path, author):
+    save(path, author, *author.blocks(2), author.seal(), move(author))
+    assert b"chain/1" == format_of(path)
+
+    save(path, author, author.seal(version=2), *author.blocks(1))
+    assert b"chain/2" == format_of(path)
+    with closing(open_store(path, readonly=True)) as store:
+        assert [4, 5] == store.change_indexes()
+
+
+def test_truncating_the_switch_lowers_the_version(path, author):
+    save(path, author, move(author))
+    before = author.tip
+    save(path, author, author.seal(version=2))
+    author.back_to(before)
+
+    save(path, author, author.seal(term=2), truncate_from=2)
+    assert b"chain/1" == format_of(path)
+
+
+def test_truncating_a_later_change_keeps_the_version(path, author):
+    save(path, author, author.seal(version=2))
+    before = author.tip
+    save(path, author, move(author))
+    author.back_to(before)
+
+    save(path, author, author.seal(term=2), truncate_from=2)
+    assert b"chain/2" == format_of(path)
+
+
+def test_a_switch_can_replace_a_switch(path, author):
+    save(path, author, author.seal(version=2))
+    author.back_to(tip_after(None, author.genesis))
+
+    save(path, author, author.seal(term=2), author.seal(term=2, version=2), truncate_from=1)
+    assert b"chain/2" == format_of(path)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_a_salvaged_store_has_the_format_of_its_chain(path, author, version):
+    with closing(open_store(path, genesis=author.genesis)) as store:
+        append(store, author.seal(version=version), *author.blocks(2))
+
+    Salvage(path, author.genesis).rebuild(map_bytes=MIB, reserve_bytes=RESERVE_BYTES)
+    assert b"chain/%d" % version == format_of(path)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_a_restored_store_has_the_format_of_its_chain(path, author, version):
+    blocks = [author.genesis, author.seal(version=version), *author.blocks(2)]
+    with closing(ChainBuilder(path, ChainEnd(blocks[0].hash, 3, blocks[3].hash))) as builder:
+        for block in blocks:
+            builder.add(block)
+        builder.finish()
+
+    assert b"chain/%d" % version == format_of(path)
