@@ -149,7 +149,9 @@ class Bank:
             opposite = {name: -amount for name, amount in original.changes.items()}
             reasons = self._book(request, Booking("reversal"), opposite, {}, set())
         elif original.status != "held":
-            return {wrong_status, "hold_expired"} if original.status == "expired" else {wrong_status}
+            return (
+                {wrong_status, "hold_expired"} if original.status == "expired" else {wrong_status}
+            )
         else:
             reasons = self._end_hold(request, original, now_us)
         if not reasons:

@@ -8,7 +8,7 @@ violation:
 - The state that a message depends on is durable before the message is sent.
 - A leader has the votes of a majority of the membership in effect (see `members_watch`).
 - A committed block stays durable on a majority.
-- Every saved block is valid, and transaction ids are unique.
+- Every saved block is valid, no member rejects a block, and transaction ids are unique.
 - Every receipt, conflict, page and lookup is correct when the node produces it.
 """
 
@@ -116,6 +116,7 @@ class Watch:
     def look(self, machine: Watched) -> None:
         raft = machine.running.raft
         assert raft.alarm is None, f"{machine.name} raised an alarm: {raft.alarm}"
+        self._check_no_rejection(machine, raft)
         check_state(raft)
         log = raft.log
         seen = (raft.term, raft.vote, raft.role, log.commit_index, log.last_tip, log.applied_index)
@@ -140,6 +141,13 @@ class Watch:
             self._check_role(machine, raft, before)
         if last is None or last[4] != seen[4]:
             self._forms[machine.number] = self.members.look(machine)
+
+    def _check_no_rejection(self, machine: Watched, raft: Raft) -> None:
+        """Check that no block is rejected. A rejection would otherwise hide a leader's defect."""
+        rejected = raft.rejections.unresolved
+        assert rejected is None, (
+            f"{machine.name} rejects block {rejected.block_index}: {rejected.detail}"
+        )
 
     def does_nothing(self, machine: Watched, effects: Effects, applied_index: int) -> None:
         """Check that a skippable driver pump has no effect other than announcing a commit."""

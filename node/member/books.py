@@ -45,7 +45,8 @@ class IndexedBooks:
 
     def __init__(self, lookup: Lookup, read: Callable[[Place], bytes]) -> None:
         """`read` returns the verified transaction at a location."""
-        self.budget = READS_PER_PUMP
+        self.budget = self.reads_per_pump = READS_PER_PUMP
+        self.max_cached = CACHED_ACCOUNTS
         self._lookup = lookup
         self._read = read
         self._accounts: dict[str, AccountState] = {}
@@ -105,8 +106,8 @@ class IndexedBooks:
         for name in accounts:
             cache.pop(name, None)
         cache.update(accounts)
-        if len(cache) > CACHED_ACCOUNTS:
-            for name in list(islice(cache, len(cache) - CACHED_ACCOUNTS * 15 // 16)):
+        if len(cache) > self.max_cached:
+            for name in list(islice(cache, len(cache) - self.max_cached * 15 // 16)):
                 del cache[name]
 
     def _find(self, key: str | bytes) -> bytes | None:
@@ -154,7 +155,7 @@ class MemberBooks:
 
     def begin_pump(self) -> None:
         """Renew the budget."""
-        self.applied.budget = READS_PER_PUMP
+        self.applied.budget = self.applied.reads_per_pump
 
     def verify(self, block: Block) -> bool:
         """Check a block's ids and decisions. Return False if the check must be repeated later.

@@ -36,6 +36,7 @@ from tests.cluster.simulation.plants import (
     acknowledges_unsaved,
     answers_unapplied,
     claims_saved,
+    clock_time,
     commits_unmatched,
     confirms_alone,
     counts_any_term,
@@ -238,7 +239,7 @@ DEFECTS = (
     ),
     Defect(
         "a block is older than its parent",
-        ((Sealer, "seal", seals_clock_time),),
+        ((Sealer, "seal", seals_clock_time), (Raft, "next_timestamp_us", replaced(clock_time))),
         "timestamp",
         first_seed=1,
     ),

@@ -224,11 +224,17 @@ def overlooks(rule):
     return (bitnexus.consensus.append_entries, "verify_block", make)
 
 
+@property
+def clock_time(self):
+    """The next block's timestamp ignores the parent's timestamp."""
+    return self._clocks.stamp_us(self.voters, wall_us=self._wall_us, now_us=self._now_us)
+
+
 def seals_clock_time(right):
     """A leader's clock that went back makes blocks older than their parents."""
 
-    def seal(self, parent, *, term, transactions, wall_us):
-        block = right(self, parent, term=term, transactions=transactions, wall_us=wall_us)
+    def seal(self, parent, *, term, transactions, wall_us, **more):
+        block = right(self, parent, term=term, transactions=transactions, wall_us=wall_us, **more)
         header = msgspec.structs.replace(block.header, timestamp_us=wall_us)
         unsigned = assemble_block(header, bytes(64), transactions)
         return assemble_block(header, self._signing_key.sign(unsigned.hash).signature, transactions)

@@ -169,9 +169,9 @@ def test_results_that_exceed_a_block_continue_in_the_next_block(bank):
 def test_a_cold_cache_postpones_blocks_without_losing_them(bank, monkeypatch):
     names = [f"user{number}" for number in range(40)]
     bank.decide(*(open_operation(name, currency="EUR") for name in names))
-    bank.restart_all()
     monkeypatch.setattr(books, "READS_PER_PUMP", 3)
     monkeypatch.setattr(books, "CACHED_ACCOUNTS", 2)
+    bank.restart_all()
     for _ in range(2):
         assert bank.decide(*(pay("bank", name, "1") for name in names)) == ["ok"] * 40
     assert {replica.applied_index for replica in bank.running} == {bank.leader.raft.log.last_index}
