@@ -11,6 +11,7 @@ from bitnexus.cluster.chaos.history import Receipt as ReceiptLine
 from bitnexus.cluster.chaos.workloads import transfer_of
 from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.client.blocking import Ledger
+from bitnexus.node.client.http_calls import as_uuid
 from bitnexus.node.client.ledger import (
     BatchError,
     ConflictError,
@@ -19,7 +20,6 @@ from bitnexus.node.client.ledger import (
     Receipt,
     RejectedError,
     UnavailableError,
-    as_uuid,
 )
 from bitnexus.node.client.outcomes import canonical_bytes, with_id
 
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.history import AnyLine
     from bitnexus.node.api.shapes import HistoryPage, ReceiptLookup
-    from bitnexus.node.client.ledger import Consistency as Wanted
-    from bitnexus.node.client.ledger import Order
+    from bitnexus.node.client.http_calls import Consistency as Wanted
+    from bitnexus.node.client.http_calls import Order
     from bitnexus.node.input.identifiers import IdLike
 
 ANY_NODE: Final = "any"

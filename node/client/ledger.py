@@ -8,15 +8,13 @@ are given, transactions use these ZeroMQ client ports, while reads and membershi
 from __future__ import annotations
 
 from contextlib import aclosing
-from datetime import UTC, date, datetime
-from typing import TYPE_CHECKING, Final, Literal, Self, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Self, TypeVar, cast
 from uuid import UUID
 
 import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.api.shapes import (
     BatchAnswer,
     BlockDetail,
@@ -71,7 +69,20 @@ from bitnexus.node.client.errors import (
     UsageError,
 )
 from bitnexus.node.client.http import origin_of
-from bitnexus.node.client.lazy_imports import urllib_parse
+from bitnexus.node.client.http_calls import (
+    LEDGER_PATH,
+    NO_TIMEOUT,
+    Consistency,
+    HttpCalls,
+    Moment,
+    Order,
+    as_uuid,
+    decode_body,
+    decode_response,
+    is_final_for_one,
+    moment_text,
+    path_segment,
+)
 from bitnexus.node.client.outcomes import (
     FINAL_ERRORS,
     PendingBatch,
@@ -81,22 +92,18 @@ from bitnexus.node.client.outcomes import (
     checked,
     has_outcomes,
     lost,
-    refusal,
     with_id,
     without_key,
 )
 from bitnexus.node.client.retrying import (
-    RETRIED,
     Attempts,
     HttpNodes,
-    NodePicker,
     OutOfTimeError,
     Request,
     check_token,
-    problem_of,
 )
 from bitnexus.node.client_keys import parse_key
-from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash, to_uuid
+from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
@@ -135,24 +142,17 @@ DEFAULT_ATTEMPT_TIMEOUT_S: Final = 5.0
 _COALESCING_GRACE_S: Final = 0.1
 """Extra waiting time, so that the caller gets the request's more specific timeout error."""
 
-_LEDGER: Final = "/api/v1/ledger/"
-_TRANSACTIONS: Final = _LEDGER + "transactions"
+_TRANSACTIONS: Final = LEDGER_PATH + "transactions"
 _CLUSTER: Final = "/api/v1/cluster"
 _MEMBERS: Final = _CLUSTER + "/members"
-_OK: Final = range(200, 300)
-_NO_TIMEOUT: Final = "a timeout must be greater than 0 s"
 
 _ADDED_AT_ONCE: Final = 10_000
 """The number of transactions that a node sums per request."""
 
-Order = Literal["desc", "asc"]
-Moment: TypeAlias = date | str
-"""A date, a datetime, or either as text in the format of the HTTP API."""
-Consistency = Literal["linearizable", "local"]
 _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
-class LedgerClient:
+class LedgerClient(HttpCalls):
     """An asyncio ledger client with failover. Use it with `async with`, on one event loop.
 
     Proxy settings in the environment are ignored.
@@ -188,7 +188,7 @@ class LedgerClient:
             detail = f"pass its URL or set {NODES_VARIABLE}"
             raise UsageError(f"a ledger client needs at least one node: {detail}")
         if not (timeout_s > 0 and attempt_timeout_s > 0):  # also rejects NaN
-            raise UsageError(_NO_TIMEOUT)
+            raise UsageError(NO_TIMEOUT)
         self._timeout_s = timeout_s
         self._coalescer = Coalescer(self._attempts, self._record_one, self._try_many)
         self._sends_keys = False
@@ -301,7 +301,7 @@ class LedgerClient:
         try:
             await attempts.resume()
             response = await self._submit([new], attempts, is_batch=False)
-            return checked(_decode(response, Receipt), new.id)
+            return checked(decode_response(response, Receipt), new.id)
         except OutOfTimeError as error:
             raise lost(new.id, error) from error
         except FINAL_ERRORS as error:
@@ -352,7 +352,7 @@ class LedgerClient:
     async def _send_open(self, batch: PendingBatch, attempts: Attempts) -> Failure | None:
         """Send a batch's pending transactions. Return the failure if any remain pending."""
         response = await self._submit(list(batch.open.values()), attempts, is_batch=True)
-        outcomes = _decode_as(response, BatchAnswer).receipts
+        outcomes = decode_body(response, BatchAnswer).receipts
         return batch.settle([_read_outcome(one) for one in outcomes])
 
     async def _submit(
@@ -368,7 +368,7 @@ class LedgerClient:
             sent = news if with_keys else list(map(without_key, news))
             body = msgspec.json.encode(NewBatch(transactions=sent) if is_batch else sent[0])
             request = Request("POST", _TRANSACTIONS, body, is_timed=True)
-            is_final = has_outcomes if is_batch else _is_final_for_one
+            is_final = has_outcomes if is_batch else is_final_for_one
             return await self._nodes.exchange(request, attempts, is_final)
 
         with_keys = self._sends_keys
@@ -441,7 +441,7 @@ class LedgerClient:
             parameters["min_index"] = str(min_index)
         if after is not None:
             parameters["after"] = after
-        path = f"{_TRANSACTIONS}/{_segment(user_id)}"
+        path = f"{_TRANSACTIONS}/{path_segment(user_id)}"
         return await self._get(path, HistoryPage, parameters, is_timed=True)
 
     async def totals(
@@ -464,7 +464,7 @@ class LedgerClient:
         parameters |= _selected(since, until, kind)
         totals = Totals()
         while True:
-            path = f"{_LEDGER}totals/{_segment(user_id)}"
+            path = f"{LEDGER_PATH}totals/{path_segment(user_id)}"
             page = await self._get(path, TotalsPage, parameters, is_timed=True)
             totals.merge(page.totals, page.without_amount)
             if page.next is None:
@@ -486,7 +486,7 @@ class LedgerClient:
             raise UsageError(f"prefix must be a string, not {prefix!r}")
         parameters = {"prefix": prefix, "limit": str(page_size), "consistency": consistency}
         while True:
-            page = await self._get(f"{_LEDGER}users", UserPage, parameters, is_timed=True)
+            page = await self._get(f"{LEDGER_PATH}users", UserPage, parameters, is_timed=True)
             for user in page.users:
                 yield user.user_id
             if page.next is None:
@@ -509,7 +509,7 @@ class LedgerClient:
         if transaction_id is not None and user_id is None and key is None:
             path = f"{_TRANSACTIONS}-by-id/{as_uuid(transaction_id)}"
         elif transaction_id is None and user_id and isinstance(key, str) and key:
-            path, parameters["key"] = f"{_TRANSACTIONS}-by-key/{_segment(user_id)}", key
+            path, parameters["key"] = f"{_TRANSACTIONS}-by-key/{path_segment(user_id)}", key
         else:
             raise UsageError("pass either a transaction id, or a non-empty user_id and key")
         try:
@@ -530,7 +530,7 @@ class LedgerClient:
                 self._attempts(None, self._ports),
                 is_linearizable=consistency == "linearizable",
             )
-        path = f"{_LEDGER}receipts/{as_uuid(transaction_id)}"
+        path = f"{LEDGER_PATH}receipts/{as_uuid(transaction_id)}"
         return await self._get(path, ReceiptLookup, {"consistency": consistency}, is_timed=True)
 
     async def block(self, index: int | HashLike) -> BlockDetail:
@@ -539,14 +539,14 @@ class LedgerClient:
         Raises NotFoundError if the responding node does not have the block yet.
         """
         name = as_hash("a block hash", index).hex() if isinstance(index, bytes) else str(index)
-        return await self._get(f"{_LEDGER}blocks/{_segment(name)}", BlockDetail, {})
+        return await self._get(f"{LEDGER_PATH}blocks/{path_segment(name)}", BlockDetail, {})
 
     async def blocks(self, first: int | None = None, limit: int = 20) -> BlockPage:
         """Return block headers in order from index `first`, or the latest ones by default."""
         parameters = {"limit": str(limit)}
         if first is not None:
             parameters["first"] = str(first)
-        return await self._get(f"{_LEDGER}blocks", BlockPage, parameters)
+        return await self._get(f"{LEDGER_PATH}blocks", BlockPage, parameters)
 
     async def events(
         self, from_index: int | None = None, *, previous_hash: HashLike | None = None
@@ -619,7 +619,7 @@ class LedgerClient:
         from bitnexus.node.proofs.signed_head import HeadError, parse_head
 
         parameters = {} if size is None else {"size": str(size)}
-        response = await self._fetch(_LEDGER + "head", parameters, is_timed=True)
+        response = await self._fetch(LEDGER_PATH + "head", parameters, is_timed=True)
         try:
             signed = parse_head(response.text)
             signed.verify(await self._keys(keys))
@@ -651,7 +651,7 @@ class LedgerClient:
         wanted = as_uuid(transaction_id)
         expected = None if cluster_id is None else as_hash("cluster_id", cluster_id)
         parameters = {} if size is None else {"size": str(size)}
-        path = f"{_LEDGER}proofs/{wanted}"
+        path = f"{LEDGER_PATH}proofs/{wanted}"
         response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_proof(response.content, cluster_id=expected or self._pin.cluster_id)
@@ -688,7 +688,7 @@ class LedgerClient:
         parameters = {"from": str(known.size)}
         if size is not None:
             parameters["to"] = str(size)
-        response = await self._fetch(_LEDGER + "consistency", parameters, is_timed=True)
+        response = await self._fetch(LEDGER_PATH + "consistency", parameters, is_timed=True)
         try:
             answer = msgspec.json.decode(response.content, type=Consistency)
             signed = check_consistency(answer, old=known)
@@ -736,12 +736,12 @@ class LedgerClient:
 
     async def remove_member(self, name: str, *, timeout_s: float | None = None) -> MembersChanged:
         """Remove a member permanently. Its key can never rejoin."""
-        path = f"{_MEMBERS}/{_segment(name)}"
+        path = f"{_MEMBERS}/{path_segment(name)}"
         return await self._change("DELETE", path, MembersChanged, None, timeout_s)
 
     async def promote_member(self, name: str, *, timeout_s: float | None = None) -> MembersChanged:
         """Promote a caught-up learner to voter now."""
-        path = f"{_MEMBERS}/{_segment(name)}/promote"
+        path = f"{_MEMBERS}/{path_segment(name)}/promote"
         return await self._change("POST", path, MembersChanged, None, timeout_s)
 
     async def move_member(
@@ -756,7 +756,7 @@ class LedgerClient:
         new = NewAddresses(
             peer=UNSET if peer is None else peer, http=UNSET if http is None else http
         )
-        path = f"{_MEMBERS}/{_segment(name)}"
+        path = f"{_MEMBERS}/{path_segment(name)}"
         return await self._change("PATCH", path, MembersChanged, new, timeout_s)
 
     async def transfer_leadership(
@@ -781,57 +781,9 @@ class LedgerClient:
         except (TypeError, ValueError) as error:
             raise UsageError(f"the change cannot be sent: {error}") from error
         request = Request(method, path, content, is_timed=True)
-        return _decode(await make_change(self._nodes, request, self._attempts(timeout_s)), shape)
-
-    async def _get(
-        self,
-        path: str,
-        shape: type[_Shape],
-        parameters: Mapping[str, str],
-        *,
-        is_timed: bool = False,
-    ) -> _Shape:
-        response = await self._fetch(path, parameters, is_timed=is_timed)
-        return _decode_as(response, shape)
-
-    async def _fetch(
-        self, path: str, parameters: Mapping[str, str], *, is_timed: bool = False
-    ) -> Response:
-        """Send a GET with failover and return the successful response. Raises RejectedError."""
-        request = Request("GET", path, parameters=parameters, is_timed=is_timed)
-        try:
-            response = await self._nodes.exchange(request, self._attempts(None), _is_final)
-        except UnicodeEncodeError as error:
-            raise UsageError(f"the call cannot be sent: {error}") from error
-        if response.status_code not in _OK:
-            raise refusal(problem_of(response))
-        return response
-
-    @property
-    def _nodes(self) -> HttpNodes:
-        if self._http is None:
-            raise NoHttpError(
-                "this call needs a node's HTTP URL, but the client has only tcp:// URLs"
-            )
-        return self._http
-
-    def _attempts(
-        self, timeout_s: float | None = None, picker: NodePicker | None = None
-    ) -> Attempts:
-        timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        if not isinstance(timeout_s, int | float):
-            raise UsageError(f"a timeout must be a number of seconds, not {timeout_s!r}")
-        if not timeout_s > 0:  # also rejects NaN
-            raise UsageError(_NO_TIMEOUT)
-        return Attempts(picker or self._nodes, timeout_s)
-
-
-def as_uuid(given: IdLike) -> UUID:
-    """Convert a transaction id to a UUID. Raises UsageError."""
-    try:
-        return to_uuid(given)
-    except ValueError as error:
-        raise UsageError(f"a transaction id {error}") from None
+        return decode_response(
+            await make_change(self._nodes, request, self._attempts(timeout_s)), shape
+        )
 
 
 def as_hash(name: str, given: HashLike) -> bytes:
@@ -854,61 +806,8 @@ def _selected(since: Moment | None, until: Moment | None, kind: str | None) -> d
     """Return the query parameters that filter a user's transactions."""
     if not isinstance(kind, str | None):
         raise UsageError(f"kind must be a string, not {kind!r}")
-    given = {"from": _moment_text(since), "to": _moment_text(until), "kind": kind}
+    given = {"from": moment_text(since), "to": moment_text(until), "kind": kind}
     return {name: text for name, text in given.items() if text is not None}
-
-
-def _moment_text(moment: Moment | None) -> str | None:
-    """Format a date or time for the API. A string is passed unchanged. Raises UsageError."""
-    if moment is None or isinstance(moment, str):
-        return moment
-    if isinstance(moment, datetime) and moment.utcoffset() is None:
-        raise UsageError(
-            f"{moment!r} has no time zone: use an aware datetime, such as datetime.now(UTC)"
-        )
-    if not isinstance(moment, date):
-        raise UsageError(f"{moment!r} is not a date or datetime")
-    if isinstance(moment, datetime):
-        try:
-            moment = moment.astimezone(UTC)
-        except OverflowError as error:
-            raise UsageError(f"{moment!r} is outside the years 1 to 9999 in UTC") from error
-    return moment.isoformat()
-
-
-def _segment(text: str) -> str:
-    """Percent-encode one path segment, including `.` and `..`, which servers would resolve."""
-    try:
-        encoded = urllib_parse.quote(text, safe="")
-    except TypeError as error:
-        raise UsageError(f"{text!r} is not a valid name: {error}") from error
-    except UnicodeEncodeError as error:
-        raise UsageError(f"{text!r} cannot be encoded as UTF-8") from error
-    return encoded.replace(".", "%2E") if text in {".", ".."} else encoded
-
-
-def _is_final(response: Response) -> bool:
-    return response.status_code not in RETRIED
-
-
-def _is_final_for_one(response: Response) -> bool:
-    """Return whether the response to a single submit is final. Raises RejectedError."""
-    if _is_final(response) and response.status_code not in _OK:
-        raise refusal(problem_of(response))
-    return _is_final(response)
-
-
-def _decode(response: Response, shape: type[_Shape]) -> _Shape:
-    if response.status_code in _OK:
-        return _decode_as(response, shape)
-    raise refusal(problem_of(response))
-
-
-def _decode_as(response: Response, shape: type[_Shape]) -> _Shape:
-    try:
-        return msgspec.json.decode(response.content, type=shape)
-    except DECODE_ERRORS as error:
-        raise ProtocolError(f"{response.host} is not a ledger node: {error}") from error
 
 
 def _read_outcome(document: object) -> Receipt | Problem:

@@ -1,0 +1,145 @@
+"""`HttpCalls`, the base of `LedgerClient`: sends requests with failover, and decodes responses."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypeVar
+
+import msgspec
+
+from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.node.client.errors import NoHttpError, ProtocolError, UsageError
+from bitnexus.node.client.lazy_imports import urllib_parse
+from bitnexus.node.client.outcomes import refusal
+from bitnexus.node.client.retrying import RETRIED, Attempts, Request, problem_of
+from bitnexus.node.input.identifiers import to_uuid
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from uuid import UUID
+
+    from bitnexus.node.client.http import Response
+    from bitnexus.node.client.retrying import HttpNodes, NodePicker
+    from bitnexus.node.input.identifiers import IdLike
+
+LEDGER_PATH: Final = "/api/v1/ledger/"
+NO_TIMEOUT: Final = "a timeout must be greater than 0 s"
+_OK: Final = range(200, 300)
+
+Order = Literal["desc", "asc"]
+Moment: TypeAlias = date | str
+"""A date, a datetime, or either as text in the format of the HTTP API."""
+Consistency = Literal["linearizable", "local"]
+_Shape = TypeVar("_Shape", bound=msgspec.Struct)
+
+
+class HttpCalls:
+    """The HTTP transport and the default timeout of a client."""
+
+    _http: HttpNodes | None
+    _timeout_s: float
+
+    async def _get(
+        self,
+        path: str,
+        shape: type[_Shape],
+        parameters: Mapping[str, str],
+        *,
+        is_timed: bool = False,
+    ) -> _Shape:
+        response = await self._fetch(path, parameters, is_timed=is_timed)
+        return decode_body(response, shape)
+
+    async def _fetch(
+        self, path: str, parameters: Mapping[str, str], *, is_timed: bool = False
+    ) -> Response:
+        """Send a GET with failover and return the successful response. Raises RejectedError."""
+        request = Request("GET", path, parameters=parameters, is_timed=is_timed)
+        try:
+            response = await self._nodes.exchange(request, self._attempts(None), _is_final)
+        except UnicodeEncodeError as error:
+            raise UsageError(f"the call cannot be sent: {error}") from error
+        if response.status_code not in _OK:
+            raise refusal(problem_of(response))
+        return response
+
+    @property
+    def _nodes(self) -> HttpNodes:
+        if self._http is None:
+            raise NoHttpError(
+                "this call needs a node's HTTP URL, but the client has only tcp:// URLs"
+            )
+        return self._http
+
+    def _attempts(
+        self, timeout_s: float | None = None, picker: NodePicker | None = None
+    ) -> Attempts:
+        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        if not isinstance(timeout_s, int | float):
+            raise UsageError(f"a timeout must be a number of seconds, not {timeout_s!r}")
+        if not timeout_s > 0:  # also rejects NaN
+            raise UsageError(NO_TIMEOUT)
+        return Attempts(picker or self._nodes, timeout_s)
+
+
+def as_uuid(given: IdLike) -> UUID:
+    """Convert a transaction id to a UUID. Raises UsageError."""
+    try:
+        return to_uuid(given)
+    except ValueError as error:
+        raise UsageError(f"a transaction id {error}") from None
+
+
+def moment_text(moment: Moment | None) -> str | None:
+    """Format a date or time for the API. A string is passed unchanged. Raises UsageError."""
+    if moment is None or isinstance(moment, str):
+        return moment
+    if isinstance(moment, datetime) and moment.utcoffset() is None:
+        raise UsageError(
+            f"{moment!r} has no time zone: use an aware datetime, such as datetime.now(UTC)"
+        )
+    if not isinstance(moment, date):
+        raise UsageError(f"{moment!r} is not a date or datetime")
+    if isinstance(moment, datetime):
+        try:
+            moment = moment.astimezone(UTC)
+        except OverflowError as error:
+            raise UsageError(f"{moment!r} is outside the years 1 to 9999 in UTC") from error
+    return moment.isoformat()
+
+
+def path_segment(text: str) -> str:
+    """Percent-encode one path segment, including `.` and `..`, which servers would resolve."""
+    try:
+        encoded = urllib_parse.quote(text, safe="")
+    except TypeError as error:
+        raise UsageError(f"{text!r} is not a valid name: {error}") from error
+    except UnicodeEncodeError as error:
+        raise UsageError(f"{text!r} cannot be encoded as UTF-8") from error
+    return encoded.replace(".", "%2E") if text in {".", ".."} else encoded
+
+
+def _is_final(response: Response) -> bool:
+    return response.status_code not in RETRIED
+
+
+def is_final_for_one(response: Response) -> bool:
+    """Return whether the response to a single submit is final. Raises RejectedError."""
+    if _is_final(response) and response.status_code not in _OK:
+        raise refusal(problem_of(response))
+    return _is_final(response)
+
+
+def decode_response(response: Response, shape: type[_Shape]) -> _Shape:
+    """Decode a successful response. Raises RejectedError for an error response."""
+    if response.status_code in _OK:
+        return decode_body(response, shape)
+    raise refusal(problem_of(response))
+
+
+def decode_body(response: Response, shape: type[_Shape]) -> _Shape:
+    """Decode a response's body, regardless of its status. Raises ProtocolError."""
+    try:
+        return msgspec.json.decode(response.content, type=shape)
+    except DECODE_ERRORS as error:
+        raise ProtocolError(f"{response.host} is not a ledger node: {error}") from error
