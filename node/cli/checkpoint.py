@@ -39,6 +39,15 @@ def prepare(
         str | None,
         typer.Option(help="Grant this database role the append-only access that nodes need."),
     ] = None,
+    chain_format: Annotated[
+        int,
+        typer.Option(
+            min=1,
+            max=2,
+            help="The chain format to prepare for. Format 2 adds the tables for accounts, which "
+            "version 0.2 cannot use.",
+        ),
+    ] = 1,
     as_json: JsonOption = False,
 ) -> None:
     """Create or migrate the checkpoint tables, and grant privileges to the nodes.
@@ -47,13 +56,12 @@ def prepare(
     automatically. Safe to run repeatedly.
     """
     from bitnexus.storage.postgres.checkpoint import prepare as prepare_tables
-    from bitnexus.storage.postgres.schema import SCHEMA_VERSION
 
     with postgres_errors():
-        asyncio.run(prepare_tables(postgres, role=role))
+        version = asyncio.run(prepare_tables(postgres, role=role, chain_format=chain_format))
     granted = f"; granted append-only access to {role}" if role else ""
-    text = f"the tables are at schema version {SCHEMA_VERSION}{granted}"
-    print_result({"version": SCHEMA_VERSION, "role": role}, text, as_json=as_json)
+    text = f"the tables are at schema version {version}{granted}"
+    print_result({"version": version, "role": role}, text, as_json=as_json)
 
 
 @checkpoint_app.command("restore")

@@ -4,13 +4,15 @@ One SQL transaction copies the blocks and their transactions and updates the pro
 crash leaves all of them or none. The update is a compare-and-swap on the previous index and hash,
 so one of two concurrent writers fails even if the advisory lock does not separate them. The lock is
 transaction-scoped, because a pooler can assign each transaction a different session. A database
-holds one cluster. It is a read model that can be rebuilt from the chain, and block and transaction
-rows are never overwritten.
+holds one cluster. It is a read model that can be rebuilt from the chain, and copied rows are never
+overwritten.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
+from collections import deque
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import pairwise
@@ -18,8 +20,10 @@ from typing import TYPE_CHECKING, Protocol, Self
 
 from psycopg import OperationalError, errors
 
-from bitnexus.consensus.block import ZERO_HASH
+from bitnexus.consensus.block import ZERO_HASH, InvalidTransactionError, is_format_switch
+from bitnexus.consensus.decisions import has_decisions
 from bitnexus.storage.postgres.connection import connect
+from bitnexus.storage.postgres.decision_rows import DECISION_COLUMNS, ENTRY_COLUMNS, decision_rows
 from bitnexus.storage.postgres.rows import (
     BLOCK_COLUMNS,
     BLOCK_TYPES,
@@ -28,6 +32,7 @@ from bitnexus.storage.postgres.rows import (
     TRANSACTION_COLUMNS,
     UnstorableBlockError,
     block_row,
+    jsonb,
     transaction_slices,
 )
 from bitnexus.storage.postgres.schema import (
@@ -40,12 +45,13 @@ from bitnexus.storage.postgres.schema import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
     from types import TracebackType
 
     from psycopg import AsyncConnection, AsyncCursor
 
     from bitnexus.consensus.block import Block
+    from bitnexus.storage.postgres.decision_rows import Values
 
 _CONNECTION_DEFAULTS = {
     "connect_timeout": "5",
@@ -73,6 +79,10 @@ COPY_BLOCKS = f"COPY bitnexus.blocks ({', '.join(BLOCK_COLUMNS)}) FROM STDIN (FO
 COPY_TRANSACTIONS = (
     f"COPY bitnexus.transactions ({', '.join(TRANSACTION_COLUMNS)}) FROM STDIN (FORMAT BINARY)"
 )
+_SENT_AS_BYTES = ("uuid", "jsonb")
+"""The types whose values are already in their binary form."""
+_SLICE_S = 0.001
+"""How long rows are encoded before the node's event loop runs again."""
 _MOVE = """
     UPDATE bitnexus.checkpoint SET index = %s, hash = %s, updated_at = now()
     WHERE cluster_id = %s AND index = %s AND hash = %s
@@ -203,7 +213,7 @@ class CheckpointStore:
             raise
 
     async def ensure_schema(self) -> None:
-        """Create the tables, or migrate them to the newest version.
+        """Create the tables, or migrate them to the version for chain format 1.
 
         Raises CheckpointSchemaError, CheckpointClusterError or any error that `_writing` raises.
         """
@@ -248,9 +258,11 @@ class CheckpointStore:
     async def append(self, blocks: Sequence[Block]) -> None:
         """Copy the next consecutive blocks to PostgreSQL in one durable SQL transaction.
 
-        After an error nothing has changed, unless the connection was lost during the commit. The
-        outcome is then unknown until the progress row is read again. Raises CheckpointMovedError,
-        CheckpointMismatchError, UnstorableBlockError or any error that `_writing` raises.
+        A format switch among the blocks migrates the schema in the same transaction. After an error
+        nothing has changed, unless the connection was lost during the commit. The outcome is then
+        unknown until the progress row is read again. Raises CheckpointMovedError,
+        CheckpointMismatchError, CheckpointSchemaError, UnstorableBlockError or any error that
+        `_writing` raises.
         """
         assert blocks
         for parent, block in pairwise(blocks):
@@ -259,11 +271,15 @@ class CheckpointStore:
         try:
             async with self._writing(), self.connection.cursor() as cursor:
                 await self._move(cursor, blocks)
+                for switch in filter(is_format_switch, blocks):
+                    await migrate(self.connection, chain_format=switch.header.version)
                 await _copy_blocks(cursor, blocks)
                 await _copy_transactions(cursor, blocks)
+                if decided := [block for block in blocks if has_decisions(block.transactions)]:
+                    await _copy_decisions(cursor, decided)
         except errors.IntegrityError as error:
             raise CheckpointMismatchError(blocks[0].index, _one_line(error)) from error
-        except (errors.DataError, OverflowError) as error:
+        except (errors.DataError, OverflowError, InvalidTransactionError) as error:
             raise UnstorableBlockError(
                 f"cannot store the batch that starts at block {blocks[0].index}: {_one_line(error)}"
             ) from error
@@ -287,15 +303,16 @@ class CheckpointStore:
         raise CheckpointMismatchError(index, detail)
 
 
-async def prepare(dsn: str, *, role: str | None) -> None:
+async def prepare(dsn: str, *, role: str | None, chain_format: int = 1) -> int | None:
     """Create or migrate the tables on behalf of an unprivileged `role`, and grant it access.
 
-    Raises CheckpointSchemaError or psycopg.Error.
+    Returns the schema version. Raises CheckpointSchemaError or psycopg.Error.
     """
     async with await _connect(dsn) as connection, connection.transaction():
-        await migrate(connection)
+        await migrate(connection, chain_format=chain_format)
         if role is not None:
             await grant(connection, role)
+        return await installed_version(connection)
 
 
 async def _connect(dsn: str) -> AsyncConnection:
@@ -318,6 +335,36 @@ async def _copy_transactions(cursor: AsyncCursor, blocks: Sequence[Block]) -> No
             await copy.write(packed)
             await asyncio.sleep(0)  # yield to the node's event loop
         await copy.write(COPY_TRAILER)
+
+
+async def _copy_decisions(cursor: AsyncCursor, blocks: Sequence[Block]) -> None:
+    """Copy the decisions and then their entries, decoding each decision once."""
+    entries: deque[Values] = deque()
+
+    def decisions() -> Iterator[Values]:
+        for block in blocks:
+            for (*columns, postings, metadata, raw), its_entries in decision_rows(block):
+                entries.extend(its_entries)
+                yield (*columns, jsonb(postings), jsonb(metadata), raw)
+
+    await _copy_rows(cursor, "decisions", DECISION_COLUMNS, decisions())
+    # Free the rows one by one, because freeing all at once would block the event loop.
+    drained = (entries.popleft() for _ in range(len(entries)))
+    await _copy_rows(cursor, "entries", ENTRY_COLUMNS, drained)
+
+
+async def _copy_rows(
+    cursor: AsyncCursor, table: str, columns: Mapping[str, str], rows: Iterable[Values]
+) -> None:
+    statement = f"COPY bitnexus.{table} ({', '.join(columns)}) FROM STDIN (FORMAT BINARY)"
+    async with cursor.copy(statement) as copy:
+        copy.set_types(["bytea" if one in _SENT_AS_BYTES else one for one in columns.values()])
+        slice_end = time.monotonic() + _SLICE_S
+        for row in rows:
+            await copy.write_row(row)
+            if time.monotonic() >= slice_end:
+                await asyncio.sleep(0)
+                slice_end = time.monotonic() + _SLICE_S
 
 
 def _one_line(error: Exception) -> str:

@@ -1,30 +1,33 @@
 """Compares the PostgreSQL copy with the chain row by row and reports the first difference.
 
 Both sides are read as ordered streams and compared like `comm` compares sorted files, so memory use
-is bounded for any chain length and any number of extra rows. Transaction columns are recomputed
+is bounded for any chain length and any number of extra rows. All columns are recomputed
 from the chain's bytes. All reads use one snapshot, so checkpointing can continue.
 """
 
 from __future__ import annotations
 
 import json
-from contextlib import aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
 from decimal import Decimal
-from enum import StrEnum, unique
+from enum import IntEnum, StrEnum, unique
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 import msgspec
 
+from bitnexus.consensus.accounts.results import count_plain, records_in
 from bitnexus.consensus.block import InvalidTransactionError, decode_transaction
+from bitnexus.storage.postgres.decision_rows import DECISION_COLUMNS, ENTRY_COLUMNS, decision_rows
 from bitnexus.storage.postgres.rows import (
     BLOCK_COLUMNS,
     TRANSACTION_COLUMNS,
     block_row,
     payload_json,
 )
-from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
+from bitnexus.storage.postgres.schema import CheckpointSchemaError, has_accounts, installed_version
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
@@ -38,7 +41,7 @@ if TYPE_CHECKING:
 _READ_BYTES = 4 << 20
 _READ_BLOCKS = 1_000
 _FETCHED_ROWS = 500
-"""Rows per fetch. A row holds at most 64 KiB, which bounds memory use."""
+"""Rows per fetch. The size of a row is limited, which bounds memory use."""
 
 _COMPARED_COLUMNS = (*BLOCK_COLUMNS, "sealed_at")
 _BLOCKS = f"""
@@ -53,6 +56,36 @@ _TRANSACTIONS = """
     SELECT id, block_index, position, user_id, kind, payload::text, raw FROM bitnexus.transactions
     WHERE block_index <= %(last)s OR block_index > %(progress)s ORDER BY block_index, position
 """
+
+_READ_AS = {"uuid": "uuid_send({})", "jsonb": "{}::text"}
+
+
+@unique
+class Table(IntEnum):
+    """The tables, in the order in which the rows of one block are compared."""
+
+    BLOCKS = 0
+    TRANSACTIONS = 1
+    DECISIONS = 2
+    ENTRIES = 3
+
+
+def _select(table: Table, columns: Mapping[str, str], order: str) -> str:
+    values = ", ".join(_READ_AS.get(kind, "{}").format(name) for name, kind in columns.items())
+    return f"""
+        SELECT {values} FROM bitnexus.{table.name.lower()}
+        WHERE block_index <= %(last)s OR block_index > %(progress)s ORDER BY {order}
+    """  # noqa: S608 - interpolates only constant names
+
+
+_QUERIES = (
+    _BLOCKS,
+    _TRANSACTIONS,
+    _select(Table.DECISIONS, DECISION_COLUMNS, "block_index, position"),
+    _select(Table.ENTRIES, ENTRY_COLUMNS, "block_index, position, account"),
+)
+_COLUMNS = (_COMPARED_COLUMNS, TRANSACTION_COLUMNS, tuple(DECISION_COLUMNS), tuple(ENTRY_COLUMNS))
+"""The query and the column names of each `Table`."""
 
 _PAYLOAD_DECODER = msgspec.msgpack.Decoder()
 _JSON_ENCODER = msgspec.json.Encoder(order="sorted", decimal_format="number")
@@ -74,7 +107,7 @@ class Difference:
     """A PostgreSQL row that differs from the chain.
 
     `position` is None for a block row and for the progress row. `column` is set if the kind is
-    CHANGED. Only `changed_in` sets `transaction_id`.
+    CHANGED. Only `changed_in` sets `transaction_id`. `table` is set for decisions and entries.
     """
 
     kind: DifferenceKind
@@ -82,6 +115,7 @@ class Difference:
     position: int | None
     column: str | None = None
     transaction_id: UUID | None = None
+    table: str | None = None
 
     def __str__(self) -> str:
         row = f"block {self.index}"
@@ -89,6 +123,8 @@ class Difference:
             row += f", transaction {self.position}"
         if self.transaction_id is not None:
             row += f" (id {self.transaction_id})"
+        if self.table is not None:
+            row += f", table {self.table}"
         return f"{row}: {self.kind}" + (f" in column {self.column}" if self.column else "")
 
 
@@ -108,18 +144,19 @@ class Comparison:
 
 
 class Place(NamedTuple):
-    """A row's sort key, which orders each block row before the block's transaction rows."""
+    """A row's sort key, which orders the rows of one block by table."""
 
     block_index: int
-    is_transaction: bool
-    position: int
+    table: Table
+    position: int = 0
+    account: str = ""
 
 
 class Row(NamedTuple):
-    """A block or transaction row: its sort key and its values in column order."""
+    """A row of any table: its sort key and its values in column order."""
 
     place: Place
-    values: tuple[object, ...]
+    values: tuple[Any, ...]
 
 
 class SavedBlocks:
@@ -181,6 +218,23 @@ def changed_in(stored: tuple[Any, ...], *, position: int) -> Difference | None:
     return Difference(DifferenceKind.CHANGED, block_index, found_position, column, found_id)
 
 
+def changed_decisions(block: Block, stored: Sequence[Row]) -> Difference | None:
+    """Return the first difference between a block's decisions and the rows derived from them.
+
+    `stored` has the block's conditional records, decisions and entries, in `Place` order. Returns
+    None for decisions that cannot be decoded, because the caller's verification rejects them.
+    """
+    plain = count_plain(block.transactions)
+    try:
+        expected = [
+            row for row in _rows_of(block) if row.place.table and row.place.position >= plain
+        ]
+    except (ValueError, ArithmeticError):
+        return None
+    differences = (_row_difference(*pair) for pair in zip_longest(expected, stored))
+    return next(filter(None, differences), None)
+
+
 class _Walk:
     """Compares the stored rows with the chain's rows in lockstep."""
 
@@ -209,14 +263,8 @@ class _Walk:
     async def _compare_block(self, stored: AsyncIterator[Row], block: Block) -> Difference | None:
         """Compare the expected rows of one block with the next stored rows."""
         for expected in _rows_of(block):
-            row = self._next
-            if row is None or row.place > expected.place:
-                return _difference(DifferenceKind.MISSING, expected.place)
-            if row.place < expected.place:
-                return _difference(DifferenceKind.EXTRA, row.place)
-            column = _changed_column(expected, row)
-            if column is not None:
-                return _difference(DifferenceKind.CHANGED, expected.place, column)
+            if (difference := _row_difference(expected, self._next)) is not None:
+                return difference
             self._next = await anext(stored, None)
         self.blocks += 1
         self.transactions += len(block.transactions)
@@ -243,32 +291,48 @@ async def _chain_blocks(chain: BlockReader, last: int) -> AsyncGenerator[Block]:
 async def stored_rows(
     connection: AsyncConnection, bounds: Mapping[str, int]
 ) -> AsyncGenerator[Row]:
-    """Yield the rows of both tables in `Place` order, fetching them in bounded batches."""
-    async with (
-        connection.cursor("compared_blocks", binary=True) as blocks,
-        connection.cursor("compared_transactions", binary=True) as transactions,
-    ):
-        blocks.itersize = transactions.itersize = _FETCHED_ROWS
-        await blocks.execute(_BLOCKS, bounds)
-        await transactions.execute(_TRANSACTIONS, bounds)
-        block = await anext(blocks, None)
-        transaction = await anext(transactions, None)
-        while block is not None or transaction is not None:
-            if transaction is None or (block is not None and block[0] <= transaction[1]):
-                assert block is not None
-                yield Row(Place(block[0], is_transaction=False, position=0), block)
-                block = await anext(blocks, None)
+    """Yield the rows of all tables in `Place` order, fetching them in bounded batches."""
+    tables = list(Table) if await has_accounts(connection) else [Table.BLOCKS, Table.TRANSACTIONS]
+    async with AsyncExitStack() as stack:
+        cursors = {}
+        upcoming: dict[Table, Row] = {}
+        for table in tables:
+            cursor = connection.cursor(f"compared_{table.name.lower()}", binary=True)
+            cursors[table] = await stack.enter_async_context(cursor)
+            cursor.itersize = _FETCHED_ROWS
+            await cursor.execute(_QUERIES[table], bounds)
+            if (values := await anext(cursor, None)) is not None:
+                upcoming[table] = _row(table, values)
+        while upcoming:
+            row = min(upcoming.values())
+            block_index, table = row.place[:2]
+            while row.place.block_index == block_index:
+                yield row
+                if (values := await anext(cursors[table], None)) is None:
+                    del upcoming[table]
+                    break
+                row = _row(table, values)
             else:
-                place = Place(transaction[1], is_transaction=True, position=transaction[2])
-                yield Row(place, transaction)
-                transaction = await anext(transactions, None)
+                upcoming[table] = row
+
+
+def _row(table: Table, values: tuple[Any, ...]) -> Row:
+    if table is Table.BLOCKS:
+        return Row(Place(values[0], table), values)
+    account = values[3] if table is Table.ENTRIES else ""
+    return Row(Place(values[1], table, values[2], account), values)
 
 
 def _rows_of(block: Block) -> Iterator[Row]:
     """Yield the rows that PostgreSQL is expected to contain for a block."""
-    yield Row(Place(block.index, is_transaction=False, position=0), (*block_row(block), True))
-    for position, raw in enumerate(block.transactions):
+    yield _row(Table.BLOCKS, (*block_row(block), True))
+    for position, raw in records_in(block.transactions):
         yield _transaction_row(block.index, position, raw)
+    entries: list[Row] = []
+    for decision, its_entries in decision_rows(block):
+        yield _row(Table.DECISIONS, decision)
+        entries += [_row(Table.ENTRIES, entry) for entry in its_entries]
+    yield from sorted(entries)
 
 
 def _transaction_row(block_index: int, position: int, raw: bytes) -> Row:
@@ -283,12 +347,23 @@ def _transaction_row(block_index: int, position: int, raw: bytes) -> Row:
         transaction.payload,
         raw,
     )
-    return Row(Place(block_index, is_transaction=True, position=position), values)
+    return Row(Place(block_index, Table.TRANSACTIONS, position), values)
+
+
+def _row_difference(expected: Row | None, stored: Row | None) -> Difference | None:
+    """Compare the next expected row with the next stored row. At most one of them is None."""
+    if expected is not None and (stored is None or stored.place > expected.place):
+        return _difference(DifferenceKind.MISSING, expected.place)
+    assert stored is not None
+    if expected is None or stored.place < expected.place:
+        return _difference(DifferenceKind.EXTRA, stored.place)
+    column = _changed_column(expected, stored)
+    return None if column is None else _difference(DifferenceKind.CHANGED, stored.place, column)
 
 
 def _changed_column(expected: Row, stored: Row) -> str | None:
     """Return the name of the first column with an unexpected value, or None."""
-    columns = TRANSACTION_COLUMNS if expected.place.is_transaction else _COMPARED_COLUMNS
+    columns = _COLUMNS[expected.place.table]
     for column, value, found in zip(columns, expected.values, stored.values, strict=True):
         if isinstance(value, msgspec.Raw):
             # The value is a string unless the table definition was altered.
@@ -332,5 +407,6 @@ def _is_same(expected: object, found: object) -> bool:
 
 
 def _difference(kind: DifferenceKind, place: Place, column: str | None = None) -> Difference:
-    position = place.position if place.is_transaction else None
-    return Difference(kind, place.block_index, position, column)
+    position = None if place.table is Table.BLOCKS else place.position
+    table = place.table.name.lower() if place.table >= Table.DECISIONS else None
+    return Difference(kind, place.block_index, position, column, table=table)

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from bitnexus.consensus.accounts.results import count_plain, decode_decision
 from bitnexus.consensus.block import decode_transaction
+from bitnexus.consensus.payload import ENCODER
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -55,6 +57,9 @@ _LENGTH = struct.Struct(">i")
 _JSONB = struct.Struct(">ib")
 _JSONB_VERSION = 1
 
+_CONDITION = ENCODER.encode("condition")
+"""Every conditional record contains these bytes, so most other decisions need no decoding."""
+
 _PAYLOAD_DECODER = msgspec.msgpack.Decoder()
 _JSON_ENCODER = msgspec.json.Encoder(order="sorted")
 
@@ -75,8 +80,13 @@ def payload_json(payload: bytes | msgspec.Raw) -> bytes:
     return _JSON_ENCODER.encode(_PAYLOAD_DECODER.decode(payload))
 
 
+def jsonb(value: msgspec.Raw | None) -> bytes | None:
+    """Convert msgpack to the binary form of jsonb."""
+    return None if value is None else bytes((_JSONB_VERSION,)) + payload_json(value)
+
+
 def transaction_slices(blocks: Sequence[Block]) -> Iterator[bytes]:
-    """Yield the COPY rows of all transactions in `blocks`, in slices of bounded size.
+    """Yield the COPY rows of the accepted records in `blocks`, in slices of bounded size.
 
     A slice can span blocks, because each slice costs an event-loop iteration and blocks can be
     small. The caller adds COPY_HEADER and COPY_TRAILER. Raises UnstorableBlockError.
@@ -84,9 +94,13 @@ def transaction_slices(blocks: Sequence[Block]) -> Iterator[bytes]:
     parts: list[bytes] = []
     rows = size_bytes = 0
     for block in blocks:
+        plain = count_plain(block.transactions)
         for position, raw in enumerate(block.transactions):
             try:
-                parts += _pack_row(block.index, position, raw)
+                if position < plain:
+                    parts += _pack_row(block.index, position, raw)
+                elif _CONDITION in raw and (record := decode_decision(raw).record):
+                    parts += _pack_row(block.index, position, record)
             except (struct.error, ValueError) as error:
                 raise UnstorableBlockError(f"block {block.index}: {error}") from error
             rows += 1

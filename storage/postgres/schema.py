@@ -1,7 +1,8 @@
 """The PostgreSQL checkpoint schema: its version, migrations and grants.
 
 Each file in `migrations/` is named after the version that it creates. All pending migrations run in
-one transaction.
+one transaction. The schema is only as new as the chain's format requires, so that an older release
+can use the database until the chain switches its format.
 
 A partition's block range is fixed when the partition is created. Ending a partition at a row count
 would need an exclusive lock, and equal ranges would give 1,500 partitions for 100 million
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 from psycopg import errors
 from psycopg.sql import SQL, Identifier
 
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -26,7 +28,14 @@ _DIRECTORY = Path(__file__).parent
 STEPS = tuple(sorted((_DIRECTORY / "migrations").glob("*.sql")))
 """The migration files in order. File n upgrades the schema to version n."""
 SCHEMA_VERSION = len(STEPS)
+SCHEMA_OF_FORMAT = {1: 2, 2: 3}
+"""The schema version that each chain format requires."""
 _GRANTS = _DIRECTORY / "grants.sql"
+_ACCOUNT_GRANTS = """
+    GRANT SELECT, INSERT ON bitnexus.decisions, bitnexus.entries TO {role};
+    GRANT SELECT ON bitnexus.accounts, bitnexus.balances, bitnexus.transfers, bitnexus.declines
+        TO {role};
+"""
 
 # Advisory locks are local to a database, and a database holds one cluster, so one key is enough.
 # The two numbers spell "bitn" and "exus".
@@ -77,13 +86,19 @@ async def installed_version(connection: AsyncConnection) -> int | None:
     return int(version)
 
 
-async def migrate(connection: AsyncConnection) -> None:
-    """Create the schema or upgrade it to the newest version, in the open transaction.
+async def has_accounts(connection: AsyncConnection) -> bool:
+    """Return True if the tables for decisions and entries exist. See `installed_version`."""
+    return (await installed_version(connection) or 0) >= SCHEMA_OF_FORMAT[ACCOUNTS_FORMAT]
+
+
+async def migrate(connection: AsyncConnection, *, chain_format: int = 1) -> None:
+    """Create the schema or upgrade it as far as `chain_format` requires, in the open transaction.
 
     If a migration is needed, wait for the writer lock, so that only one process migrates. Raises
     psycopg.Error, or CheckpointSchemaError if the database is unsupported or the role lacks rights.
     """
-    if await installed_version(connection) == SCHEMA_VERSION:
+    wanted = SCHEMA_OF_FORMAT[chain_format]
+    if (await installed_version(connection) or 0) >= wanted:
         return
     encoding = connection.info.parameter_status("server_encoding")
     if encoding != "UTF8":
@@ -94,14 +109,15 @@ async def migrate(connection: AsyncConnection) -> None:
     await connection.execute("SET LOCAL lock_timeout = '10s'")
     await connection.execute("SELECT pg_advisory_xact_lock(%s, %s)", LOCK_KEY)
     version = await installed_version(connection) or 0
-    if version == SCHEMA_VERSION:
+    if version >= wanted:
         return
-    due = b"\n".join(step.read_bytes() for step in STEPS[version:])
+    due = b"\n".join(step.read_bytes() for step in STEPS[version:wanted])
     try:
         await connection.execute(due)
     except errors.InsufficientPrivilege as error:
         found = f"at version {version}" if version else "absent"
-        remedy = "run `bitnexus checkpoint prepare` as the owner of the tables"
+        option = f" --chain-format {chain_format}" if chain_format > 1 else ""
+        remedy = f"run `bitnexus checkpoint prepare{option}` as the owner of the tables"
         if not version:
             role = Identifier(connection.info.user).as_string()
             remedy += (
@@ -109,7 +125,7 @@ async def migrate(connection: AsyncConnection) -> None:
                 f"ALTER SCHEMA bitnexus OWNER TO {role};"
             )
         raise CheckpointSchemaError(
-            f"the tables are {found}, and this role may not create version {SCHEMA_VERSION}: "
+            f"the tables are {found}, and this role may not create version {wanted}: "
             f"{remedy} ({error.diag.message_primary})"
         ) from error
 
@@ -141,5 +157,7 @@ async def grant(connection: AsyncConnection, role: str) -> None:
         raise CheckpointSchemaError(
             f"the role {role!r} owns the tables or has the owner's privileges; use another role"
         )
-    grants = SQL(_GRANTS.read_text(encoding="utf-8"))
-    await connection.execute(grants.format(role=Identifier(role)))
+    grants = _GRANTS.read_text(encoding="utf-8")
+    if await has_accounts(connection):
+        grants += _ACCOUNT_GRANTS
+    await connection.execute(SQL(grants).format(role=Identifier(role)))

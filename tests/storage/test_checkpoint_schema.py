@@ -23,7 +23,7 @@ from bitnexus.storage.postgres.checkpoint import (
 from bitnexus.storage.postgres.compare import Comparison, Difference, DifferenceKind, compare
 from bitnexus.storage.postgres.rows import BLOCK_COLUMNS
 from bitnexus.storage.postgres.schema import (
-    SCHEMA_VERSION,
+    SCHEMA_OF_FORMAT,
     STEPS,
     CheckpointSchemaError,
     installed_version,
@@ -73,7 +73,7 @@ async def test_version_1_becomes_the_newest_with_its_rows(database, chain):
         assert expected == await compare(store, chain, through=last)
 
         await store.ensure_schema()
-        assert SCHEMA_VERSION == await installed_version(store.connection)
+        assert SCHEMA_OF_FORMAT[1] == await installed_version(store.connection)
         assert expected == await compare(store, chain, through=last)
         chain.grow(blocks=1)
         await store.append(chain.blocks[-1:])
@@ -120,7 +120,7 @@ async def test_of_two_that_migrate_at_once_one_does_it(database, chain):
     ):
         await install_version_1(first, chain)
         await asyncio.gather(prepare(database, role=None), prepare(database, role=None))
-        assert [(1,), (SCHEMA_VERSION,)] == await fetch(
+        assert [(1,), (SCHEMA_OF_FORMAT[1],)] == await fetch(
             first, "SELECT version FROM bitnexus.schema_version ORDER BY 1"
         )
         assert Comparison(2, 2, 3, 7, None) == await compare(second, chain, through=2)
@@ -200,7 +200,11 @@ async def test_no_partition_is_made_far_beyond_the_last(store):
 
 def documented_queries():
     """The queries that people are told to use."""
-    text = (ROOT / "docs" / "postgresql.md").read_text(encoding="utf-8")
+    text = (
+        (ROOT / "docs" / "postgresql.md")
+        .read_text(encoding="utf-8")
+        .partition("\n## Accounts\n")[0]
+    )
     return re.findall(r"```sql\n(.*?)```", text, re.DOTALL)
 
 

@@ -5,7 +5,7 @@ import pytest
 
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.outcomes import CheckpointStatus
-from bitnexus.storage.postgres.schema import SCHEMA_VERSION
+from bitnexus.storage.postgres.schema import SCHEMA_OF_FORMAT
 from tests.node.archive_stage import NEW_NODE
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -39,11 +39,11 @@ def test_status_shows_how_far_postgres_is(status, words):
 def test_prepare_makes_the_tables_and_may_be_run_again(database):
     """It says what it made and for whom; a role that it cannot bound is an error."""
     result = run("checkpoint", "prepare", "--postgres", database, "--json")
-    assert {"version": SCHEMA_VERSION, "role": None} == result.document
+    assert {"version": SCHEMA_OF_FORMAT[1], "role": None} == result.document
     with psycopg.connect(database) as connection:
         assert (0,) == connection.execute("SELECT count(*) FROM bitnexus.blocks").fetchone()
     again = run("checkpoint", "prepare", "--postgres", database)
-    assert f"the tables are at schema version {SCHEMA_VERSION}" in again.stdout + again.stderr
+    assert f"the tables are at schema version {SCHEMA_OF_FORMAT[1]}" in again.stdout + again.stderr
     refused = run("checkpoint", "prepare", "--postgres", database, "--role", "postgres")
     assert ExitCode.POSTGRES == refused.code
     assert refused.error.startswith("PostgreSQL: the role 'postgres' owns the tables")

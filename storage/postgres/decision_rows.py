@@ -1,0 +1,103 @@
+"""Derives the rows of `bitnexus.decisions` and `bitnexus.entries` from a block, without any I/O.
+
+The copy writes these rows, and the comparison expects them. Ids are 16 bytes, which is the binary
+form of a uuid. A jsonb value is msgpack in a `msgspec.Raw`.
+"""
+
+from __future__ import annotations
+
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from bitnexus.consensus.accounts.operations import FollowUp, Movement, kind_of
+from bitnexus.consensus.accounts.results import TransferStatus, decisions_in
+from bitnexus.consensus.payload import ENCODER
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from bitnexus.consensus.accounts.results import AccountState, Decision
+    from bitnexus.consensus.block import Block
+
+Values = tuple[Any, ...]
+
+DECISION_COLUMNS: Final = {
+    "id": "uuid", "block_index": "int8", "position": "int4", "operation": "text",
+    "scope": "text", "status": "text", "reason": "text", "account": "text",
+    "available": "numeric", "original": "uuid", "deadline_us": "int8", "date": "date",
+    "memo": "text", "reference": "text", "postings": "jsonb", "metadata": "jsonb",
+    "raw": "bytea",
+}
+ENTRY_COLUMNS: Final = {
+    "id": "uuid", "block_index": "int8", "position": "int4", "account": "text",
+    "version": "int8", "currency": "text", "decimals": "int4", "amount": "numeric",
+    "balance": "numeric", "held": "numeric", "floor": "numeric", "closed": "bool",
+    "date": "date",
+}
+"""The name and type of each column, in the order of the rows."""
+
+_EPOCH: Final = date(1970, 1, 1)
+_NULL: Final = msgspec.Raw(ENCODER.encode(None))
+
+
+def decision_rows(block: Block) -> Iterator[tuple[Values, list[Values]]]:
+    """Yield each decision's row with the rows of its entries. Raises InvalidTransactionError."""
+    block_date = _EPOCH + timedelta(microseconds=block.timestamp_us)
+    for position, decision in decisions_in(block.transactions):
+        operation, facts = decision.operation, decision.facts
+        terms = operation.terms
+        stated = terms.date if isinstance(terms, Movement) else None
+        booked = block_date if stated is None else date.fromisoformat(stated)
+        key = (operation.id, block.index, position)
+        status = decision.status
+        row = (
+            *key,
+            kind_of(terms),
+            operation.user_id,
+            status and status.value,
+            decision.reason and decision.reason.value,
+            facts.account,
+            None if facts.available is None else Decimal(facts.available),
+            *_transfer_values(decision, booked),
+            None if operation.payload == _NULL else operation.payload,
+            block.transactions[position],
+        )
+        yield row, [(*key, *_entry_values(account), booked) for account in decision.accounts]
+
+
+def _transfer_values(decision: Decision, booked: date) -> Values:
+    """Return the columns from `original` to `postings`, which only transfers have."""
+    terms, change = decision.operation.terms, decision.status_change
+    if not isinstance(terms, Movement):
+        return (None,) * 6
+    postings = [
+        {"account": one.account, "amount": one.amount, "currency": one.currency}
+        for one in decision.postings
+    ]
+    return (
+        terms.original if isinstance(terms, FollowUp) else None,
+        change.deadline_us if change and change.status is TransferStatus.HELD else None,
+        booked,
+        terms.memo,
+        terms.reference,
+        msgspec.Raw(ENCODER.encode(postings)),
+    )
+
+
+def _entry_values(account: AccountState) -> Values:
+    # Parsing is exact, whereas Decimal arithmetic would round to 28 digits.
+    scale = f"e-{account.decimals}"
+    return (
+        account.name,
+        account.version,
+        account.currency,
+        account.decimals,
+        Decimal(f"{account.amount}{scale}"),
+        Decimal(f"{account.balance}{scale}"),
+        Decimal(f"{account.held}{scale}"),
+        None if account.floor is None else Decimal(f"{account.floor}{scale}"),
+        account.closed,
+    )
