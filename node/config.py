@@ -41,6 +41,9 @@ _ORIGIN: Final = re.compile(
     r"(?!http://.*:80$|https://.*:443$)[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?"
 )
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,253}")
+_S3_URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/[\w!*'()=+.-]+)*)/?", re.ASCII)
+_URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
+_MAX_BACKUP_INTERVAL_S: Final = 7 * 86_400
 _WRONG_TYPE: Final = re.compile(r"^(?P<detail>.*) - at `\$\.(?P<key>[^`]+)`$", re.DOTALL)
 _WRONG_FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`$")
 
@@ -100,6 +103,10 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     election_timeout_max_ms: int = 600
     postgres_dsn: str | None = None
     """The libpq connection string for checkpoints. None disables them."""
+    backup_repository: str | None = None
+    """The directory or `s3://BUCKET/PREFIX` for continuous backups. None disables them."""
+    backup_interval_s: int = 60
+    """The time between two backup runs."""
     queue_transactions: int = 100_000
     """The maximum number of transactions waiting to be sealed. Further ones are rejected."""
     queue_bytes: int = 64 * _MIB
@@ -142,6 +149,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
             if (path := getattr(self, key)) is not None:
                 msgspec.structs.force_setattr(self, key, directory / path)
         _check(self)
+        if self.backup_repository is not None and split_bucket(self.backup_repository) is None:
+            place = str(directory / self.backup_repository)
+            msgspec.structs.force_setattr(self, "backup_repository", place)
 
     @property
     def chain_dir(self) -> Path:
@@ -195,6 +205,19 @@ def split_address(address: str, *, least_port: int = 1) -> tuple[str, int]:
     if not least_port <= int(port) <= _MAX_PORT:
         raise ValueError(f"{address!r}: the port must be {least_port} to {_MAX_PORT}")
     return host, int(port)
+
+
+def split_bucket(location: str) -> tuple[str, str] | None:
+    """Return the bucket and prefix of an `s3://` URL, or None for a path. Raises ValueError."""
+    if (found := _S3_URL.fullmatch(location)) and not {".", ".."} & set(found[2].split("/")):
+        return found[1], found[2].removeprefix("/")
+    if not location.strip() or "\0" in location or _URL.match(location):
+        # The value is not shown, because a URL may contain a secret key.
+        raise ValueError(
+            "must be a directory or s3://BUCKET/PREFIX, with a prefix of ASCII letters, digits "
+            "and /!*'()=+._-. Set the endpoint and the keys in the AWS_* environment variables"
+        )
+    return None
 
 
 def join_address(host: str, port: int) -> str:
@@ -285,6 +308,7 @@ def _check(config: NodeConfig) -> None:
     _check_timing(config)
     if config.postgres_dsn is not None and not config.postgres_dsn.strip():
         raise _refusal("postgres_dsn", "is empty: omit the key to disable checkpoints")
+    _check_backups(config)
     _check_limits(config)
     if config.map_bytes < _MIB:
         raise _refusal("map_bytes", f"must be at least {_MIB}")
@@ -297,6 +321,16 @@ def _check(config: NodeConfig) -> None:
         raise _refusal("scrub_mb_per_s", "must not be negative (0 disables the scan)")
     if config.scrub_pause_s < 0:
         raise _refusal("scrub_pause_s", "must not be negative")
+
+
+def _check_backups(config: NodeConfig) -> None:
+    if not 1 <= config.backup_interval_s <= _MAX_BACKUP_INTERVAL_S:
+        raise _refusal("backup_interval_s", f"must be 1 to {_MAX_BACKUP_INTERVAL_S}")
+    if config.backup_repository is not None:
+        try:
+            split_bucket(config.backup_repository)
+        except ValueError as error:
+            raise _refusal("backup_repository", str(error)) from error
 
 
 def _check_limits(config: NodeConfig) -> None:

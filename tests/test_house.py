@@ -208,6 +208,8 @@ def test_every_imported_library_is_a_requirement() -> None:
             top = each.module.split(".")[0]
             if top in sys.stdlib_module_names or top in {house_rules.PACKAGE, "tools", "tests"}:
                 continue
+            if top in {"backports", "compression"}:  # zstd is in the standard library since 3.14
+                continue
             if not allowed.intersection(map(canonicalize_name, known.get(top, []))):
                 breaches.append(source.at(each.line, f"{top} is not among the requirements"))
     expect_none(breaches)

@@ -1,0 +1,100 @@
+"""Stores a repository's objects in an S3 bucket, with listings, reads and conditional writes only.
+
+obstore takes the endpoint, the region and the credentials from the `AWS_*` environment variables.
+It retries throttled requests, server errors and broken connections with exponential backoff.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
+from obstore.store import S3Store
+
+from bitnexus.node.repository.errors import RepositoryUnavailableError
+from bitnexus.node.repository.objects import MAX_OBJECT_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from obstore.store import RetryConfig
+
+RETRIES: Final[RetryConfig] = {
+    "max_retries": 10,
+    "retry_timeout": timedelta(seconds=60),
+    "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=10)},
+}
+_REQUEST_TIMEOUT: Final = timedelta(minutes=2)
+_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
+
+
+class S3Objects:
+    """The objects under one prefix of a bucket."""
+
+    def __init__(self, location: str, *, bucket: str, prefix: str) -> None:
+        self._location = location
+        endpoint = next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), None)
+        if endpoint is not None and not re.match(r"https?://[^\s/]+\S*$", endpoint):
+            detail = "the S3 endpoint must be a URL that starts with http:// or https://"
+            raise RepositoryUnavailableError(f"{location}: {detail}. Check AWS_ENDPOINT_URL")
+        is_plain = endpoint is not None and endpoint.startswith("http://")
+        with self._errors():
+            self._store = S3Store(
+                bucket,
+                prefix=prefix or None,
+                # Buckets with Object Lock require a checksum.
+                checksum_algorithm="SHA256",
+                client_options={"allow_http": is_plain, "timeout": _REQUEST_TIMEOUT},
+                retry_config=RETRIES,
+            )
+
+    def names(self, directory: str) -> Iterator[str]:
+        """Yield the names under `directory`. A page is requested only when it is needed."""
+        with self._errors():
+            for (entry,) in self._store.list(directory or None, chunk_size=1):
+                # Consoles create an empty object for a directory.
+                if entry["size"] or entry["path"].endswith((".json", ".zst")):
+                    yield entry["path"]
+
+    def read(self, name: str) -> bytes | None:
+        """Return an object, or None if it does not exist."""
+        content = bytearray()
+        with self._errors():
+            try:
+                response = self._store.get(name)
+            except FileNotFoundError:
+                return None
+            for chunk in response.stream(min_chunk_size=1 << 20):
+                content += chunk
+                if len(content) > MAX_OBJECT_BYTES:
+                    break
+        return bytes(content)
+
+    def create(self, name: str, content: bytes) -> bool:
+        """Upload an object with `If-None-Match: *`. Return False if the name is taken."""
+        with self._errors():
+            try:
+                self._store.put(name, content, mode="create", use_multipart=False)
+            except AlreadyExistsError:
+                return False
+            except PermissionDeniedError:
+                # A bucket that forbids overwriting may respond with 403 instead of 412.
+                if self.read(name) is None:
+                    raise
+                return False
+        return True
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (BaseError, OSError, ValueError) as error:
+            text = str(error).partition("\n\nDebug source")[0]
+            found = _S3_ERROR.search(text)
+            detail = " ".join((text if found is None else f"{found[1]}: {found[2]}").split())
+            raise RepositoryUnavailableError(f"{self._location}: {detail}") from error
