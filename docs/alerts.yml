@@ -83,6 +83,11 @@ groups:
         expr: increase(bitnexus_term[1h]) > 5
         annotations:
           summary: "Leader elections are frequent: check the network and the disk sync latency"
+      - alert: LedgerBackupLags
+        expr: bitnexus_backup_lag_s > 600 or bitnexus_backup_failing > 0
+        for: 5m
+        annotations:
+          summary: "Backups are failing or late: run `bitnexus status` for the cause"
       - alert: LedgerCheckpointBehind
         expr: bitnexus_checkpoint_lag_blocks > 10000
         for: 15m

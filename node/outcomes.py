@@ -201,6 +201,20 @@ class CheckpointStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupStatus:
+    """The state of the backup repository when this node last read or wrote it."""
+
+    index: int
+    """The index of the newest backed-up block, or -1 if none is known."""
+    age_s: int | None
+    """The time since that block was sealed. It also grows while the cluster is idle."""
+    lag_blocks: int
+    lag_s: int
+    """The age of the oldest block that has no backup, or 0 if every block has a backup."""
+    last_error: str | None
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterStatus:
     """The cluster status as seen by this node. `leader` is a member's name, or None."""
 
@@ -227,6 +241,8 @@ class ClusterStatus:
     verdict: HealthSummary | None = None
     transactions_per_second: tuple[float, ...] = ()
     """The rate of applied transactions, as 10-second averages over the last ten minutes."""
+    backup: BackupStatus | None = None
+    """The state of the continuous backup, or None if no repository is configured."""
 
 
 class LedgerError(PicklableError):

@@ -161,6 +161,7 @@ def cluster_shape(status: ClusterStatus) -> shapes.Cluster:
         "members": [_member(member) for member in status.members],
         "alarms": list(status.alarms),
         "checkpoint": _checkpoint(status.checkpoint),
+        "backup": status.backup and shapes.Backup(**dataclasses.asdict(status.backup)),
         "verdict": _verdict(status.verdict),
         "transactions_per_second": list(status.transactions_per_second),
     }

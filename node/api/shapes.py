@@ -337,6 +337,16 @@ class NewLeader(Shape, frozen=True, kw_only=True):
     leader: str
 
 
+class Backup(Shape, frozen=True, kw_only=True):
+    """The state of the backup repository when this node last read or wrote it."""
+
+    index: Annotated[int, Meta(ge=-1, description="The newest backed-up block, or -1")]
+    age_s: Annotated[int, Meta(ge=0, description="Seconds since that block was sealed")] | None
+    lag_blocks: Annotated[int, Meta(ge=0, description="Applied blocks without a backup")]
+    lag_s: Annotated[int, Meta(ge=0, description="The age of the oldest block without a backup")]
+    last_error: Annotated[str, Meta(description="The last error; null after a success")] | None
+
+
 class Checkpoint(Shape, frozen=True, kw_only=True):
     """The progress of copying blocks to PostgreSQL, as reported by this node."""
 
@@ -377,6 +387,7 @@ class Cluster(Shape, frozen=True, kw_only=True):
     members: list[MemberState]
     alarms: list[str]
     checkpoint: Checkpoint | None = None
+    backup: Backup | None = None
     version: Annotated[str, Meta(description="The node's version; null on 0.1 nodes")] | None = None
     verdict: Verdict | None = None
     transactions_per_second: Annotated[

@@ -21,7 +21,7 @@ from bitnexus.node.cli.errors import (
     error_text,
     print_error,
 )
-from bitnexus.node.cli.output import TextTable, print_line, print_table, write_json
+from bitnexus.node.cli.output import TextTable, counted, print_line, print_table, write_json
 from bitnexus.node.client.errors import AccessError, LedgerClientError, UnavailableError
 from bitnexus.node.client.http import RequestError, hide_passwords
 from bitnexus.node.client.retrying import HttpNodes, Request
@@ -45,7 +45,7 @@ _HEADERS: Final = (
 _NUMBERS: Final = "term last commit applied"
 _NODE_FIELDS: Final = (
     *("term", "last_index", "commit_index", "applied_index", "catching_up_to"),
-    *("alarms", "checkpoint"),
+    *("alarms", "checkpoint", "backup"),
 )
 
 
@@ -94,6 +94,19 @@ class StatusSnapshot:
             # The other nodes may still reach it, or have not detected the failure yet.
             return f"{line}. No response from {' and '.join(absent)}"
         return f"{line}. {best.verdict.text}"
+
+    def backup_lines(self) -> list[str]:
+        """Return a line about the continuous backup, or no line if no node has a repository."""
+        states = [view.backup for view in self.own.values() if view.backup is not None]
+        if not states:
+            return []
+        backup = max(states, key=lambda one: one.index)
+        if backup.age_s is None:
+            return ["backup: no backed-up block is known"]
+        lag = "up to date"
+        if backup.lag_blocks:
+            lag = f"{counted(backup.lag_blocks, 'newer block')} waiting for {backup.lag_s:,} s"
+        return [f"backup: through block {backup.index}, sealed {backup.age_s:,} s ago; {lag}"]
 
     def _node_document(self, member: MemberState) -> dict[str, object]:
         name, view = member.name, self.own.get(member.name)
@@ -290,7 +303,8 @@ def _display(*, as_json: bool) -> Iterator[Callable[[StatusSnapshot | CommandErr
                 live.update(Text(str(seen), style="red"), refresh=True)
             else:
                 table = TextTable(_HEADERS, right=_NUMBERS).lines(seen.rows())
-                live.update(Text.from_ansi("\n".join([seen.headline(), *table])), refresh=True)
+                lines = [seen.headline(), *table, *seen.backup_lines()]
+                live.update(Text.from_ansi("\n".join(lines)), refresh=True)
 
         yield show_in_place
 
@@ -303,3 +317,5 @@ def _show_below(seen: StatusSnapshot | CommandError, *, as_json: bool) -> None:
     else:
         print_line(seen.headline())
         print_table(_HEADERS, seen.rows(), right=_NUMBERS)
+        for line in seen.backup_lines():
+            print_line(line)

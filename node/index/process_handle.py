@@ -168,7 +168,7 @@ class Indexer:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env=_child_environment(),
+            env=child_environment(),
             start_new_session=True,  # shield the child from Ctrl-C until it ignores SIGINT
         )
         assert self._process.stdin is not None, "the child's stdin must be a pipe"
@@ -367,7 +367,7 @@ def _exit_text(code: int) -> str:
     return f"the index process exited with code {code}"
 
 
-def _child_environment() -> dict[str, str]:
+def child_environment() -> dict[str, str]:
     """Return an environment in which the child imports the same package as the node."""
     known = os.environ.get("PYTHONPATH")
     path = _PROJECT if known is None else f"{_PROJECT}{os.pathsep}{known}"

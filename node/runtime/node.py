@@ -57,6 +57,7 @@ from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
+from bitnexus.node.runtime.continuous_backup import ContinuousBackup
 from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.format_switch import switch_format
@@ -422,6 +423,7 @@ class Node:
             alarms=self.alarms,
             checkpointer=self._checkpointer,
             watch=self._watch,
+            backup=None if self._backup is None else self._backup.status,
         )
 
     # State for the APIs
@@ -446,7 +448,8 @@ class Node:
         """The alarms about this node itself, which it reports to the other members."""
         found = alarms_of(self._replica, self._repairs, self._indexer, self._checkpointer)
         access = (self.credentials_alarm, self._watch.access_alarm)
-        own = (*self._stalls.alarms, self._disk_space.alarm, *access)
+        backup = None if self._backup is None else self._backup.alarm
+        own = (*self._stalls.alarms, self._disk_space.alarm, *access, backup)
         single = tuple(alarm for alarm in own if alarm is not None)
         unusable = self._transport.unusable.values()
         return (*found, *unusable, *self._readers.alarms, *single, *self._alarm_monitor.alarms)
@@ -490,6 +493,7 @@ class Node:
         own["disk_sync_us"] = self._disk_space.sync_us
         numbers |= scrub_metrics(self._indexer.scrubbed, self._repairs.rows_repaired)
         numbers |= members_metrics(self._watch) | self._alarm_monitor.metrics
+        numbers |= {} if self._backup is None else self._backup.metrics
         return numbers | checkpoint_metrics(self._checkpointer) | own
 
     @property
@@ -588,7 +592,7 @@ class Node:
         self._running = True
         self._loop.start(self._transport.send)
         opened.callback(self._leave)
-        self._start_checkpointer(opened)
+        self._start_copies(opened)
         self._alarm_monitor = AlarmMonitor(
             self._raft,
             certificate=config.tls_certificate,
@@ -662,7 +666,17 @@ class Node:
         await self._transport.start()
         opened.push_async_callback(self._transport.close)
 
-    def _start_checkpointer(self, opened: AsyncExitStack) -> None:
+    def _start_copies(self, opened: AsyncExitStack) -> None:
+        """Start the continuous backup and the PostgreSQL copy, if they are configured."""
+        self._backup: ContinuousBackup | None = None
+        if self.config.backup_repository is not None:
+            self._backup = ContinuousBackup(
+                self.config,
+                is_leader=lambda: self._raft.leadership is not None,
+                applied_index=lambda: self.applied_index,
+                block=self._queries.block,
+            )
+            self._run_task(opened, self._backup.run())
         dsn = self.config.postgres_dsn
         self._checkpointer: Checkpointer | None = None
         if dsn is not None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from bitnexus.node.index.process_handle import Indexer
     from bitnexus.node.index.scrubber import ScrubPass
     from bitnexus.node.member.replica import Replica
-    from bitnexus.node.outcomes import MemberHealth
+    from bitnexus.node.outcomes import BackupStatus, MemberHealth
     from bitnexus.node.peers.transport import TransportCounters
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.node.runtime.damage import DamageHandler
@@ -41,6 +41,7 @@ def cluster_status(
     alarms: tuple[str, ...],
     checkpointer: Checkpointer | None,
     watch: MemberMonitor,
+    backup: BackupStatus | None,
 ) -> ClusterStatus:
     """Return the status of the cluster `name` from the viewpoint of the member `node`."""
     health = watch.health()
@@ -67,6 +68,7 @@ def cluster_status(
         checkpoint=None if checkpointer is None else _checkpoint_status(checkpointer),
         verdict=watch.verdict(),
         transactions_per_second=watch.transactions_per_second,
+        backup=backup,
     )
 
 

@@ -28,6 +28,7 @@ export function Overview({ clusterState, access }) {
       <${RateChart} rates=${cluster.transactions_per_second} />
       <${PostgresCopy} checkpoint=${cluster.checkpoint} />
     </div>
+    <${Backup} backup=${cluster.backup} />
     ${mayRead && html`<${LatestBlocks} cluster=${cluster} isUnreachable=${clusterState.isUnreachable} />`}`;
 }
 
@@ -103,6 +104,18 @@ function RateChart({ rates }) {
         aria-label="Currently ${now} per second, with a peak of ${rateOf(peak)} in the last ten minutes">
         <path class="line" d="M0 ${CHART_HEIGHT - 0.5}H${CHART_WIDTH}" />${bars}</svg>
       <p class="axis" aria-hidden="true"><span>10 minutes ago</span><span>now</span></p>
+    </section>`;
+}
+
+function Backup({ backup }) {
+  if (!backup) return null;
+  const { index, age_s: age, lag_blocks: lag, lag_s: waited, last_error: error } = backup;
+  const tone = error ? "bad" : index < 0 ? "warn" : "good";
+  return html`
+    <section class="card" aria-labelledby="backup-title"><h2 id="backup-title">Backup</h2>
+      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
+      <p>${index < 0 ? "No backed-up block is known." : html`The newest backed-up block, <b>${number(index)}</b>, is ${duration(age)} old.`}${lag > 0 && ` The next block has waited ${duration(waited)}.`}</p>
+      ${error && html`<p class="alarm">${error}</p>`}
     </section>`;
 }
 

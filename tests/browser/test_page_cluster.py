@@ -42,6 +42,18 @@ def test_the_first_transactions_do_not_move_the_blocks(page, cluster):
     assert 1 == len(set(places))
 
 
+def test_the_backup_shows_its_age_and_its_error(page, cluster):
+    with page.expect_response("**/api/v1/cluster*") as response:
+        page.goto(cluster.url("node2"))
+    status, card = response.value.json(), page.get_by_role("region", name="Backup")
+    status["backup"] = {"index": 7, "age_s": 600, "lag_blocks": 2, "lag_s": 90}
+    status["backup"]["last_error"] = "<b>SlowDown</b>"
+    page.route("**/api/v1/cluster*", lambda route: route.fulfill(json=status))
+    page.reload()
+    expect(card).to_contain_text("The newest backed-up block, 7, is 10 min old")
+    expect(card).to_contain_text("<b>SlowDown</b>")
+
+
 def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
     """Without a majority the page shows what is here, says so, and leads to the other nodes."""
     with Ledger(cluster.urls) as ledger:

@@ -38,7 +38,8 @@ async def metrics_of(config):
 async def test_every_metric_is_described_once(tmp_path):
     (config,) = cluster_folders(tmp_path, 1)
     nowhere = f"host={tmp_path} dbname=none"
-    text = await metrics_of(msgspec.structs.replace(config, postgres_dsn=nowhere))
+    copies = {"postgres_dsn": nowhere, "backup_repository": str(tmp_path / "repository")}
+    text = await metrics_of(msgspec.structs.replace(config, **copies))
 
     shown = re.findall(r"(?m)^# TYPE (\S+)", text)
 
