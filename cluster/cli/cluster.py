@@ -13,6 +13,7 @@ import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.node_options import JsonOption, with_options
+from bitnexus.node.cli.repository import LOCATION, FromBackupOption
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -78,6 +79,12 @@ class NewCluster:
     peer_port: PeerPortOption = "7001"
     http_port: HttpPortOption = "8001"
     postgres: PostgresOption = None
+    backup_repository: Annotated[
+        str | None,
+        typer.Option(
+            metavar=LOCATION, help="Back up continuously to this repository. (default: no backups)"
+        ),
+    ] = None
     ca_certificate: Annotated[
         Path | None,
         typer.Option(
@@ -147,6 +154,7 @@ def add(
             show_default=False,
         ),
     ] = None,
+    from_backup: FromBackupOption = None,
     ca_key: CaKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -167,7 +175,9 @@ def add(
             http_ports=http_ports or [http],
         )[0]
 
-    add_new_node(directory, plan, postgres_dsn=postgres, ca_key=ca_key, as_json=as_json)
+    add_new_node(
+        directory, plan, postgres_dsn=postgres, backup=from_backup, ca_key=ca_key, as_json=as_json
+    )
 
 
 @cluster_app.command()

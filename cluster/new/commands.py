@@ -27,11 +27,12 @@ from bitnexus.cluster.new.directories import (
 )
 from bitnexus.consensus.membership.members import GenesisError, load_genesis
 from bitnexus.node.bootstrap import MEMBER_FILE
-from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.cli.files import naming
-from bitnexus.node.cli.init import NewNode, cluster_id, introduce, refuse_taken
+from bitnexus.node.cli.init import NewNode, cluster_id, introduce, refuse_other_chain, refuse_taken
 from bitnexus.node.cli.node_options import TOKEN_VARIABLE
 from bitnexus.node.cli.output import print_line, write_json
+from bitnexus.node.cli.restore import open_source, refuse_other_cluster
 from bitnexus.node.config import GENESIS_FILE, is_loopback
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.cli.init import Introduction
+    from bitnexus.node.cli.restore import Source
 
 _REQUEST_TIMEOUT_S: Final = 5.0
 _TRUST_VARIABLE: Final = "SSL_CERT_FILE"
@@ -69,6 +71,9 @@ def make_new_cluster(
         authority=authority,
         postgres_dsn=new.postgres,
         shared_hosts=shared_hosts,
+        backups={}
+        if new.backup_repository is None
+        else {"backup_repository": new.backup_repository},
     )
     if new.as_json:
         directory = place.absolute()
@@ -90,18 +95,21 @@ def make_new_cluster(
     print_line(f"see {place / README} for how to run the nodes as services and use the cluster")
 
 
+@cleaning_up()
 def add_new_node(
     directory: Path,
     plan: Callable[[Sequence[Member]], Machine],
     *,
     postgres_dsn: str | None,
+    backup: str | None = None,
     ca_key: Path | None,
     as_json: bool,
 ) -> None:
     """Create the directory of a node that joins the running cluster, and print the next steps.
 
     `plan` returns the node's name and addresses, given the current members. A node with the name or
-    the address of a member replaces that member, which is assumed to be lost.
+    the address of a member replaces that member, which is assumed to be lost. With `backup`, the
+    directory includes the verified blocks of that backup or repository.
 
     Raises:
         CommandError: a value is invalid or conflicts with several members, or no node responds.
@@ -110,7 +118,8 @@ def add_new_node(
     _check_postgres(postgres_dsn)
     authority = load_authority(directory, ca_key)
     postgres_dsn = postgres_dsn or postgres_of(directory)
-    cluster = _ask_cluster(directory)
+    source = None if backup is None else open_source(backup)
+    cluster = _ask_cluster(directory, source)
     machine = plan(cluster.invitation.members)
     new = NewNode(
         data_dir=directory / machine.name, name=machine.name, peer=machine.peer, http=machine.http
@@ -120,13 +129,17 @@ def add_new_node(
         others = tuple(one for one in cluster.invitation.members if one != lost)
         cluster = replace(cluster, invitation=replace(cluster.invitation, members=others))
     refuse_taken(new, cluster.invitation)
-    add_node(directory, machine, cluster, authority=authority, postgres_dsn=postgres_dsn)
+    add_node(
+        directory, machine, cluster, authority=authority, postgres_dsn=postgres_dsn, source=source
+    )
     if as_json:
         write_json(_node_document(directory, machine))
         return
     what = f"created {new.data_dir} for {machine.name}, which joins {cluster.genesis.name}"
     if lost is not None:
         what += f" in place of {lost.name}, which must never run again"
+    if source is not None:
+        what += f", with blocks 0 to {source.head.index} from {source.where}"
     print_line(f"{what}; next:")
     for line in start_commands([machine], directory=f"{directory}/"):
         print_line(f"    {line}")
@@ -200,27 +213,35 @@ def _member_in_place_of(machine: Machine, cluster: Introduction) -> Member | Non
     return members[0] if len(members) == 1 else None
 
 
-def _ask_cluster(directory: Path) -> Introduction:
-    """Fetch the current members from the first node that responds, as the administrator."""
+def _ask_cluster(directory: Path, source: Source | None) -> Introduction:
+    """Fetch the current members from the first node that responds, as the administrator.
+
+    That node's chain must contain the last block of `source`.
+    """
     try:
         genesis = load_genesis((directory / GENESIS_FILE).read_text(encoding="utf-8"))
     except (GenesisError, OSError, UnicodeDecodeError) as error:
         raise CommandError(f"{directory / GENESIS_FILE}: {error}", ExitCode.CONFIG) from error
+    if source is not None:
+        refuse_other_cluster(source, cluster_id(genesis))
     addresses = {member.http for member in genesis.members}
     addresses |= {member.http for member in member_files(directory).values()}
     silent = None
     with _as_administrator(directory):
         for address in sorted(addresses):
             try:
-                return introduce(
-                    f"https://{address}",
-                    cluster_id=cluster_id(genesis),
-                    timeout_s=_REQUEST_TIMEOUT_S,
+                url = f"https://{address}"
+                cluster = introduce(
+                    url, cluster_id=cluster_id(genesis), timeout_s=_REQUEST_TIMEOUT_S
                 )
+                if source is not None:
+                    refuse_other_chain(url, source.head)
             except CommandError as error:
                 if error.exit_code != ExitCode.UNREACHABLE:
                     raise
                 silent = error
+            else:
+                return cluster
     raise CommandError(f"no node of the cluster responded: {silent}", ExitCode.UNREACHABLE)
 
 

@@ -30,7 +30,9 @@ from bitnexus.node.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dum
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import reading, write_new
 from bitnexus.node.cli.init import cluster_id
+from bitnexus.node.cli.restore import restore_chain, restore_errors
 from bitnexus.node.config import (
+    CHAIN_DIRECTORY,
     GENESIS_FILE,
     IDENTITY_FILE,
     NODE_FILE,
@@ -47,10 +49,11 @@ from bitnexus.node.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.node.cli.init import Introduction
+    from bitnexus.node.cli.restore import Source
 
 ADMINISTRATOR: Final = "administrator"
 ACCESS_FILE: Final = "access.toml"
@@ -71,6 +74,7 @@ _CLUSTER_FILES: Final = (
 _NODE_FILES: Final = (
     *(IDENTITY_FILE, _UNUSED_FILE, MEMBER_FILE, NODE_FILE, JOIN_FILE),
     *(GENESIS_FILE, ACCESS_FILE, CERTIFICATE_FILE, CA_FILE, *_COPIED),
+    *(CHAIN_DIRECTORY, f"{CHAIN_DIRECTORY}.new"),
 )
 EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - clients need a token, and peers need a member's key
 _PUBLIC: Final = 0o644
@@ -94,6 +98,8 @@ class NodeFiles:
     postgres_dsn: str | None
     shared_hosts: Sequence[str]
     """Additional subject alternative names for every node, such as a load balancer's."""
+    backups: Mapping[str, object]
+    """The `backup_*` settings of node.toml."""
     is_strict: bool = False
     """Whether strict TLS clients must accept the certificate. A cluster that already runs with a
     lax authority must still be able to add nodes."""
@@ -112,6 +118,7 @@ def make_cluster(
     authority: Authority | None,
     postgres_dsn: str | None,
     shared_hosts: Sequence[str] = (),
+    backups: Mapping[str, object] | None = None,
 ) -> Genesis:
     """Create the directories of a new cluster. If `authority` is None, create a new CA.
 
@@ -133,6 +140,7 @@ def make_cluster(
             access=access,
             postgres_dsn=postgres_dsn,
             shared_hosts=shared_hosts,
+            backups=backups or {},
             is_strict=True,
         )
         members = tuple(_make_node(building / one.name, one, files) for one in machines)
@@ -153,8 +161,11 @@ def add_node(
     *,
     authority: Authority,
     postgres_dsn: str | None,
+    source: Source | None = None,
 ) -> Member:
     """Create the directory of a node that joins a running cluster, and return its Member.
+
+    With `source`, the directory includes a chain with the verified blocks of that source.
 
     Raises:
         CommandError: in the same cases as `make_cluster`.
@@ -167,7 +178,11 @@ def add_node(
             access=access,
             postgres_dsn=postgres_dsn,
             shared_hosts=_shared_hosts(directory, authority),
+            backups=_backups_of(directory),
         )
+        if source is not None:
+            with restore_errors(source):
+                restore_chain(source, building / CHAIN_DIRECTORY)
         member = _make_node(building, machine, files)
         write_new(building / GENESIS_FILE, dump_genesis(cluster.genesis), mode=_PUBLIC)
         write_new(building / JOIN_FILE, dump_invitation(cluster.invitation), mode=_PUBLIC)
@@ -216,6 +231,15 @@ def postgres_of(directory: Path) -> str | None:
         if (dsn := read_toml(place / NODE_FILE).get("postgres_dsn")) is not None:
             return str(dsn)
     return None
+
+
+def _backups_of(directory: Path) -> dict[str, object]:
+    """Return the `backup_*` settings of the first existing node that has any."""
+    for place in member_files(directory):
+        settings = read_toml(place / NODE_FILE).items()
+        if backups := {key: value for key, value in settings if key.startswith("backup_")}:
+            return backups
+    return {}
 
 
 def renew_certificates(
@@ -274,6 +298,7 @@ def _make_node(directory: Path, machine: Machine, files: NodeFiles) -> Member:
         settings["peer_bind"] = join_address(EVERYWHERE, machine.peer_port)
     if files.postgres_dsn is not None:
         settings["postgres_dsn"] = files.postgres_dsn
+    settings |= files.backups
     write_new(directory / MEMBER_FILE, dump_member(member), mode=_PUBLIC)
     write_new(directory / ACCESS_FILE, files.access, mode=_SECRET)
     certificate = files.authority.certify(machine.name, machine.host, *files.shared_hosts)

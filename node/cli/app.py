@@ -28,6 +28,13 @@ from bitnexus.node.cli.node_options import (
     with_options,
 )
 from bitnexus.node.cli.proof import head_app, known_cluster, proof_app
+from bitnexus.node.cli.repository import (
+    LOCATION,
+    BackupOfOption,
+    FromBackupOption,
+    UntilOption,
+    VerifiedRepositoryOption,
+)
 from bitnexus.node.cli.statement import statement, totals, users
 from bitnexus.node.cli.token import client_key_app, token_app
 
@@ -43,9 +50,12 @@ node_app = typer.Typer(
 app.add_typer(node_app, name="node", rich_help_panel="Node setup")
 
 
-FromBackupOption = Annotated[
-    Path | None,
-    typer.Option(metavar="DIR", help="Verify this backup and start from its blocks."),
+InsistOption = Annotated[
+    bool,
+    typer.Option(
+        "--although-they-answer",
+        help="Recover even if other members respond. This can cause split brain.",
+    ),
 ]
 _LEDGER = "Ledger"
 _OPERATION = "Operations"
@@ -107,7 +117,7 @@ def doctor(
 
 
 @app.command(rich_help_panel=_OPERATION)
-def verify(
+def verify(  # noqa: PLR0913 - one argument per option
     *,
     data_dir: Annotated[
         Path | None,
@@ -129,33 +139,30 @@ def verify(
     ] = None,
     cluster_id: Annotated[
         str | None,
-        typer.Option(
-            metavar="HEX", help="With --export: the expected cluster id, instead of --genesis."
-        ),
+        typer.Option(metavar="HEX", help="The expected cluster id of an export or a repository."),
     ] = None,
+    repository: VerifiedRepositoryOption = None,
+    backup_of: BackupOfOption = None,
     timeout: TimeoutOption = 10.0,
     as_json: JsonOption = False,
 ) -> None:
     """Verify a chain block by block: every hash, Merkle root and signature.
 
-    --data-dir checks a chain on disk and its index. --export checks a file from `bitnexus export`.
-    Otherwise the chains that the nodes serve over HTTP are checked. Stops at the first invalid
-    block and exits with code 19.
+    --data-dir checks a chain on disk and its index. Without any source, the chains that the nodes
+    serve over HTTP are checked. Stops at the first invalid block and exits with code 19.
     """
     from bitnexus.node.cli.verify import show_verdicts, verify_all
 
-    if export_file is not None:
+    if (export_file, repository, backup_of) != (None, None, None):
         if data_dir is not None or node or postgres is not None:
-            raise CommandError(
-                "--export cannot be combined with --data-dir, --node or --postgres", ExitCode.USAGE
-            )
-        from bitnexus.node.cli.verify import verify_export
-
-        verdict = verify_export(export_file, cluster_id=known_cluster(genesis, cluster_id))
-        show_verdicts([verdict], as_json=as_json)
+            option = "--export" if export_file else "--backup-of" if backup_of else "--repository"
+            detail = f"{option} cannot be combined with --data-dir, --node or --postgres"
+            raise CommandError(detail, ExitCode.USAGE)
+        known = known_cluster(genesis, cluster_id)
+        _verify_copy(export_file, repository, backup_of, cluster_id=known, as_json=as_json)
         return
     if cluster_id is not None:
-        raise CommandError("--cluster-id requires --export", ExitCode.USAGE)
+        raise CommandError("--cluster-id requires --export or --repository", ExitCode.USAGE)
     if data_dir is None and postgres is not None:
         raise CommandError("--postgres requires --data-dir", ExitCode.USAGE)
     verdicts = verify_all(
@@ -166,6 +173,28 @@ def verify(
         timeout_s=timeout,
     )
     show_verdicts(verdicts, as_json=as_json)
+
+
+def _verify_copy(
+    export_file: Path | None,
+    repository: str | None,
+    backup_of: Path | None,
+    *,
+    cluster_id: bytes | None,
+    as_json: bool,
+) -> None:
+    """Verify an export or a backup repository, and print the result."""
+    from bitnexus.node.cli.verify import show_verdicts, verify_export
+    from bitnexus.node.cli.verify_repository import verify_repository
+
+    if export_file is None:
+        verdict = verify_repository(repository, data_dir=backup_of, cluster_id=cluster_id)
+    elif repository is None and backup_of is None:
+        verdict = verify_export(export_file, cluster_id=cluster_id)
+    else:
+        detail = "--export cannot be combined with --repository or --backup-of"
+        raise CommandError(detail, ExitCode.USAGE)
+    show_verdicts([verdict], as_json=as_json)
 
 
 app.add_typer(member_app, name="member", rich_help_panel=_OPERATION)
@@ -183,20 +212,31 @@ def backup(
     data_dir: Annotated[
         Path, typer.Option("--data-dir", help="A node's data directory, or a backup.")
     ],
+    repository: Annotated[
+        str | None,
+        typer.Option(metavar=LOCATION, help="Add the new blocks to this backup repository."),
+    ] = None,
     output: Annotated[
-        Path, typer.Option("--output", "-o", help="The directory to create. Never overwritten.")
-    ],
+        Path | None,
+        typer.Option("--output", "-o", help="Create a full backup here. Never overwritten."),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Back up and verify the committed blocks of a running or stopped node.
 
-    The backup contains no key and no votes. Restore it with `bitnexus node init --from-backup`, or
-    verify and export it like a data directory. Warns if the node is stopped or not ready, because
-    the backup may then lack the newest transactions.
+    A backup contains no key and no votes. Restore it with --from-backup in `bitnexus cluster add`,
+    `node init` or `node recover`. Warns if the node is stopped or not ready, because the backup
+    may then lack the newest transactions. S3 settings come from the AWS_* environment variables.
     """
     from bitnexus.node.cli.export import back_up
+    from bitnexus.node.cli.repository import back_up_to_repository
 
-    back_up(data_dir, output, as_json=as_json)
+    if repository is not None and output is None:
+        back_up_to_repository(data_dir, repository, as_json=as_json)
+    elif output is not None and repository is None:
+        back_up(data_dir, output, as_json=as_json)
+    else:
+        raise CommandError("specify exactly one of --repository and --output", ExitCode.USAGE)
 
 
 @app.command(rich_help_panel=_OPERATION)
@@ -252,6 +292,7 @@ def node_init(
         typer.Option(metavar="HEX", help="With --join or --from-backup: the expected cluster id."),
     ] = None,
     from_backup: FromBackupOption = None,
+    until: UntilOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Create a node's data directory, with a secret key, node.toml and member.json.
@@ -263,6 +304,8 @@ def node_init(
 
     if cluster_id is not None and join is None and from_backup is None:
         raise CommandError("--cluster-id requires --join or --from-backup", ExitCode.USAGE)
+    if until is not None and from_backup is None:
+        raise CommandError("--until requires --from-backup", ExitCode.USAGE)
     if options.client_bind is None and (options.client_keys or options.insecure_clients):
         detail = "--client-key and --insecure-clients require --clients"
         raise CommandError(detail, ExitCode.USAGE)
@@ -271,9 +314,9 @@ def node_init(
     if from_backup is None:
         make_node(new, join_url=url, cluster_id=cluster_id, as_json=as_json)
         return
-    from bitnexus.node.cli.restore import make_restored_node, open_backup
+    from bitnexus.node.cli.restore import make_restored_node, open_source
 
-    source = open_backup(from_backup)
+    source = open_source(from_backup, until)
     make_restored_node(new, source, join_url=url, cluster_id=cluster_id, as_json=as_json)
 
 
@@ -362,19 +405,11 @@ def node_recover(
         bool, typer.Option("--yes", help="Perform the recovery. Without it, only show the plan.")
     ] = False,
     from_backup: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="DIR",
-            help="Recover from this backup, if the node lost its chain but still has its key.",
-        ),
+        str | None,
+        typer.Option(metavar=LOCATION, help="Replace the node's lost chain with this backup."),
     ] = None,
-    insist: Annotated[
-        bool,
-        typer.Option(
-            "--although-they-answer",
-            help="Recover even if other members respond. This can cause split brain.",
-        ),
-    ] = False,
+    until: UntilOption = None,
+    insist: InsistOption = False,
     ignore_postgres: Annotated[
         bool,
         typer.Option(
@@ -392,10 +427,10 @@ def node_recover(
     verified and appended first. Without --yes, nothing is changed.
     """
     if not unsafe:
-        raise CommandError(
-            "recovery may lose committed transactions. Read docs/operating.md, then pass --unsafe",
-            ExitCode.USAGE,
-        )
+        detail = "recovery may lose committed transactions. Read docs/operating.md"
+        raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
+    if until is not None and from_backup is None:
+        raise CommandError("--until requires --from-backup", ExitCode.USAGE)
     from bitnexus.node.cli.recover import recover_node
 
     recover_node(
@@ -405,4 +440,5 @@ def node_recover(
         backup=from_backup,
         as_json=as_json,
         ignores_postgres=ignore_postgres,
+        until=until,
     )

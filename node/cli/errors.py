@@ -77,6 +77,8 @@ class ExitCode(IntEnum):
     """Nothing was recorded because the cluster's disks are full. Free some space and retry."""
     NOT_ALLOWED = 28
     """The token is invalid or lacks the required right."""
+    REPOSITORY_UNAVAILABLE = 30
+    """The directory or the bucket of a backup repository cannot be read or written."""
     HUNG_UP = 129
     """Stopped cleanly by SIGHUP, for example because the terminal was closed."""
     INTERRUPTED = 130
@@ -95,23 +97,25 @@ _KINDS: Final = {
     ExitCode.PORT_IN_USE: "ListenError TransportError",
     ExitCode.FOLDER_IN_USE: "DataFolderInUseError",
     ExitCode.FOLDER_UNWRITABLE: "OSError",
-    ExitCode.FOLDER_FOREIGN: "FormatVersionError",
-    ExitCode.OTHER_CLUSTER: "CheckpointClusterError ClusterMismatchError WrongClusterError",
+    ExitCode.FOLDER_FOREIGN: "FormatVersionError NotARepositoryError",
+    ExitCode.OTHER_CLUSTER: "CheckpointClusterError ClusterMismatchError OtherChainError "
+    "WrongClusterError",
     ExitCode.CORRUPT: "BrokenChainError DamagedBlockError DamagedStoreError",
     ExitCode.DISK_FAILED: "IndexDiskFailedError NoSpaceError StorageFailedError",
     ExitCode.POSTGRES: "CheckpointError",
     ExitCode.UNREACHABLE: "UnavailableError",
     ExitCode.REFUSED: "ExportError InvalidContentError InvalidTransactionError "
     "RecoveryRefusedError RejectedError",
-    ExitCode.NOT_FOUND: "NoClientError NotFoundError",
+    ExitCode.NOT_FOUND: "NoClientError NotFoundError NotInRepositoryError",
     ExitCode.UNKNOWN_FATE: "UnknownChangeFateError UnknownOutcomeError",
-    ExitCode.VERIFY_FAILED: "BackupError NotProvedError",
+    ExitCode.VERIFY_FAILED: "BackupError DamagedRepositoryError NotProvedError",
     ExitCode.ALREADY_THERE: "TargetExistsError",
     ExitCode.INPUT: "ScenarioError",
     ExitCode.LOST_CHAIN: "LostChainError",
     ExitCode.CHANGE_REFUSED: "ChangeRefusedError",
     ExitCode.LEDGER_FULL: "LedgerFullError",
     ExitCode.NOT_ALLOWED: "AccessError",
+    ExitCode.REPOSITORY_UNAVAILABLE: "RepositoryUnavailableError",
 }
 """Exit codes of expected errors, keyed by class name to avoid imports. Other errors are bugs."""
 _OURS: Final = ("bitnexus.", "builtins")

@@ -83,7 +83,8 @@ class NodeSource:
 
 
 @contextmanager
-def _chain_in(data_dir: Path) -> Iterator[ChainStore]:
+def chain_in(data_dir: Path) -> Iterator[ChainStore]:
+    """Open the chain of a data directory or a backup read-only. Raises CommandError."""
     try:
         chain = open_to_read(data_dir)
     except StoreMissingError as error:
@@ -95,11 +96,11 @@ def _chain_in(data_dir: Path) -> Iterator[ChainStore]:
 @contextmanager
 def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | NodeSource]:
     if isinstance(where, Path):
-        with _chain_in(where) as chain:
+        with chain_in(where) as chain:
             stale = None if is_backup(where) else wait_until_current(chain, where)
             yield StoredSource(chain, committed_index(chain, where))
         if stale:
-            _warn(f"the export may lack the newest transactions, because {stale}")
+            warn(f"the export may lack the newest transactions, because {stale}")
     else:
         with closing(NodeSource(where, timeout_s=timeout_s)) as source:
             yield source
@@ -147,7 +148,8 @@ def export_chain(
     )
 
 
-def _warn(text: str) -> None:
+def warn(text: str) -> None:
+    """Write a warning on stderr."""
     sys.stderr.write(f"warning: {printable(text)}\n")
 
 
@@ -194,7 +196,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     require_empty_directory(output, last=LAST_PART)
     created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     try:
-        with _chain_in(data_dir) as chain:
+        with chain_in(data_dir) as chain:
             stale = None if is_backup(data_dir) else wait_until_current(chain, data_dir)
             head = head_at(chain, committed_index(chain, data_dir))
             sealed = time_text(chain.tip(head.index).timestamp_us)
@@ -208,7 +210,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
     warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
     if warning:
-        _warn(warning)
+        warn(warning)
     document = {"folder": str(output.absolute()), "manifest": manifest}
     print_result(
         document | {"last_block_time": sealed, "warning": warning},

@@ -92,7 +92,7 @@ class _LazyConverter:
                 return _DASH_MEANS[ctx.command.name, param.name]
             for text in value if isinstance(value, list | tuple) else (value,):
                 if isinstance(text, str) and not (is_scp_target and text.startswith("scp://")):
-                    _check_path(text, max(param.opts, key=len), may_be_remote=is_scp_target)
+                    check_path(text, max(param.opts, key=len), may_be_remote=is_scp_target)
             if wanted is Path and isinstance(value, str):
                 # Shells do not expand the tilde in `--output=~/name`.
                 value = os.path.expanduser(value)  # noqa: PTH111 - Path raises for `~name.csv`
@@ -105,7 +105,7 @@ class _LazyConverter:
         return self._converter().coerce(value, param=param, ctx=ctx)
 
 
-def _check_path(text: str, parameter: str, *, may_be_remote: bool) -> None:
+def check_path(text: str, parameter: str, *, may_be_remote: bool) -> None:
     """Refuse a value that would become an unintended local path, such as `-`, `s3:` or `host:`."""
     name = parameter if parameter.startswith("-") else parameter.upper()
     if text == "-":

@@ -5,6 +5,7 @@ The command locks the data directory and audits the whole chain first.
 
 from __future__ import annotations
 
+import shlex
 import tempfile
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -16,7 +17,8 @@ from bitnexus.node.bootstrap import load_bootstrap, remembers
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.restore import (
-    open_backup,
+    BackupSource,
+    open_source,
     refuse_other_cluster,
     restore_chain,
     restore_errors,
@@ -50,6 +52,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Genesis, Member
     from bitnexus.node.bootstrap import Bootstrap
+    from bitnexus.node.cli.restore import Source
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.offline.force_recovery import RecoveryPlan
 
@@ -71,26 +74,32 @@ def recover_node(
     *,
     is_confirmed: bool,
     ignores_responding: bool,
-    backup: Path | None,
+    backup: str | None,
     as_json: bool,
     ignores_postgres: bool = False,
+    until: str | None = None,
 ) -> None:
     """Print the recovery plan for a stopped node, and execute it if `is_confirmed` is set.
 
     The recovery is refused while another member responds, unless `ignores_responding` is set. A
     `backup` replaces the node's lost chain. Newer blocks in the configured PostgreSQL are appended
-    first, unless `ignores_postgres` is set.
+    first, unless `ignores_postgres` is set. `until` ends the restore of a repository early.
     """
     config = load_config(data_dir)
+    if until is not None and config.postgres_dsn is not None and not ignores_postgres:
+        detail = "--until requires --ignore-postgres, or PostgreSQL would restore the later blocks"
+        raise CommandError(detail, ExitCode.USAGE)
     with DirectoryLock(config.data_dir / LOCK_FILE):
         bootstrap = load_bootstrap(config)
-        if backup is None:
+        source = None if backup is None else open_source(backup, until)
+        if source is None:
             opened = _own_chain(config, bootstrap.genesis, is_confirmed=is_confirmed)
         else:
-            opened = _restored_chain(backup, config, bootstrap.genesis, is_confirmed=is_confirmed)
+            opened = _restored_chain(source, config, bootstrap.genesis, is_confirmed=is_confirmed)
         dsn = None if ignores_postgres else config.postgres_dsn
         with opened as chain, tempfile.TemporaryFile(dir=config.data_dir) as spool:
-            is_restored = is_confirmed and backup is not None  # a restore audits every block
+            # Only the plan for a full backup skips the restore, which audits every block.
+            is_restored = is_confirmed if isinstance(source, BackupSource) else source is not None
             tail = _verify(chain, bootstrap.genesis, dsn, spool, is_audited=is_restored)
             alive, recovery = _plan(chain, bootstrap, tail)
             block = None
@@ -106,7 +115,7 @@ def recover_node(
     if as_json:
         write_json(_document(result))
     else:
-        _print_plan(result, data_dir, backup, ignores_postgres=ignores_postgres)
+        _print_plan(result, data_dir, backup, until=until, ignores_postgres=ignores_postgres)
 
 
 @contextmanager
@@ -127,24 +136,25 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> I
 
 @contextmanager
 def _restored_chain(
-    backup: Path, config: NodeConfig, genesis: Genesis, *, is_confirmed: bool
+    source: Source, config: NodeConfig, genesis: Genesis, *, is_confirmed: bool
 ) -> Iterator[ChainStore]:
     """Yield a backup's chain. With `is_confirmed`, install it as the node's chain on exit.
 
     The chain is installed atomically with its recovery block. The key therefore never runs in the
     old incarnation, whose votes it has lost.
     """
-    source = open_backup(backup)
     refuse_other_cluster(source, genesis_block(genesis).hash.hex())
     with restore_errors(source):
         require_empty_directory(config.chain_dir)
-        if not is_confirmed:
+        if not is_confirmed and isinstance(source, BackupSource):
             with source.open() as chain:
                 yield chain
             return
         part = config.chain_dir.name
         contents = {part, f"{part}.new"}
-        with staged_directory(config.chain_dir, contents=contents, part=part) as building:
+        with staged_directory(
+            config.chain_dir, contents=contents, part=part, is_trial=not is_confirmed
+        ) as building:
             restore_chain(source, building / part)
             with closing(ChainStore.open(building / part)) as chain:
                 yield chain
@@ -276,7 +286,12 @@ def _postgres_summary(tail: PostgresTail | None, *, is_ignored: bool) -> str:
 
 
 def _print_plan(
-    result: RecoveryResult, data_dir: Path, backup: Path | None, *, ignores_postgres: bool
+    result: RecoveryResult,
+    data_dir: Path,
+    backup: str | None,
+    *,
+    until: str | None,
+    ignores_postgres: bool,
 ) -> None:
     """Print the recovery plan, its consequences and the next step."""
     recovery, block = result.recovery, result.block
@@ -311,8 +326,19 @@ def _print_plan(
     print_line("                  If a majority of them runs again, the result is split brain")
     if result.alive:
         print_line(f"  RESPONDING      {_names(result.alive)}")
+    if until is not None:
+        print_line(f"  backups         if {backup} has later blocks, it rejects the new branch.")
+        print_line("                  Keep it, and set backup_repository to a new location")
+    source = "" if backup is None else f" --from-backup {shlex.quote(backup)}"
+    source += "" if until is None else f" --until {last}"
+    source += " --ignore-postgres" if ignores_postgres else ""
+    _print_next(block, data_dir, source, has_backup=backup is not None)
+
+
+def _print_next(block: Block | None, data_dir: Path, source: str, *, has_backup: bool) -> None:
+    """Print the next command. `source` has the options that select the blocks."""
     if block is None:
-        if backup is None:
+        if not has_backup:
             print_line("Compare this plan on all surviving nodes that list the newest incarnation.")
             print_line(
                 "Choose the node whose last block has the highest term, and break a tie by the"
@@ -323,8 +349,6 @@ def _print_plan(
                 "If a node still has its chain, or a newer backup exists, use that to lose less."
             )
         print_line("Nothing was changed. If the other members are permanently lost, run:")
-        source = "" if backup is None else f" --from-backup {backup}"
-        source += " --ignore-postgres" if ignores_postgres else ""
         print_line(f"  bitnexus node recover --unsafe --yes --data-dir {data_dir}{source}")
         return
     print_line(f"Done: block {block.index}, {block.hash.hex()}")

@@ -1,6 +1,6 @@
-"""Creates a node from a backup or from PostgreSQL.
+"""Creates a node from a backup, a backup repository or PostgreSQL.
 
-Both sources contain committed blocks but no votes. The result is therefore a new node with a new
+These sources contain committed blocks but no votes. The result is therefore a new node with a new
 key and name. It joins like any other node, but fetches only the newer blocks.
 """
 
@@ -10,6 +10,7 @@ import asyncio
 import sys
 from contextlib import aclosing, closing, contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from bitnexus.consensus.block import InvalidBlockError
@@ -31,6 +32,8 @@ from bitnexus.node.cli.init import (
     refuse_taken,
 )
 from bitnexus.node.cli.output import counted, progress_bar
+from bitnexus.node.cli.repository import checked_location, parse_until
+from bitnexus.node.config import split_bucket
 from bitnexus.node.offline.backup import (
     MANIFEST_MISMATCH,
     blocks_through,
@@ -39,13 +42,14 @@ from bitnexus.node.offline.backup import (
     open_to_read,
 )
 from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd, ChainRefusedError, roster_of
+from bitnexus.node.offline.repository_source import RepositorySource
 from bitnexus.node.printable import printable
+from bitnexus.node.repository.repository import SEGMENTS, open_repository
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
 
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.cli.init import NewNode
@@ -146,7 +150,7 @@ class PostgresSource:
         _warn(changes, count)
 
 
-Source: TypeAlias = BackupSource | PostgresSource
+Source: TypeAlias = BackupSource | RepositorySource | PostgresSource
 
 
 def _warn(changes: Sequence[Difference], count: int) -> None:
@@ -164,6 +168,21 @@ def open_backup(directory: Path) -> BackupSource:
     """Check a backup's files against its manifest, and return it as a restore source."""
     with naming(directory):
         return BackupSource(directory, check_backup(directory))
+
+
+def open_source(location: str, until: str | None = None) -> BackupSource | RepositorySource:
+    """Open the value of `--from-backup`, which is a repository or a full backup."""
+    limit = parse_until(until)
+    location = checked_location(location, option="--from-backup")
+    with naming(Path(location)):
+        is_full = split_bucket(location) is None and not (Path(location) / SEGMENTS).exists()
+    if not is_full:
+        return RepositorySource.select(open_repository(location), limit)
+    source = open_backup(Path(location))
+    if limit is not None:
+        convert = f"bitnexus backup --data-dir {location} --repository PATH"
+        raise CommandError(f"--until needs a repository: first run `{convert}`", ExitCode.USAGE)
+    return source
 
 
 def open_postgres(dsn: str) -> PostgresSource:

@@ -69,7 +69,7 @@ class VerifyResult:
     """The result of verifying one subject. Blocks 0 to `through` are valid."""
 
     subject: str
-    """What was verified: `chain`, `index`, `node` or `postgres`."""
+    """What was verified: `chain`, `index`, `repository`, `node` or `postgres`."""
     where: str
     through: int = -1
     transactions: int = 0
@@ -189,7 +189,7 @@ def _verify_chain(
 ) -> VerifyResult:
     """Verify every block. If `head` is given, the chain must end with that block."""
     steps = audit_store(chain, genesis=genesis)
-    verdict = _walk("chain", where, steps, total=chain.last_index + 1)
+    verdict = walk("chain", where, steps, total=chain.last_index + 1)
     is_sound = verdict.finding is None
     if is_sound and head is not None and head != head_at(chain, verdict.through):
         return replace(verdict, finding=AuditFailure(verdict.through, MANIFEST_MISMATCH))
@@ -209,12 +209,13 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> VerifyResult:
             return nothing
         total = index.applied_index + 1
         try:
-            return _walk("index", nothing.where, audit_index(chain, index), total=total)
+            return walk("index", nothing.where, audit_index(chain, index), total=total)
         except (DamagedBlockError, DamagedStoreError) as error:
             raise CommandError(str(error), ExitCode.VERIFY_FAILED) from error
 
 
-def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> VerifyResult:
+def walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> VerifyResult:
+    """Run an audit with a progress bar for `total` blocks, and return its result."""
     through, transactions, finding = -1, 0, None
     changes: list[MemberChange] = []
     with progress_bar(f"verify {subject}", total=total) as move:
@@ -224,7 +225,7 @@ def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Ver
                 through = step.index
                 transactions += step.transactions
                 changes += [] if step.change is None else [step.change]
-                move(step.index + 1)
+                move(min(step.index + 1, total))
     return VerifyResult(
         subject=subject,
         where=where,
@@ -232,7 +233,7 @@ def _walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Ver
         transactions=transactions,
         finding=finding,
         changes=tuple(changes),
-        cluster_records=1 + len(changes) if subject == "chain" and through >= 0 else 0,
+        cluster_records=1 + len(changes) if subject != "index" and through >= 0 else 0,
     )
 
 

@@ -39,14 +39,19 @@ class TargetExistsError(Exception):
 
 @contextmanager
 def staged_directory(
-    final: Path, *, contents: Collection[str], last: str | None = None, part: str | None = None
+    final: Path,
+    *,
+    contents: Collection[str],
+    last: str | None = None,
+    part: str | None = None,
+    is_trial: bool = False,
 ) -> Iterator[Path]:
     """Yield a staging directory, which becomes `final` if the `with` block succeeds.
 
     `contents` lists the names that a run may create. A leftover staging directory with any other
     entry is not deleted. With `part`, only that subdirectory becomes `final`. With `last`, an
     existing `final` is filled in place and the entry named `last` is moved in last. Otherwise a
-    single rename puts everything in place.
+    single rename puts everything in place. With `is_trial`, the result is discarded.
 
     Raises:
         TargetExistsError: `final` is not empty, or the staging directory has unknown entries.
@@ -75,6 +80,8 @@ def staged_directory(
             if is_within:
                 _refuse_others(final)
             yield building
+            if is_trial:
+                return
             built = building if part is None else building / part
             for directory, _, _ in os.walk(built):
                 sync_directory(Path(directory))

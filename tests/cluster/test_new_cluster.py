@@ -315,7 +315,7 @@ def test_added_node_gets_the_ports_of_the_cluster(
     make(tmp_path, "--peer-port", ports[0], "--http-port", ports[1], nodes=nodes)
     genesis = read_genesis(tmp_path / "genesis.json")
     running = Introduction(genesis, Invitation(bytes(32), 0, genesis.members))
-    monkeypatch.setattr(commands, "_ask_cluster", lambda _folder: running)
+    monkeypatch.setattr(commands, "_ask_cluster", lambda _folder, _source: running)
     added = run("cluster", "add", tmp_path, *options, "--json").document
     assert expected == tuple(int(added[key].rpartition(":")[2]) for key in ("peer", "http"))
 

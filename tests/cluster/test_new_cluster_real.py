@@ -40,12 +40,12 @@ def base():
 
 
 class Site:
-    def __init__(self, folder):
+    def __init__(self, folder, *options):
         self.folder = folder
         ports = [str(port) for port in free_ports(6)]
         hosts = ",".join(["127.0.0.1"] * 3)
         places = ("--peer-port", ",".join(ports[:3]), "--http-port", ",".join(ports[3:]))
-        places += ("--tls-san", "ledger.example")
+        places += ("--tls-san", "ledger.example", *options)
         made = run(
             "cluster", "new", "shop", "--nodes", hosts, *places, "--folder", folder, "--json"
         )

@@ -1,0 +1,110 @@
+"""Reads a backup repository as a source for restores and for verification."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.node.offline.audit import AuditFailure, ChainAuditor, Step
+from bitnexus.node.offline.chain_builder import ChainEnd
+from bitnexus.node.repository.errors import (
+    DamagedRepositoryError,
+    NotARepositoryError,
+    NotInRepositoryError,
+)
+from bitnexus.node.repository.repository import MANIFEST
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from bitnexus.node.offline.chain_builder import ChainBuilder
+    from bitnexus.node.repository.repository import Repository
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class RepositorySource:
+    """A restore source with the blocks of a repository up to `head`."""
+
+    repository: Repository
+    head: ChainEnd
+    starts: Sequence[int]
+    """The first block of each segment that is needed, in ascending order."""
+
+    @classmethod
+    def select(
+        cls, repository: Repository, until: int | datetime | None = None
+    ) -> RepositorySource:
+        """Choose the last block to restore: by index, by time (inclusive), or the newest block.
+
+        Raises RepositoryError.
+        """
+        cluster_id, starts = contents_of(repository)
+        if until is None:
+            last = repository.last_of(starts[-1])
+        elif isinstance(until, datetime):
+            last = repository.block_at((until - _EPOCH) // timedelta(microseconds=1))
+        else:
+            last = repository.block(until)
+        if until is not None:  # a backup may have added `last` since the first listing
+            starts = sorted(repository.starts())
+        needed = [first for first in starts if first <= last.index]
+        return cls(repository, ChainEnd(cluster_id, last.index, last.hash), needed)
+
+    @property
+    def where(self) -> str:
+        """The source's name in messages."""
+        return self.repository.location
+
+    def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
+        """Add the blocks up to `head` to `builder`, which verifies them."""
+        with closing(self.repository.blocks(self.starts)) as blocks:
+            for block in islice(blocks, self.head.index + 1):
+                builder.add(block)
+                on_block(block.index)
+
+
+def contents_of(repository: Repository) -> tuple[bytes, list[int]]:
+    """Return the cluster id and the ascending segment starts of a repository that has blocks.
+
+    Raises RepositoryError.
+    """
+    manifest = repository.manifest()
+    if manifest is None:
+        raise NotARepositoryError(f"{repository.location} is empty or does not exist")
+    try:
+        cluster_id = bytes.fromhex(manifest.cluster_id)
+    except ValueError as error:
+        detail = f"{repository.location}: the cluster_id in {MANIFEST} is not in hex"
+        raise NotARepositoryError(detail) from error
+    if not (starts := sorted(repository.starts())):
+        raise NotInRepositoryError(f"{repository.location} contains no blocks yet")
+    return cluster_id, starts
+
+
+def audit_repository(
+    repository: Repository, cluster_id: bytes, starts: Sequence[int]
+) -> Iterator[Step]:
+    """Verify every block as a restore does, without storing it. Stops at the first failure.
+
+    Raises:
+        RepositoryUnavailableError: the storage cannot be read.
+    """
+    auditor = ChainAuditor()
+    try:
+        with closing(repository.blocks(starts)) as blocks:
+            for block in blocks:
+                finding = auditor.check(block)
+                if finding is None and block.index == 0 and block.hash != cluster_id:
+                    what = f"belongs to cluster {block.hash.hex()}, not {cluster_id.hex()}"
+                    finding = AuditFailure(0, what)
+                count = len(block.transactions)
+                yield Step(block.index, count, finding, auditor.change_at(block.index))
+                if finding is not None:
+                    return
+    except DamagedRepositoryError as error:
+        yield Step(error.index, 0, AuditFailure(error.index, error.what))

@@ -1,0 +1,85 @@
+"""The schedule, status and alarm of continuous backups, with real runs and a virtual clock."""
+
+import os
+import shutil
+
+import pytest
+
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.outcomes import BackupStatus
+from bitnexus.node.runtime import continuous_backup
+from bitnexus.node.runtime.continuous_backup import IDLE_S, RETRY_S, ContinuousBackup
+from tests.node.repository.stage import back_up
+
+pytestmark = pytest.mark.asyncio
+
+
+class Member:
+    """A node's state for `ContinuousBackup`. Time 0 is half a second after the last block."""
+
+    def __init__(self, node, society, location, *, is_leader):
+        self.is_leader, self.applied, self.now_s = is_leader, 10, 0
+
+        async def block(index):
+            return society.blocks[index]
+
+        self.backup = ContinuousBackup(
+            NodeConfig(data_dir=node, name="n2", http_port=0, backup_repository=str(location)),
+            is_leader=lambda: self.is_leader,
+            applied_index=lambda: self.applied,
+            block=block,
+            wall_s=lambda: society.tip.timestamp_us / 1e6 + 0.5 + self.now_s,
+        )
+
+    async def at(self, now_s):
+        self.now_s = now_s
+        await self.backup.step(now_s)
+        return self.backup.status
+
+
+async def test_the_leader_backs_up_at_each_interval_and_idleness_is_no_lag(s3, node_at, society):
+    member = Member(node_at(30), society, s3.location, is_leader=True)
+    assert BackupStatus(10, 0, 0, 0, None) == await member.at(0)
+    member.applied = 30
+    assert BackupStatus(10, 59, 20, 59, None) == await member.at(59)
+    assert BackupStatus(30, 60, 0, 0, None) == await member.at(60)
+    s3.requests.clear()
+    assert BackupStatus(30, 3_000, 0, 0, None) == await member.at(3_000)
+    assert (None, []) == (member.backup.alarm, s3.requests)
+    await member.at(60 + IDLE_S)
+    assert {"GET"} == {method for method, _ in s3.requests}
+
+
+async def test_a_follower_only_reads_and_writes_once_it_leads(node_at, society, tmp_path):
+    node, location = node_at(30), tmp_path / "repository"
+    member = Member(node, society, location, is_leader=False)
+    assert (-1, False) == ((await member.at(0)).index, location.exists())
+    back_up(node_at(5), location)
+    assert BackupStatus(5, 240, 5, 240, None) == await member.at(240)
+    assert None is member.backup.alarm
+    await member.at(241)
+    assert "BACKUP: a block has waited 241 s" in member.backup.alarm
+    member.is_leader = True
+    assert (10, None) == ((await member.at(242)).index, member.backup.alarm)
+
+
+async def test_a_failure_raises_the_alarm_until_a_retry_succeeds(node_at, society, tmp_path):
+    mount = tmp_path / "mount"
+    member = Member(node_at(30), society, mount / "repository", is_leader=True)
+    await member.at(0)
+    assert f"failed ({mount}/repository: No such file or directory)" in member.backup.alarm
+    assert 1 == member.backup.metrics["backup_failing"]
+    mount.mkdir()
+    assert (10, None) == ((await member.at(RETRY_S)).index, member.backup.alarm)
+    shutil.rmtree(mount / "repository")
+    assert 10 == (await member.at(RETRY_S + IDLE_S)).index
+    assert (mount / "repository" / "manifest.json").exists()
+    assert 1 == member.backup.metrics["backup_errors_total"]
+
+
+async def test_a_run_that_hangs_is_killed(node_at, society, tmp_path, monkeypatch):
+    monkeypatch.setattr(continuous_backup, "STALL_S", 0.2)
+    (tmp_path / "repository").mkdir()
+    os.mkfifo(tmp_path / "repository" / "manifest.json")  # opening it blocks
+    member = Member(node_at(30), society, tmp_path / "repository", is_leader=True)
+    assert "no progress for 0.2 s" in (await member.at(0)).last_error

@@ -1,0 +1,121 @@
+"""Backups to a real S3 server that throttles, fails, pages its listings or forbids overwriting."""
+
+import itertools
+from datetime import timedelta
+
+import pytest
+
+from bitnexus.node.repository import s3 as s3_module
+from tests.node.archive_stage import bytes_of
+from tests.node.cli_stage import run
+from tests.node.repository.stage import back_up, restored, try_backup
+from tests.s3_fixture import forward, s3_error
+
+
+@pytest.fixture(autouse=True)
+def quick_retries(monkeypatch):
+    pause = timedelta(milliseconds=1)
+    backoff = {"init_backoff": pause, "max_backoff": 2 * pause}
+    monkeypatch.setitem(s3_module.RETRIES, "backoff", backoff)
+
+
+def is_listing(path):
+    return "list-type" in path
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        s3_error(503, "SlowDown"),
+        s3_error(429, "TooManyRequests"),
+        s3_error(500, "InternalError"),
+        None,
+    ],
+    ids=["slow-down", "too-many-requests", "internal-error", "closed-connection"],
+)
+def test_every_request_is_retried(s3, society, node_at, tmp_path, fault):
+    counters = {}
+
+    def fail_every_other_attempt(request):
+        counter = counters.setdefault((request.command, request.path), itertools.count())
+        return request.forward() if next(counter) % 2 else fault
+
+    s3.respond = fail_every_other_attempt
+    assert 31 == back_up(node_at(30), s3.location)["new_blocks"]
+    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+
+
+def test_an_upload_whose_response_is_lost_is_not_repeated(s3, society, node_at, tmp_path):
+    def lose_success(request):
+        response = request.forward()
+        is_stored = request.command == "PUT" and response[0] == 200
+        return s3_error(500, "InternalError") if is_stored else response
+
+    s3.respond = lose_success
+    assert 30 == back_up(node_at(30), s3.location)["through"]
+    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+
+
+def test_an_outage_fails_the_run_and_the_next_run_continues(s3, society, node_at, tmp_path):
+    node = node_at(30)
+    s3.respond = lambda one: s3_error(503, "SlowDown") if len(s3.requests) > 8 else one.forward()
+    result = try_backup(node, s3.location)
+    assert (30, f"{s3.location}: SlowDown: injected") == (result.code, result.error)
+    assert 30 == run("verify", "--repository", s3.location).code  # an outage is not damage
+    s3.respond = lambda request: request.forward()
+    assert 0 < back_up(node, s3.location)["new_blocks"] < 31
+    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+
+
+def test_a_backup_reads_one_page_and_a_restore_reads_all(s3, society, node_at, tmp_path):
+    s3.respond = lambda one: (
+        one.forward_unsigned(query="&max-keys=2") if is_listing(one.path) else one.forward()
+    )
+    back_up(node_at(29), s3.location)
+    s3.requests.clear()
+    back_up(node_at(30), s3.location)
+    assert ["GET", "GET", "GET", "PUT"] == [method for method, _ in s3.requests]
+    s3.requests.clear()
+    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert sum(is_listing(path) for _, path in s3.requests) >= 4
+
+
+def test_a_bucket_that_forbids_overwriting_and_deleting_works(s3, society, node_at, tmp_path):
+    def write_once(request):
+        is_new = request.command == "PUT" and forward(s3.upstream, "HEAD", request.path)[0] == 404
+        is_allowed = is_new or request.command == "GET"
+        return request.forward() if is_allowed else s3_error(403, "AccessDenied")
+
+    s3.respond = write_once
+    back_up(node_at(10), s3.location)
+    back_up(node_at(30), s3.location)
+    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+
+
+def test_a_server_without_conditional_writes_is_refused(s3, node_at):
+    s3.respond = lambda request: request.forward_unsigned(without=["if-none-match"])
+    node = node_at(10)
+    for _ in range(2):
+        result = try_backup(node, s3.location)
+        assert (30, True) == (result.code, "ignores If-None-Match" in result.error)
+    assert not any("block-" in path for _, path in s3.requests)
+
+
+def test_a_wrong_key_is_reported_without_the_key(s3, node_at, monkeypatch):
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong-secret")
+    result = try_backup(node_at(10), s3.location)
+    assert (30, True) == (result.code, "SignatureDoesNotMatch" in result.error)
+    assert "wrong-secret" not in result.error
+
+
+def test_a_missing_bucket_is_reported(s3):
+    result = run("verify", "--repository", "s3://missing/ledger")
+    assert (30, True) == (result.code, "NoSuchBucket" in result.error), result
+
+
+def test_a_read_only_key_cannot_back_up(s3, node_at):
+    s3.respond = lambda one: (
+        one.forward() if one.command == "GET" else s3_error(403, "AccessDenied")
+    )
+    result = try_backup(node_at(10), s3.location)
+    assert (30, True) == (result.code, "AccessDenied" in result.error)
