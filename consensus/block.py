@@ -15,8 +15,8 @@ import msgspec
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
-from bitnexus.consensus.decisions import SALT_BYTES, leaves_of
-from bitnexus.consensus.merkle import CompactRange, leaf_hash, transactions_root
+from bitnexus.consensus.decisions import SALT_BYTES, root_of_block
+from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.consensus.payload import (
     DECODE_ERRORS,
     ENCODER,
@@ -349,7 +349,7 @@ class Sealer:
             index=parent.index + 1,
             term=term,
             previous_hash=parent.hash,
-            transactions_root=transactions_root(leaves_of(transactions)),
+            transactions_root=root_of_block(transactions),
             transaction_count=len(transactions),
             history_root=parent.history.root(),
             timestamp_us=max(wall_us, parent.timestamp_us),
@@ -394,10 +394,10 @@ def check_content(block: Block) -> None:
         detail = f"{len(block.transactions)} transactions, not {block.header.transaction_count}"
         raise InvalidBlockError(Rule.COUNT, detail)
     try:
-        leaves = leaves_of(block.transactions)
+        root = root_of_block(block.transactions)
     except InvalidTransactionError as error:
         raise InvalidBlockError(Rule.ENCODING, str(error)) from None
-    if block.header.transactions_root != transactions_root(leaves):
+    if block.header.transactions_root != root:
         raise InvalidBlockError(Rule.TRANSACTIONS_ROOT, "does not match the transactions")
 
 

@@ -1,8 +1,8 @@
 """ctypes bindings for the optional C library, which hashes, validates and parses in bulk.
 
 The library is built with the package if a C compiler is available. Each function has an equivalent
-Python fallback in `consensus.hashing`, `consensus.fast_codec` or `storage.index`. Calls release the
-GIL. With ctypes, one build works for every Python version.
+Python fallback in `consensus` or `storage.index`. Calls release the GIL. With ctypes, one build
+works for every Python version.
 """
 
 from __future__ import annotations
@@ -27,6 +27,9 @@ def _load() -> ctypes.CDLL | None:
         return None
     messages = (ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t)
     bodies = (ctypes.c_char_p, ctypes.c_size_t, ctypes.c_size_t)
+    data, size = ctypes.c_char_p, ctypes.c_size_t
+    output = (ctypes.c_void_p, ctypes.POINTER(size))
+    accounts = (data, size, data, data)
     try:
         library = ctypes.CDLL(spec.origin)
         library.ledger_hash_leaves.argtypes = (*messages, ctypes.c_int, ctypes.c_char_p)
@@ -34,9 +37,14 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_find_starts.argtypes = (*bodies, ctypes.c_char_p)
         library.ledger_read_heads.argtypes = (*bodies, *(ctypes.c_char_p,) * 3)
         library.ledger_hash_slices.argtypes = (*messages, ctypes.c_char_p)
+        library.ledger_hash_decisions.argtypes = (*messages, size, data)
+        library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *output)
+        library.ledger_post_transfers.argtypes = (*messages, *accounts, data, size, *output)
+        library.ledger_list_subjects.argtypes = (*messages, data, *output)
     except (OSError, AttributeError):  # built for another platform or from other sources
         return None
-    library.ledger_find_users.restype = ctypes.c_size_t
+    library.ledger_find_users.restype = size
+    library.ledger_scan_transfers.restype = library.ledger_post_transfers.restype = size
     return library
 
 
@@ -70,18 +78,63 @@ class Heads(NamedTuple):
     users: Users
 
 
+class Output:
+    """A buffer for an output whose size the library reports."""
+
+    def __init__(self, capacity: int) -> None:
+        self._buffer = bytearray(capacity + 1)
+        self._size = ctypes.c_size_t(capacity)
+        start = ctypes.byref(ctypes.c_char.from_buffer(self._buffer))
+        self.arguments = start, ctypes.byref(self._size)
+
+    @property
+    def written(self) -> memoryview:
+        """The bytes that the library has written."""
+        return memoryview(self._buffer)[: self._size.value]
+
+
+def packed(items: Sequence[bytes]) -> tuple[bytes, bytes, int]:
+    """Return the arguments that pass a list to the library: its bytes, its sizes and its length."""
+    return b"".join(items), array("I", map(len, items)).tobytes(), len(items)
+
+
+def hash_decisions(library: ctypes.CDLL, transactions: Sequence[bytes]) -> bytes | None:
+    """Return the Merkle root of one or more transactions, or None if Python must compute it."""
+    root, inputs = ctypes.create_string_buffer(_HASH_BYTES), packed(transactions)
+    return root.raw if library.ledger_hash_decisions(*inputs, len(inputs[0]), root) else None
+
+
+def list_subjects(library: ctypes.CDLL, decisions: Sequence[bytes]) -> tuple[bytes, bytes]:
+    """Return the subjects of verified decisions, each followed by NUL, and their counts.
+
+    Each count is a signed byte. It is -1 for a decision that the library has skipped.
+    """
+    counts, inputs = ctypes.create_string_buffer(len(decisions)), packed(decisions)
+    subjects = Output(len(inputs[0]))
+    library.ledger_list_subjects(*inputs, counts, *subjects.arguments)
+    return bytes(subjects.written), counts.raw
+
+
+def hash_slices(library: ctypes.CDLL, joined: bytes, borders: bytes) -> bytes:
+    """Return the concatenated hashes of slices, given as native u32 pairs of start and end."""
+    count = len(borders) // (2 * _NUMBER_BYTES)
+    hashes = ctypes.create_string_buffer(_HASH_BYTES * count)
+    if not library.ledger_hash_slices(joined, borders, count, hashes):
+        raise MemoryError
+    return hashes.raw
+
+
 def hash_leaves(library: ctypes.CDLL, leaves: Sequence[bytes], *, wants_root: bool) -> bytes:
     """Return the concatenated leaf hashes. With `wants_root`, the first hash is the root."""
     hashes = ctypes.create_string_buffer(_HASH_BYTES * len(leaves))
-    joined, sizes = b"".join(leaves), array("I", map(len, leaves)).tobytes()
-    if not library.ledger_hash_leaves(joined, sizes, len(leaves), wants_root, hashes):
+    if not library.ledger_hash_leaves(*packed(leaves), wants_root, hashes):
         raise MemoryError
     return hashes.raw
 
 
 def find_users(library: ctypes.CDLL, transactions: Sequence[bytes]) -> Users | None:
     """Locate the user ids. Return None if a transaction is invalid or has a reserved kind."""
-    joined, sizes = b"".join(transactions), array("I", map(len, transactions)).tobytes()
+    joined, sizes, _ = packed(transactions)
     borders = ctypes.create_string_buffer(2 * len(sizes))
     count = library.ledger_find_users(joined, sizes, len(transactions), borders)
     return Users(joined, borders.raw) if count == len(transactions) else None
@@ -101,7 +154,5 @@ def read_heads(library: ctypes.CDLL, bodies: Sequence[bytes], count: int) -> Hea
     borders, kinds = (ctypes.create_string_buffer(each * _NUMBER_BYTES * count) for each in (2, 1))
     if not library.ledger_read_heads(joined, len(joined), count, ids, borders, kinds):
         return None
-    hashes = ctypes.create_string_buffer(_HASH_BYTES * count)
-    if not library.ledger_hash_slices(joined, borders, count, hashes):
-        raise MemoryError
-    return Heads(ids.raw, hashes.raw, kinds.raw, Users(joined, borders.raw))
+    users = Users(joined, borders.raw)
+    return Heads(ids.raw, hash_slices(library, *users), kinds.raw, users)

@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
+from bitnexus.consensus.compiled import LIBRARY, hash_decisions
 from bitnexus.consensus.hashing import leaf_hashes
+from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, InvalidTransactionError
 from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
 
@@ -69,6 +71,14 @@ def records_request(stored: bytes, request: bytes) -> bool:
     if is_decision(stored):
         return decode_stored(stored).parts[0][SALT_BYTES:] == request
     return stored == request
+
+
+def root_of_block(transactions: Sequence[bytes]) -> bytes:
+    """Return the Merkle root of the leaves of a block's transactions. Raises like `leaves_of`."""
+    root = None
+    if LIBRARY is not None and has_decisions(transactions):
+        root = hash_decisions(LIBRARY, transactions)
+    return root or transactions_root(leaves_of(transactions))
 
 
 def leaves_of(transactions: Sequence[bytes]) -> Sequence[bytes]:

@@ -7,9 +7,10 @@ equal their positions in the lists that programs for format 1 read.
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.accounts.fast_path import accept_transfers, remaining
 from bitnexus.consensus.accounts.operations import (
     ACCOUNTS_FORMAT,
     Condition,
@@ -25,6 +26,7 @@ from bitnexus.consensus.accounts.results import (
     TransferStatus,
     count_plain,
     decisions_in,
+    decode_account,
     decode_decision,
     encode_result,
 )
@@ -38,6 +40,7 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.decisions import (
     ACCEPTED,
+    OPERATION_MARK,
     RECORD_MARK,
     SALT_BYTES,
     decode_stored,
@@ -50,15 +53,19 @@ from bitnexus.consensus.transaction import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import Decision, Result
     from bitnexus.consensus.accounts.rules import Books
     from bitnexus.consensus.block import Block
 
+    Cache = Callable[[Sequence[str]], Sequence[bytes | None]]
+    """Returns the encoded state of each account, or None if the state is not in memory."""
+
 _RECORD_START: Final = RECORD_MARK + bytes((0xC4, TRANSACTION_ID_BYTES))
 """The msgpack headers of a plain record's array and id."""
+_CONDITION_TAG: Final = ENCODER.encode(Condition.__struct_config__.tag)
 
 
 class BlockChanges:
@@ -69,7 +76,8 @@ class BlockChanges:
         self.records = records
         self.decisions: dict[bytes, bytes] = {}
         """The encoded decisions by id, in the block's order."""
-        self.accounts: dict[str, AccountState] = {}
+        self.states: dict[str, bytes] = {}
+        """The encoded final state of each changed account."""
         self.status_changes: dict[bytes, StatusChange] = {}
 
     @classmethod
@@ -81,6 +89,11 @@ class BlockChanges:
             changes.add(raw, decision.operation, decision.results, is_accepted=is_accepted)
         return changes
 
+    @property
+    def accounts(self) -> dict[str, AccountState]:
+        """The final state of each changed account. Each access decodes all of them."""
+        return {name: decode_account(state) for name, state in self.states.items()}
+
     @cached_property
     def last_records(self) -> dict[str, bytes]:
         """The id of each user's newest accepted record. Only conditions need it."""
@@ -91,9 +104,9 @@ class BlockChanges:
     ) -> None:
         """Append the encoded decision `raw`, which records `operation` and `results`."""
         self.decisions[operation.id] = raw
-        for result in results:
+        for result, part in zip(results, decode_stored(raw).parts[1:], strict=True):
             if isinstance(result, AccountState):
-                self.accounts[result.name] = result
+                self.states[result.name] = part[SALT_BYTES:]
             elif isinstance(result, StatusChange) and result.status is not TransferStatus.HELD:
                 self.status_changes[result.transfer] = result
         if is_accepted and isinstance(operation.terms, Condition):
@@ -103,14 +116,21 @@ class BlockChanges:
 class BlockState:
     """The books in the middle of a block: the state `before` it, plus its changes so far."""
 
-    def __init__(self, before: Books, records: Sequence[bytes], timestamp_us: int) -> None:
+    def __init__(
+        self, before: Books, records: Sequence[bytes], timestamp_us: int, cache: Cache | None = None
+    ) -> None:
+        """A `cache` of the accounts in `before` enables the fast path for simple transfers."""
         self.changes = BlockChanges(records)
+        self.free_bytes = 0
+        """The space that is left for new decisions."""
+        self._cache = cache
         self._before = before
         self._timestamp_us = timestamp_us
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
-        return self.changes.accounts.get(name) or self._before.account(name)
+        state = self.changes.states.get(name)
+        return self._before.account(name) if state is None else decode_account(state)
 
     def decision(self, operation_id: bytes) -> Decision | None:
         """See `Books.decision`."""
@@ -133,6 +153,27 @@ class BlockState:
         except Declined as declined:
             return declined.reason.value, [declined.facts]
 
+    def add_simple(self, run: Sequence[bytes], salts: Iterator[bytes] | None = None) -> int:
+        """Add the leading transfers that `fast_path.accept_transfers` accepts, and count them."""
+        if self._cache is None:
+            return 0
+        states_of = partial(self._states_of, self._cache)
+        decisions, states = accept_transfers(
+            run, states_of, salts=salts, free_bytes=self.free_bytes
+        )
+        self.changes.decisions.update(zip(transaction_ids(decisions), decisions, strict=True))
+        self.changes.states.update(states)
+        self.free_bytes -= sum(map(len, decisions)) + len(decisions) * TRANSACTION_OVERHEAD_BYTES
+        return len(decisions)
+
+    def _states_of(self, cache: Cache, names: list[str]) -> list[bytes]:
+        states = map(self.changes.states.get, names, cache(names))
+        return [state or self._read_state(name) for name, state in zip(names, states, strict=True)]
+
+    def _read_state(self, name: str) -> bytes:
+        account = self._before.account(name)
+        return b"" if account is None else encode_result(account)
+
 
 def decide_block(
     requests: Sequence[bytes],
@@ -141,6 +182,7 @@ def decide_block(
     timestamp_us: int,
     due_holds: Sequence[bytes],
     salts: Iterator[bytes],
+    cache: Cache | None = None,
 ) -> BlockChanges:
     """Decide the leader's next block, which holds the `records` and then the `decisions` returned.
 
@@ -150,24 +192,27 @@ def decide_block(
     """
     records, operations = _split(requests[: MAX_BLOCK_TRANSACTIONS - len(due_holds)])
     expiries = [_expiry(hold_id, operation_id=next(salts)) for hold_id in due_holds]
-    state = BlockState(before, records, timestamp_us)
-    free_bytes = MAX_BLOCK_BYTES - sum(map(len, records))
-    free_bytes -= (len(records) + 1) * TRANSACTION_OVERHEAD_BYTES
-    for request, operation in expiries + operations:
+    state = BlockState(before, records, timestamp_us, cache)
+    state.free_bytes = MAX_BLOCK_BYTES - sum(map(len, records))
+    state.free_bytes -= (len(records) + 1) * TRANSACTION_OVERHEAD_BYTES
+    for _, request in remaining(expiries + operations, partial(state.add_simple, salts=salts)):
+        operation = decode_operation(request)
         verdict, results = state.decide(operation)
         is_accepted = verdict == ACCEPTED
         if not is_accepted and isinstance(operation.terms, Expire):
             continue
         parts = [next(salts) + data for data in (request, *map(encode_result, results))]
         raw = ENCODER.encode((operation.id, verdict, parts))
-        free_bytes -= len(raw) + TRANSACTION_OVERHEAD_BYTES
-        if free_bytes < 0:
+        state.free_bytes -= len(raw) + TRANSACTION_OVERHEAD_BYTES
+        if state.free_bytes < 0:
             break
         state.changes.add(raw, operation, results, is_accepted=is_accepted)
     return state.changes
 
 
-def check_decisions(block: Block, before: Books, *, chain_format: int) -> BlockChanges:
+def check_decisions(
+    block: Block, before: Books, *, chain_format: int, cache: Cache | None = None
+) -> BlockChanges:
     """Decide a block again, and return its changes. Raises InvalidBlockError if it differs.
 
     `chain_format` is the format in effect before the block. The caller checks that no id is reused.
@@ -179,12 +224,13 @@ def check_decisions(block: Block, before: Books, *, chain_format: int) -> BlockC
         raise InvalidBlockError(Rule.DECISION, detail)
     if decisions and chain_format < ACCOUNTS_FORMAT:
         raise InvalidBlockError(Rule.DECISION, f"chain format {chain_format} has no decisions")
-    state = BlockState(before, records, block.timestamp_us)
-    for position, raw in enumerate(decisions, count):
+    state = BlockState(before, records, block.timestamp_us, cache)
+    for number, raw in remaining(decisions, state.add_simple):
         try:
             _check_decision(raw, state)
         except InvalidTransactionError as error:
-            raise InvalidBlockError(Rule.DECISION, f"transaction {position}: {error}") from None
+            detail = f"transaction {count + number}: {error}"
+            raise InvalidBlockError(Rule.DECISION, detail) from None
     return state.changes
 
 
@@ -221,14 +267,16 @@ def _are_records(transactions: Sequence[bytes]) -> bool:
     return has_ids and lowest.startswith(_RECORD_START) and highest.startswith(_RECORD_START)
 
 
-def _split(requests: Sequence[bytes]) -> tuple[list[bytes], list[tuple[bytes, Operation]]]:
+def _split(requests: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
     """Separate a prefix of the requests into plain records and operations.
 
     The prefix ends before a record that would overtake a conditional record of the same user. It
     also ends when the records fill half a block, which leaves space for the largest decision.
     """
+    if min(requests, default=b"") >= OPERATION_MARK:
+        return [], list(requests)
     records: list[bytes] = []
-    operations: list[tuple[bytes, Operation]] = []
+    operations: list[bytes] = []
     conditional_users: set[str] = set()
     record_bytes = 0
     for raw in requests:
@@ -240,15 +288,15 @@ def _split(requests: Sequence[bytes]) -> tuple[list[bytes], list[tuple[bytes, Op
                 break
             records.append(raw)
             continue
-        operation = decode_operation(raw)
-        operations.append((raw, operation))
-        if isinstance(operation.terms, Condition):
-            conditional_users.add(operation.user_id)
+        operations.append(raw)
+        if _CONDITION_TAG in raw:  # much faster than decoding every operation
+            operation = decode_operation(raw)
+            if isinstance(operation.terms, Condition):
+                conditional_users.add(operation.user_id)
     return records, operations
 
 
-def _expiry(hold_id: bytes, *, operation_id: bytes) -> tuple[bytes, Operation]:
+def _expiry(hold_id: bytes, *, operation_id: bytes) -> bytes:
     """Build the expiry of a hold. Its id is unpredictable, so no client can take it first."""
     terms = Expire(original=hold_id)
-    raw = encode_operation(terms, operation_id=operation_id, user_id=scope_of(terms))
-    return raw, decode_operation(raw)
+    return encode_operation(terms, operation_id=operation_id, user_id=scope_of(terms))

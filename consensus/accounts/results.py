@@ -6,6 +6,7 @@ rules. Numbers of units are encoded as decimal text, because they can exceed 64 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from enum import StrEnum, unique
 from typing import TYPE_CHECKING, Final
 
@@ -23,7 +24,13 @@ from bitnexus.consensus.accounts.operations import (
     Void,
     decode_operation,
 )
-from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is_decision
+from bitnexus.consensus.decisions import (
+    ACCEPTED,
+    SALT_BYTES,
+    decode_stored,
+    has_decisions,
+    is_decision,
+)
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, InvalidTransactionError
 
 if TYPE_CHECKING:
@@ -110,6 +117,7 @@ Result = AccountState | StatusChange | DeclineFacts
 
 # Without `strict`, the decoder converts decimal text to integers.
 _DECODER: Final = msgspec.msgpack.Decoder(Result, strict=False)
+_ACCOUNT_DECODER: Final = msgspec.msgpack.Decoder(AccountState, strict=False)
 
 
 class Decision(msgspec.Struct, frozen=True, gc=False):
@@ -206,6 +214,11 @@ def decode_result(part: bytes) -> Result:
     return result
 
 
+def decode_account(state: bytes) -> AccountState:
+    """Decode the output of `encode_result` for an account."""
+    return _ACCOUNT_DECODER.decode(state)
+
+
 def decode_decision(raw: bytes) -> Decision:
     """Decode a decision from a verified block. Raises InvalidTransactionError."""
     stored = decode_stored(raw)
@@ -234,7 +247,6 @@ def records_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
 
 def count_plain(transactions: Sequence[bytes]) -> int:
     """Return the number of records without a condition, which come first in a valid block."""
-    count = len(transactions)
-    while count and is_decision(transactions[count - 1]):
-        count -= 1
-    return count
+    if not has_decisions(transactions):
+        return len(transactions)
+    return bisect_left(transactions, 1, key=is_decision)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
-from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.results import decode_account, decode_decision
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.block import InvalidBlockError, Rule
 from bitnexus.consensus.decisions import has_decisions
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 class AppliedBooks(Books, Protocol):
     """The books as of the last applied block."""
+
+    def cached_states(self, names: Sequence[str]) -> Sequence[bytes | None]:
+        """Return the encoded state of each account, or None if the state is not in memory."""
 
     def first_recorded(self, ids: Sequence[bytes]) -> bytes | None:
         """Return the first id that is in an applied block, or None."""
@@ -47,11 +50,17 @@ class Tail:
         self._applied_index = log.applied_index
         self._blocks: deque[_Unapplied] = deque()
         self._ids: set[bytes] = set()
-        self._accounts: dict[str, AccountState] = {}
+        self._accounts: dict[str, bytes] = {}
+        """The encoded state of each account that an unapplied block changes."""
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
-        return self._accounts.get(name) or self._applied.account(name)
+        state = self._accounts.get(name)
+        return self._applied.account(name) if state is None else decode_account(state)
+
+    def cached_states(self, names: Sequence[str]) -> Sequence[bytes | None]:
+        """See `AppliedBooks.cached_states`."""
+        return list(map(self._accounts.get, names, self._applied.cached_states(names)))
 
     def decision(self, operation_id: bytes) -> Decision | None:
         """See `Books.decision`."""
@@ -90,7 +99,7 @@ class Tail:
     def verify(self, block: Block) -> None:
         """Check the next block's ids and decisions, and append it. Raises InvalidBlockError."""
         chain_format = self._log.roster.format_at(block.index - 1)
-        changes = check_decisions(block, self, chain_format=chain_format)
+        changes = check_decisions(block, self, chain_format=chain_format, cache=self.cached_states)
         ids = unique_ids(block)
         reused = min(ids & self._ids, default=None)
         reused = reused or self._applied.first_recorded(transaction_ids(block.transactions))
@@ -105,24 +114,24 @@ class Tail:
         ids = ids or set(transaction_ids(block.transactions))
         self._blocks.append(_Unapplied(block, ids, changes))
         self._ids |= ids
-        self._accounts.update(changes.accounts)
+        self._accounts.update(changes.states)
 
-    def take_applied(self, block: Block) -> dict[str, AccountState]:
-        """Remove the block that is being applied, and return the accounts that it changes."""
+    def take_applied(self, block: Block) -> dict[str, bytes]:
+        """Remove the block that is being applied, and return the encoded accounts it changes."""
         assert block.index == self._applied_index + 1, "blocks are applied in order"
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
-            return BlockChanges.of(block).accounts if has_decisions(block.transactions) else {}
+            return BlockChanges.of(block).states if has_decisions(block.transactions) else {}
         _, ids, changes = self._blocks.popleft()
         if not self._blocks:
             self._clear()
-            return changes.accounts
+            return changes.states
         self._ids -= ids
-        for name, account in changes.accounts.items():
-            if self._accounts[name] is account:
+        for name, state in changes.states.items():
+            if self._accounts[name] is state:
                 del self._accounts[name]
-        return changes.accounts
+        return changes.states
 
     def _clear(self) -> None:
         self._blocks.clear()

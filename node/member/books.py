@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.blocks import decide_block
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
-from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.results import decode_account, decode_decision, encode_result
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.decisions import OPERATION_MARK, is_decision
@@ -21,19 +21,26 @@ from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.subjects import ACCOUNT, HOLD_KEY, TRANSFER
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.raft import Raft
     from bitnexus.storage.index.recent import Lookup, Place
 
-CACHED_ACCOUNTS: Final = 200_000
+CACHED_ACCOUNTS: Final = 1_100_000
+"""The capacity of the cache, at about 200 bytes each. A long name counts as several accounts."""
+_LONG_NAME_BYTES: Final = 40
+_EVICTED_AT_ONCE: Final = 2_000
 READS_PER_PUMP: Final = 200
 """The budget of a pump, in reads that miss the cache. Each takes about 0.1 ms."""
 DECISIONS_PER_READ: Final = 8
 """The number of decisions that cost as much of the budget as one read."""
 EXPIRIES_PER_BLOCK: Final = 200
+
+
+def _weight_of(names: Iterable[str]) -> int:
+    return sum(1 + len(name.encode()) // _LONG_NAME_BYTES for name in names)
 
 
 class _BudgetSpentError(Exception):
@@ -49,24 +56,30 @@ class IndexedBooks:
         self.max_cached = CACHED_ACCOUNTS
         self._lookup = lookup
         self._read = read
-        self._accounts: dict[str, AccountState] = {}
-        """The cache of accounts. The accounts that changed longest ago come first."""
+        self._accounts: dict[str, bytes] = {}
+        """The cache of encoded accounts, in the order in which they were added."""
+        self._weight = 0
         self._found: dict[str | bytes, bytes | None] = {}
         """The transactions read since the last applied block, so that postponed work advances."""
 
     def cached_account(self, name: str) -> AccountState | None:
         """Return an account if it is in the cache. None does not mean that it does not exist."""
-        return self._accounts.get(name)
+        state = self._accounts.get(name)
+        return None if state is None else decode_account(state)
+
+    def cached_states(self, names: Sequence[str]) -> Sequence[bytes | None]:
+        """See `AppliedBooks.cached_states`."""
+        return list(map(self._accounts.get, names))
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
-        account = self._accounts.get(name)
+        account = self.cached_account(name)
         if account is None and (raw := self._find(ACCOUNT + name)) is not None:
             changed = decode_decision(raw).accounts if is_decision(raw) else []
             account = next((one for one in changed if one.name == name), None)
             if account is None:
                 raise IndexMismatchError(f"the index lists a wrong entry for account {name!r}")
-            self._accounts[name] = account
+            self._store({name: encode_result(account)})
         return account
 
     def decision(self, operation_id: bytes) -> Decision | None:
@@ -96,19 +109,25 @@ class IndexedBooks:
         places = self._lookup.places(ids)
         return ids[places.index(next(filter(None, places)))] if any(places) else None
 
-    def apply(self, accounts: Mapping[str, AccountState]) -> None:
-        """Advance by one block that changes `accounts`.
+    def apply(self, states: Mapping[str, bytes]) -> None:
+        """Advance by one block that gives some accounts new encoded `states`.
 
         Only this method evicts accounts, so postponed work never loses what it has read.
         """
         self._found.clear()
-        cache = self._accounts
-        for name in accounts:
-            cache.pop(name, None)
-        cache.update(accounts)
-        if len(cache) > self.max_cached:
-            for name in list(islice(cache, len(cache) - self.max_cached * 15 // 16)):
-                del cache[name]
+        self._store(states)
+        if (excess := self._weight - self.max_cached) > 0:
+            spare = min(self.max_cached // 16, _EVICTED_AT_ONCE)
+            oldest = list(islice(self._accounts, excess + spare))
+            self._weight -= _weight_of(oldest)
+            for name in oldest:
+                del self._accounts[name]
+
+    def _store(self, states: Mapping[str, bytes]) -> None:
+        known = len(self._accounts)
+        self._accounts.update(states)
+        if added := len(self._accounts) - known:
+            self._weight += _weight_of(islice(reversed(self._accounts), added))
 
     def _find(self, key: str | bytes) -> bytes | None:
         """Return the newest transaction of a subject, or the transaction with an id."""
@@ -193,6 +212,7 @@ class MemberBooks:
                 timestamp_us=raft.next_timestamp_us,
                 due_holds=[HOLD_KEY.unpack(key)[1] for key in due],
                 salts=raft.salts(),
+                cache=self._tail.cached_states,
             )
         except _BudgetSpentError:
             return None

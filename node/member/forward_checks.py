@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import Expire, check_operation
 from bitnexus.consensus.block import (
     RESERVED_KINDS,
@@ -32,7 +33,10 @@ def valid_transactions(
 
     Operations are valid only if the chain's format `has_accounts`.
     """
-    if are_plain([raw for _, raw in pairs]):
+    records = [raw for _, raw in pairs if raw < OPERATION_MARK]
+    operations = [raw for _, raw in pairs if raw >= OPERATION_MARK]
+    are_simple = not operations or (has_accounts and count_simple(operations) == len(operations))
+    if are_simple and are_plain(records):
         return pairs
     valid = [one for one in pairs if _is_valid(one[1], has_accounts=has_accounts)]
     if len(valid) < len(pairs):

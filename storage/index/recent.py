@@ -19,15 +19,16 @@ from collections import deque
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from heapq import nsmallest
+from itertools import chain, count, islice, repeat
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 import msgspec
 
-from bitnexus.consensus.accounts.results import count_plain, decisions_in
+from bitnexus.consensus.accounts.results import count_plain, decode_decision
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, TRANSACTION_ID_BYTES, transaction_ids
 from bitnexus.storage.errors import DuplicateTransactionError
-from bitnexus.storage.index.subjects import MARKS, subjects_of
+from bitnexus.storage.index.subjects import MARKS, decode_subject, subjects_of, transfer_subjects
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -135,20 +136,47 @@ def outlines_of(transactions: Sequence[bytes]) -> list[Outline]:
     return _OUTLINES.decode(head + b"".join(transactions))
 
 
-def listings_of(transactions: Sequence[bytes]) -> list[tuple[int, str, str]]:
-    """Return (position, subject, kind) for each history entry of a block's transactions."""
-    outlines = outlines_of(transactions[: count_plain(transactions)])
-    listings = [(position, one.user_id, one.kind) for position, one in enumerate(outlines)]
-    for position, decision in decisions_in(transactions):
-        kind = decision.operation.kind
-        listings += [(position, subject, kind) for subject in subjects_of(decision)]
-    return listings
+class Listings(NamedTuple):
+    """The history entries of a block's transactions as columns, in the order of the block."""
+
+    positions: list[int]
+    subjects: list[str]
+    tags: list[int]
+
+
+def listings_of(transactions: Sequence[bytes]) -> Listings:
+    """Return the position, the subject and the kind's tag of each history entry of a block."""
+    plain = count_plain(transactions)
+    outlines = outlines_of(transactions[:plain])
+    positions, subjects = list(range(plain)), [one.user_id for one in outlines]
+    tags = [kind_tag(one.kind) for one in outlines]
+    if plain == len(transactions):
+        return Listings(positions, subjects, tags)
+    joined, counts = transfer_subjects(transactions[plain:])
+    listed = decode_subject(joined).split("\0")[:-1]
+    if min(counts) >= 0:
+        positions += chain.from_iterable(map(repeat, count(plain), counts))
+        return Listings(positions, subjects + listed, tags + [TRANSFER_TAG] * len(listed))
+    rest = iter(listed)
+    for position, number in enumerate(counts, plain):
+        if number >= 0:
+            own, tag = list(islice(rest, number)), TRANSFER_TAG
+        else:
+            decision = decode_decision(transactions[position])
+            own, tag = subjects_of(decision), kind_tag(decision.operation.kind)
+        positions += [position] * len(own)
+        subjects += own
+        tags += [tag] * len(own)
+    return Listings(positions, subjects, tags)
 
 
 @lru_cache(maxsize=1024)
 def kind_tag(kind: str) -> int:
     """Return the one-byte hash of a transaction kind."""
     return crc32(kind.encode()) & TAG_MASK
+
+
+TRANSFER_TAG: Final = kind_tag("transfer")
 
 
 @dataclass(slots=True)
@@ -257,12 +285,12 @@ class RecentIndex:
         """Decode the oldest undecoded block and add its transactions to the users' histories."""
         entry = self._take_unread()
         listings = listings_of(entry.transactions)
-        entry.users = [subject for _, subject, _ in listings]
+        entry.users = listings.subjects
         entry.transactions = ()
         start = entry.index << POSITION_BITS
         histories = self._histories
-        for position, subject, kind in listings:
-            tagged = start + position << TAG_BITS | kind_tag(kind)
+        for position, subject, tag in zip(*listings, strict=True):
+            tagged = start + position << TAG_BITS | tag
             history = histories.get(subject)
             if history is None:
                 histories[subject] = [tagged]

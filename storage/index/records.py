@@ -10,20 +10,27 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.accounts.operations import Condition, Open
-from bitnexus.consensus.accounts.results import count_plain, decisions_in
-from bitnexus.consensus.compiled import LIBRARY, read_heads
+from bitnexus.consensus.accounts.results import count_plain, decode_decision
+from bitnexus.consensus.compiled import LIBRARY, hash_slices, read_heads
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.consensus.hashing import HASH_BYTES
+from bitnexus.consensus.payload import ENCODER
 from bitnexus.consensus.transaction import transaction_ids
 from bitnexus.storage.chain.rows import count_of
 from bitnexus.storage.index.recent import (
     POSITION_BITS,
     TAG_BITS,
     TAG_MASK,
+    TRANSFER_TAG,
     kind_tag,
     outlines_of,
 )
-from bitnexus.storage.index.subjects import encode_subject, subjects_of, update_holds
+from bitnexus.storage.index.subjects import (
+    encode_subject,
+    subjects_of,
+    transfer_subjects,
+    update_holds,
+)
 from bitnexus.storage.sorted_runs import lazy_numpy as np
 from bitnexus.storage.sorted_runs.columns import columns_of_keys, in_order
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
@@ -75,58 +82,77 @@ def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
     """Return the index records for all transactions in `blocks`."""
     counts = np.array(list(map(count_of, blocks)), np.int64)
     count = int(counts.sum())
-    heads = None
-    if LIBRARY is not None and count > FEW:
-        heads = read_heads(LIBRARY, [block.body for block in blocks], count)
-    if heads is None:
-        bodies = [block.transactions for block in blocks]
-        if any(map(has_decisions, bodies)):
-            return _records_with_decisions([block.index for block in blocks], bodies)
-        read = read_in_python([raw for body in bodies for raw in body])
-    else:
-        read = read_columns(heads)
     # A place is the transaction's position in the batch plus an offset for its block.
     firsts = np.array([block.index for block in blocks], np.int64) << POSITION_BITS
     added = np.repeat(firsts - (counts.cumsum() - counts), counts)
     places = (np.arange(count) + added).astype(np.uint64)
-    return Records(
-        read.ids,
-        np.vstack((read.id_keys, places)),
-        np.vstack((read.user_keys, places << np.uint64(TAG_BITS) | read.tags)),
-        read.names,
-        {},
-    )
+    if LIBRARY is not None and count > FEW:
+        heads = read_heads(LIBRARY, [block.body for block in blocks], count)
+        if heads is not None:
+            return _plain_records(read_columns(heads), places)
+    bodies = [block.transactions for block in blocks]
+    if any(map(has_decisions, bodies)):
+        return _records_with_decisions(bodies, places)
+    return _plain_records(read_in_python([raw for body in bodies for raw in body]), places)
 
 
-def _records_with_decisions(indexes: Sequence[int], bodies: Sequence[Sequence[bytes]]) -> Records:
+def _plain_records(read: Heads, places: NDArray[np.uint64]) -> Records:
+    user_records = np.vstack((read.user_keys, places << np.uint64(TAG_BITS) | read.tags))
+    return Records(read.ids, np.vstack((read.id_keys, places)), user_records, read.names, {})
+
+
+def _records_with_decisions(
+    bodies: Sequence[Sequence[bytes]], places: NDArray[np.uint64]
+) -> Records:
     """Return the records of blocks in which a transaction can have any number of subjects."""
     ids: list[bytes] = []
-    places: list[int] = []
-    listings: list[tuple[int, str, str]] = []
-    names: set[str] = set()
-    holds: dict[bytes, bool] = {}
-    for index, transactions in zip(indexes, bodies, strict=True):
-        start = index << POSITION_BITS
+    plain: list[bytes] = []
+    decisions: list[bytes] = []
+    is_plain = np.zeros(len(places), np.bool_)
+    for transactions in bodies:
+        count = count_plain(transactions)
+        is_plain[len(ids) : len(ids) + count] = True
         ids += transaction_ids(transactions)
-        places += range(start, start + len(transactions))
-        outlines = outlines_of(transactions[: count_plain(transactions)])
-        listings += [(place, one.user_id, one.kind) for place, one in enumerate(outlines, start)]
-        names.update(one.user_id for one in outlines)
-        for position, decision in decisions_in(transactions):
-            subjects, operation = subjects_of(decision), decision.operation
-            listings += [(start + position, subject, operation.kind) for subject in subjects]
-            if isinstance(operation.terms, Open | Condition):
-                names.update(subjects)
-            update_holds(holds, decision)
-    tagged = [place << TAG_BITS | kind_tag(kind) for place, _, kind in listings]
-    keys = columns_of_keys([user_key(subject) for _, subject, _ in listings])
-    return Records(
-        ids,
-        np.vstack((columns_of_keys(ids), np.array(places, np.uint64))),
-        np.vstack((keys, np.array(tagged, np.uint64))),
-        names,
-        holds,
+        plain += transactions[:count]
+        decisions += transactions[count:]
+    heads = None if LIBRARY is None else read_heads(LIBRARY, [ENCODER.encode(plain)], len(plain))
+    read = read_columns(heads) if plain and heads else read_in_python(plain)
+    records = _plain_records(read, places[is_plain])
+    listed = _list_decisions(decisions, places[~is_plain], records)
+    user_records = np.hstack((records.user_records, listed))
+    return records._replace(
+        ids=ids,
+        id_records=np.vstack((columns_of_keys(ids), places)),
+        user_records=user_records.take(np.argsort(user_records[-1], kind="stable"), axis=1),
     )
+
+
+def _list_decisions(
+    decisions: Sequence[bytes], places: NDArray[np.uint64], records: Records
+) -> Columns:
+    """Return the user records of decisions, and add their names and holds to `records`."""
+    joined, numbers = transfer_subjects(decisions)
+    counts = np.frombuffer(numbers, np.int8)
+    shifted = places << np.uint64(TAG_BITS)
+    subjects: list[str] = []
+    tagged: list[int] = []
+    for number in np.flatnonzero(counts < 0).tolist():
+        decision = decode_decision(decisions[number])
+        own, operation = subjects_of(decision), decision.operation
+        subjects += own
+        tagged += [int(shifted[number]) | kind_tag(operation.kind)] * len(own)
+        if isinstance(operation.terms, Open | Condition):
+            records.names.update(own)
+        update_holds(records.holds, decision)
+    keys = columns_of_keys([user_key(subject) for subject in subjects])
+    others = np.vstack((keys, np.array(tagged, np.uint64)))
+    if LIBRARY is None or not joined:
+        return others
+    ends = np.flatnonzero(np.frombuffer(joined, np.uint8) == 0)
+    borders = np.column_stack((np.concatenate(([0], ends[:-1] + 1)), ends)).astype(np.uint32)
+    keys = _key_columns(hash_slices(LIBRARY, joined, borders.tobytes()))
+    transfers = np.repeat(shifted, np.maximum(counts, 0)) | np.uint64(TRANSFER_TAG)
+    return np.hstack((np.vstack((keys, transfers)), others))
 
 
 def read_in_python(transactions: Sequence[bytes]) -> Heads:
@@ -149,8 +175,7 @@ def read_in_python(transactions: Sequence[bytes]) -> Heads:
 
 def read_columns(heads: CompiledHeads) -> Heads:
     """Convert the C library's output to columns."""
-    hashes = np.frombuffer(heads.user_hashes, ">u8").reshape(-1, HASH_BYTES // _HALF_BYTES)
-    user_keys = hashes.T[: KEY_BYTES // _HALF_BYTES].astype(np.uint64)
+    user_keys = _key_columns(heads.user_hashes)
     kinds = np.frombuffer(heads.kind_sums, np.uint32)
     return Heads(
         np.frombuffer(heads.ids, f"V{KEY_BYTES}").tolist(),
@@ -159,6 +184,12 @@ def read_columns(heads: CompiledHeads) -> Heads:
         (kinds & np.uint32(TAG_MASK)).astype(np.uint64),
         _names_of(heads.users, user_keys),
     )
+
+
+def _key_columns(hashes: bytes) -> Columns:
+    """Convert the concatenated hashes of subjects to the columns of their keys."""
+    words = np.frombuffer(hashes, ">u8").reshape(-1, HASH_BYTES // _HALF_BYTES)
+    return words.T[: KEY_BYTES // _HALF_BYTES].astype(np.uint64)
 
 
 def _names_of(users: Users, user_keys: Columns) -> set[str]:

@@ -357,7 +357,7 @@ class IndexStore:
         if missing is not None:
             place = _untagged(missing[KEY_BYTES:])
             block = next(block for block in blocks if block.index == place.index)
-            subjects = (subject for _, subject, _ in listings_of(block.transactions))
+            subjects = listings_of(block.transactions).subjects
             subject = next(one for one in subjects if user_key(one) == missing[:KEY_BYTES])
             what = f"the entry for {describe(subject)} in block {block.index} is missing or wrong"
             raise IndexMismatchError(what)

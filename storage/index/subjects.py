@@ -7,13 +7,17 @@ for a byte that never occurs in UTF-8, so no user id can collide with another su
 
 from __future__ import annotations
 
+from array import array
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import Condition, Movement
 from bitnexus.consensus.accounts.results import AccountState, StatusChange, TransferStatus
+from bitnexus.consensus.compiled import LIBRARY, list_subjects
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from bitnexus.consensus.accounts.results import Decision
 
 ACCOUNT: Final = "\udcff"
@@ -43,6 +47,18 @@ def subjects_of(decision: Decision) -> list[str]:
     elif isinstance(terms, Condition) and decision.reason is None:
         subjects.append(operation.user_id)
     return subjects
+
+
+def transfer_subjects(decisions: Sequence[bytes]) -> tuple[bytes, array[int]]:
+    """Compute `subjects_of` in the C library, for transfers that are not holds.
+
+    Return the encoded subjects, each followed by NUL, and their number for each decision. The
+    number is -1 for a decision that was skipped.
+    """
+    if LIBRARY is None:
+        return b"", array("b", [-1]) * len(decisions)
+    subjects, counts = list_subjects(LIBRARY, decisions)
+    return subjects, array("b", counts)
 
 
 def update_holds(holds: dict[bytes, bool], decision: Decision) -> None:

@@ -1,0 +1,678 @@
+/* Fast paths for simple transfers, without creating Python objects.
+ *
+ * A *simple transfer* has 2 to 14 non-zero postings to different accounts in one currency, and is
+ * neither a hold nor conditional. It may have a date, a memo, a reference and metadata. This code
+ * only ever accepts a transfer. It stops at a decline, at a large number and at anything else, and
+ * Python then applies `consensus/accounts/rules.py`, which defines the rules. A needless stop is
+ * harmless, but a false acceptance is a bug. `consensus/accounts/fast_path.py` is the caller.
+ *
+ * Inputs are concatenated byte strings with an array of their sizes. Lists are returned as msgpack.
+ */
+
+#include <stdlib.h>
+
+#include "_transactions.c"
+
+enum { SALT = 16, HASH = 32, MAX_POSTINGS = 14, MAX_MEMO = 1024, MAX_REFERENCE = 256 };
+enum { MAX_CURRENCY = 16, MAX_DECIMALS = 18, TRANSACTION_OVERHEAD = 5 };
+
+/* Amounts are below this many units, and balances below ten times as many, so no sum overflows. */
+static const int64_t AMOUNT_LIMIT = 100000000000000000;
+
+int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count, int wants_root,
+                       uint8_t *hashes);
+
+/* Reading */
+
+static int skip_bytes(Reader *reader, const char *bytes, size_t size)
+{
+    if (left(reader) < size || memcmp(reader->at, bytes, size))
+        return 0;
+    reader->at += size;
+    return 1;
+}
+
+/* Skip a literal if the input continues with it. */
+#define SKIP(reader, literal) skip_bytes(reader, literal, sizeof literal - 1)
+#define NIL "\xc0"
+#define TRANSFER "\xa8transfer"
+#define ACCEPTED "\xa8" "accepted"
+#define ACCOUNT_STATE "\x9b\x01"
+
+static Reader reader_of(Text text)
+{
+    return (Reader){text.bytes, text.bytes + text.size};
+}
+
+static Text next_input(const uint8_t **bytes, uint32_t size)
+{
+    *bytes += size;
+    return (Text){*bytes - size, size};
+}
+
+/* Read a canonical `bin`. */
+static int read_bytes(Reader *reader, Text *bytes)
+{
+    uint64_t size;
+    if (!(SKIP(reader, "\xc4") ? read_number(reader, 1, 0, &size)
+                               : SKIP(reader, "\xc5") && read_number(reader, 2, 256, &size)) ||
+        size > left(reader))
+        return 0;
+    *bytes = next_input(&reader->at, (uint32_t)size);
+    return 1;
+}
+
+static int read_name(Reader *reader, Text *text, size_t max_size)
+{
+    return read_text(reader, text) && text->size && text->size <= max_size;
+}
+
+/* Read a name or nil. Nil yields an empty text. */
+static int read_optional(Reader *reader, Text *text, size_t max_size)
+{
+    *text = (Text){reader->at, 0};
+    return SKIP(reader, NIL) || read_name(reader, text, max_size);
+}
+
+/* Read the header of an array with at most 15 elements. */
+static int read_short_array(Reader *reader, size_t *count)
+{
+    if (!left(reader) || *reader->at >> 4 != 9)
+        return 0;
+    *count = *reader->at++ & 15u;
+    return 1;
+}
+
+static int is_digit(uint8_t byte)
+{
+    return byte >= '0' && byte <= '9';
+}
+
+/* The number `digits` / 10 ** `decimals`. */
+typedef struct {
+    int64_t digits;
+    int decimals;
+} Amount;
+
+/* Read the canonical text of an amount (`consensus/accounts/amounts.py`) of up to 18 digits. */
+static int read_amount(Reader *reader, Amount *amount)
+{
+    Text text;
+    if (!read_text(reader, &text))
+        return 0;
+    Reader number = reader_of(text);
+    const int is_negative = SKIP(&number, "-");
+    const uint8_t *first = number.at, *point = NULL;
+    int64_t digits = 0;
+    for (const uint8_t *at = first; at < number.end; at++) {
+        if (*at == '.' && !point && at > first)
+            point = at;
+        else if (is_digit(*at) && digits < AMOUNT_LIMIT)
+            digits = 10 * digits + (*at - '0');
+        else
+            return 0;
+    }
+    const ptrdiff_t whole = (point ? point : number.end) - first;
+    if (!whole || (whole > 1 && *first == '0') || (is_negative && !digits) ||
+        (point && (number.end[-1] == '0' || number.end[-1] == '.')))
+        return 0;
+    *amount = (Amount){is_negative ? -digits : digits, point ? (int)(number.end - point - 1) : 0};
+    return amount->decimals <= MAX_DECIMALS;
+}
+
+/* Convert an amount to units. Fails if it has too many decimals or reaches `AMOUNT_LIMIT`. */
+static int to_units(Amount amount, int decimals, int64_t *units)
+{
+    for (; amount.decimals < decimals && llabs(amount.digits) < AMOUNT_LIMIT; amount.decimals++)
+        amount.digits *= 10;
+    *units = amount.digits;
+    return amount.decimals == decimals && llabs(amount.digits) < AMOUNT_LIMIT;
+}
+
+/* Operations (`consensus/accounts/operations.py`) */
+
+typedef struct {
+    Text id, scope, date, memo, reference, currency, metadata;
+    size_t count;
+    Text names[MAX_POSTINGS];
+    Amount amounts[MAX_POSTINGS];
+} Transfer;
+
+static int is_currency(Text text)
+{
+    for (size_t i = 0; i < text.size; i++) {
+        const uint8_t byte = text.bytes[i];
+        if (!(byte >= 'A' && byte <= 'Z') && !(i && (is_digit(byte) || byte == '_')))
+            return 0;
+    }
+    return 1;
+}
+
+static int is_date(Text text)
+{
+    static const int days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
+    int number = 0;
+    if (text.size != 10)
+        return 0;
+    for (size_t i = 0; i < text.size; i++) {
+        const int is_dash = i == 4 || i == 7;
+        if (is_dash ? text.bytes[i] != '-' : !is_digit(text.bytes[i]))
+            return 0;
+        number = is_dash ? number : 10 * number + (text.bytes[i] - '0');
+    }
+    const int year = number / 10000, month = number / 100 % 100, day = number % 100;
+    const int is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    return year && month && month <= 12 && day && day <= days[month - 1] + (month == 2 && is_leap);
+}
+
+/* Read a transfer up to its postings. */
+static int read_booking(Reader *reader, Transfer *transfer)
+{
+    if (!SKIP(reader, "\x96") || !read_bytes(reader, &transfer->id) || transfer->id.size != ID ||
+        !read_text(reader, &transfer->scope) || !SKIP(reader, TRANSFER))
+        return 0;
+    const uint8_t *metadata = reader->at;
+    if (!read_value(reader, MAX_DEPTH))
+        return 0;
+    transfer->metadata = (Text){metadata, (size_t)(reader->at - metadata)};
+    return SKIP(reader, "\x97" TRANSFER) && read_optional(reader, &transfer->date, 10) &&
+           (!transfer->date.size || is_date(transfer->date)) &&
+           read_optional(reader, &transfer->memo, MAX_MEMO) &&
+           read_optional(reader, &transfer->reference, MAX_REFERENCE);
+}
+
+/* Return true if the postings sum to zero, and the scope is the debited account that sorts first. */
+static int is_balanced(const Transfer *transfer)
+{
+    const Text *scope = NULL;
+    int decimals = 0;
+    int64_t sum = 0, units;
+    for (size_t i = 0; i < transfer->count; i++)
+        if (transfer->amounts[i].decimals > decimals)
+            decimals = transfer->amounts[i].decimals;
+    for (size_t i = 0; i < transfer->count; i++) {
+        if (!to_units(transfer->amounts[i], decimals, &units) || !units)
+            return 0;
+        sum += units;
+        if (units < 0 && (!scope || compare(&transfer->names[i], scope) < 0))
+            scope = &transfer->names[i];
+    }
+    return !sum && scope && !compare(scope, &transfer->scope);
+}
+
+/* Read a simple transfer, and validate it as `check_operation` does. */
+static int read_transfer(Text operation, Transfer *transfer)
+{
+    Reader reader = reader_of(operation);
+    if (operation.size > MAX_TRANSACTION || !read_booking(&reader, transfer) ||
+        !read_short_array(&reader, &transfer->count) || transfer->count > MAX_POSTINGS)
+        return 0;
+    for (size_t i = 0; i < transfer->count; i++) {
+        Text currency;
+        if (!SKIP(&reader, "\x93") || !read_name(&reader, &transfer->names[i], MAX_USER_ID) ||
+            !read_amount(&reader, &transfer->amounts[i]) ||
+            !read_name(&reader, &currency, MAX_CURRENCY) ||
+            (i ? compare(&currency, &transfer->currency) : !is_currency(currency)))
+            return 0;
+        transfer->currency = currency;
+        for (size_t earlier = 0; earlier < i; earlier++)
+            if (!compare(&transfer->names[earlier], &transfer->names[i]))
+                return 0;
+    }
+    /* No `hold_s`, no `if_version` and no signatures. */
+    return SKIP(&reader, NIL "\x90\x90") && !left(&reader) && is_balanced(transfer);
+}
+
+/* Decisions (`consensus/decisions.py`) */
+
+typedef struct {
+    Text head; /* the bytes before the first part */
+    size_t count;
+    Text parts[1 + MAX_POSTINGS];
+} Decision;
+
+/* Read a canonical decision with at most 15 parts. */
+static int read_decision(Text raw, Decision *decision)
+{
+    Reader reader = reader_of(raw);
+    Text id, verdict;
+    if (!SKIP(&reader, "\x93") || !read_bytes(&reader, &id) || id.size != ID ||
+        !read_text(&reader, &verdict) || !read_short_array(&reader, &decision->count))
+        return 0;
+    decision->head = (Text){raw.bytes, (size_t)(reader.at - raw.bytes)};
+    for (size_t i = 0; i < decision->count; i++)
+        if (!read_bytes(&reader, &decision->parts[i]) || decision->parts[i].size < HASH / 2)
+            return 0;
+    return decision->count && !left(&reader);
+}
+
+static Text unsalted(Text part)
+{
+    return (Text){part.bytes + SALT, part.size - SALT};
+}
+
+/* Read a simple transfer from an operation, or from a decision that has one result per posting. */
+static int read_request(Text raw, int is_decided, Decision *decision, Transfer *transfer)
+{
+    if (!is_decided)
+        return read_transfer(raw, transfer);
+    return read_decision(raw, decision) && read_transfer(unsalted(decision->parts[0]), transfer) &&
+           decision->count == 1 + transfer->count;
+}
+
+/* Writing. A writer that runs out of space drops its output and remembers the failure. */
+
+typedef struct {
+    uint8_t *at, *end;
+    int is_full;
+} Writer;
+
+static void write_raw(Writer *writer, const void *bytes, size_t size)
+{
+    if (size > (size_t)(writer->end - writer->at)) {
+        writer->is_full = 1;
+        return;
+    }
+    memcpy(writer->at, bytes, size);
+    writer->at += size;
+}
+
+#define WRITE(writer, literal) write_raw(writer, literal, sizeof literal - 1)
+
+static void write_text(Writer *writer, Text text)
+{
+    write_raw(writer, text.bytes, text.size);
+}
+
+/* Write a mark, followed by a big-endian number of `size` bytes. */
+static void write_number(Writer *writer, size_t mark, size_t size, uint64_t number)
+{
+    uint8_t bytes[9] = {(uint8_t)mark};
+    for (size_t i = size; i; i--, number >>= 8)
+        bytes[i] = (uint8_t)number;
+    write_raw(writer, bytes, 1 + size);
+}
+
+static void write_unsigned(Writer *writer, uint64_t number)
+{
+    const size_t form = (size_t)(number > 0xff) + (number > 0xffff) + (number > 0xffffffff);
+    if (number < 0x80)
+        write_number(writer, number, 0, 0);
+    else
+        write_number(writer, 0xcc + form, (size_t)1 << form, number);
+}
+
+/* Write a canonical `bin` that holds a salt and data. */
+static void write_part(Writer *writer, const uint8_t *salt, Text data)
+{
+    const size_t size = SALT + data.size, form = (size_t)(size > 0xff) + (size > 0xffff);
+    write_number(writer, 0xc4 + form, (size_t)1 << form, size);
+    write_raw(writer, salt, SALT);
+    write_text(writer, data);
+}
+
+enum { NUMBER_TEXT = 24 };
+
+/* Format units with exactly `decimals` decimals. The text ends where `buffer` ends. */
+static Text format_units(uint8_t buffer[NUMBER_TEXT], int64_t units, int decimals)
+{
+    uint8_t *end = buffer + NUMBER_TEXT, *at = end;
+    uint64_t rest = (uint64_t)llabs(units);
+    for (int digit = 0; rest || digit <= decimals; digit++, rest /= 10) {
+        if (digit && digit == decimals)
+            *--at = '.';
+        *--at = (uint8_t)('0' + rest % 10);
+    }
+    if (units < 0)
+        *--at = '-';
+    return (Text){at, (size_t)(end - at)};
+}
+
+static void write_units(Writer *writer, int64_t units)
+{
+    uint8_t buffer[NUMBER_TEXT];
+    const Text text = format_units(buffer, units, 0);
+    write_number(writer, 0xa0 + text.size, 0, 0);
+    write_text(writer, text);
+}
+
+/* Start an element of a returned list, or the list, whose length `end_length` sets later. */
+static Writer begin_length(Writer *writer)
+{
+    const Writer header = *writer;
+    write_number(writer, 0, 4, 0);
+    return header;
+}
+
+enum { BIN_32 = 0xc6, ARRAY_32 = 0xdd, HEADER_32 = 5 };
+
+static void end_length(Writer header, size_t mark, size_t length)
+{
+    write_number(&header, mark, 4, length);
+}
+
+/* Accounts (`AccountState` in `consensus/accounts/results.py`) */
+
+typedef struct {
+    Text head, tail; /* the bytes before the version and after the balance */
+    Text name, currency;
+    int decimals, has_floor;
+    uint64_t version;
+    int64_t amount, balance, held, floor;
+} Account;
+
+enum { MAX_STATE = 512 };
+
+static int read_units(Reader *reader, int64_t *units)
+{
+    Amount amount;
+    if (!read_amount(reader, &amount))
+        return 0;
+    *units = amount.digits;
+    return !amount.decimals;
+}
+
+static int read_version(Reader *reader, uint64_t *version)
+{
+    if (!read_number(reader, 1, 0, version))
+        return 0;
+    if (*version >= 0xcc && *version <= 0xcf)
+        return read_number(reader, (size_t)1 << (*version - 0xcc), 0, version) && !(*version >> 62);
+    return *version < 0x80;
+}
+
+/* Read the state of an account that is not closed and whose numbers have at most 18 digits. */
+static int read_account(Text state, Account *account)
+{
+    Reader reader = reader_of(state);
+    uint64_t decimals;
+    Text initial_floor;
+    if (!SKIP(&reader, ACCOUNT_STATE) || !read_text(&reader, &account->name) ||
+        !read_text(&reader, &account->currency) || !read_number(&reader, 1, 0, &decimals) ||
+        decimals > MAX_DECIMALS)
+        return 0;
+    account->decimals = (int)decimals;
+    account->head = (Text){state.bytes, (size_t)(reader.at - state.bytes)};
+    if (!read_version(&reader, &account->version) || !read_units(&reader, &account->amount) ||
+        !read_units(&reader, &account->balance))
+        return 0;
+    account->tail = (Text){reader.at, left(&reader)};
+    if (!read_units(&reader, &account->held))
+        return 0;
+    account->has_floor = !SKIP(&reader, NIL);
+    return (!account->has_floor || read_units(&reader, &account->floor)) &&
+           read_optional(&reader, &initial_floor, MAX_STATE) && SKIP(&reader, "\xc2") &&
+           !left(&reader);
+}
+
+static void write_account(Writer *writer, const Account *account)
+{
+    write_text(writer, account->head);
+    write_unsigned(writer, account->version);
+    write_units(writer, account->amount);
+    write_units(writer, account->balance);
+    write_text(writer, account->tail);
+}
+
+/* Apply one posting to an account. Fails if the rules could decline the transfer. */
+static int post(Account *account, const Transfer *transfer, size_t posting)
+{
+    if (compare(&account->name, &transfer->names[posting]) ||
+        compare(&account->currency, &transfer->currency) ||
+        !to_units(transfer->amounts[posting], account->decimals, &account->amount))
+        return 0;
+    account->balance += account->amount;
+    account->version++;
+    const int64_t available = account->balance - account->held;
+    const int is_short = account->amount < 0 && account->has_floor && available < account->floor;
+    return !is_short && llabs(account->balance) < 10 * AMOUNT_LIMIT;
+}
+
+/* Write the decision that accepts a transfer, with the new state of each of its accounts. */
+static void write_decision(Writer *writer, Text operation, const Transfer *transfer,
+                           const Account *changed, const uint8_t *const *salts)
+{
+    WRITE(writer, "\x93\xc4\x10");
+    write_text(writer, transfer->id);
+    WRITE(writer, ACCEPTED);
+    write_number(writer, 0x90 + 1 + transfer->count, 0, 0);
+    write_part(writer, salts[0], operation);
+    for (size_t i = 0; i < transfer->count; i++) {
+        uint8_t bytes[MAX_STATE];
+        Writer state = {bytes, bytes + MAX_STATE, 0};
+        write_account(&state, &changed[i]);
+        write_part(writer, salts[1 + i], (Text){bytes, (size_t)(state.at - bytes)});
+        writer->is_full |= state.is_full;
+    }
+}
+
+/* Count the leading simple transfers among operations, or among decisions if `are_decided`.
+ * `names` receives the list of their postings' accounts. It needs 5 bytes more than the input. */
+size_t ledger_scan_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
+                             int are_decided, uint8_t *names, size_t *names_size)
+{
+    Writer writer = {names, names + *names_size, 0};
+    const Writer list = begin_length(&writer);
+    size_t done = 0, postings = 0;
+    Decision decision;
+    Transfer transfer;
+    for (; done < count; done++) {
+        if (!read_request(next_input(&bytes, sizes[done]), are_decided, &decision, &transfer))
+            break;
+        for (size_t i = 0; i < transfer.count; i++, postings++) {
+            write_number(&writer, 0xda, 2, transfer.names[i].size);
+            write_text(&writer, transfer.names[i]);
+        }
+    }
+    end_length(list, ARRAY_32, postings);
+    *names_size = (size_t)(writer.at - names);
+    return writer.is_full ? 0 : done;
+}
+
+/* The accounts of the transfers that `ledger_scan_transfers` has counted. */
+typedef struct {
+    const uint32_t *numbers; /* for each posting, the first posting to the same account */
+    const uint8_t *states;   /* one state per account, in the order of first use */
+    const uint32_t *state_sizes;
+    Account *accounts; /* indexed by the account's first posting */
+    size_t postings;   /* the number of postings that are applied */
+} Books;
+
+/* Compute the new state of each account of the next transfer, without storing it. */
+static int post_all(Books *books, const Transfer *transfer, Account *changed)
+{
+    for (size_t i = 0, posting = books->postings; i < transfer->count; i++, posting++) {
+        if (books->numbers[posting] < books->postings)
+            changed[i] = books->accounts[books->numbers[posting]];
+        else if (!read_account(next_input(&books->states, *books->state_sizes++), &changed[i]))
+            return 0;
+        if (!post(&changed[i], transfer, i))
+            return 0;
+    }
+    return 1;
+}
+
+static void write_states(Writer *writer, const Books *books)
+{
+    const Writer list = begin_length(writer);
+    size_t count = 0;
+    for (size_t posting = 0; posting < books->postings; posting++) {
+        if (books->numbers[posting] != posting)
+            continue;
+        const Writer header = begin_length(writer);
+        write_account(writer, &books->accounts[posting]);
+        end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
+        count++;
+    }
+    end_length(list, ARRAY_32, count);
+}
+
+/* Accept the leading transfers that `ledger_scan_transfers` has counted, and return their number.
+ *
+ * With `salts`, the inputs are operations, and their decisions may take `free_bytes` of a block.
+ * Without, the inputs are decisions, which must equal the decisions that are computed here.
+ * `output` receives a pair of lists: the new decisions, and the final state of each changed account.
+ * An account that does not exist has an empty state. */
+size_t ledger_post_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
+                             const uint32_t *numbers, size_t postings, const uint8_t *states,
+                             const uint32_t *state_sizes, const uint8_t *salts, size_t free_bytes,
+                             uint8_t *output, size_t *output_size)
+{
+    Books books = {numbers, states, state_sizes, malloc((postings + 1) * sizeof(Account)), 0};
+    Writer writer = {output, output + *output_size, 0};
+    WRITE(&writer, "\x92");
+    const Writer list = begin_length(&writer);
+    size_t done = 0;
+    for (; books.accounts && done < count; done++) {
+        const Text raw = next_input(&bytes, sizes[done]);
+        Decision given;
+        Transfer transfer;
+        Account changed[MAX_POSTINGS];
+        const uint8_t *own_salts[1 + MAX_POSTINGS];
+        if (!read_request(raw, !salts, &given, &transfer) || !post_all(&books, &transfer, changed))
+            break;
+        for (size_t i = 0; i <= transfer.count; i++)
+            own_salts[i] = salts ? salts + SALT * (books.postings + done + i) : given.parts[i].bytes;
+        Writer next = writer;
+        const Writer header = begin_length(&next);
+        const uint8_t *start = next.at;
+        write_decision(&next, salts ? raw : unsalted(given.parts[0]), &transfer, changed, own_salts);
+        const Text decision = {start, (size_t)(next.at - start)};
+        if (next.is_full ||
+            (salts ? decision.size + TRANSACTION_OVERHEAD > free_bytes : compare(&decision, &raw)))
+            break;
+        if (salts) {
+            end_length(header, BIN_32, decision.size);
+            free_bytes -= decision.size + TRANSACTION_OVERHEAD;
+            writer = next;
+        }
+        for (size_t i = 0; i < transfer.count; i++)
+            books.accounts[numbers[books.postings++]] = changed[i];
+    }
+    end_length(list, ARRAY_32, salts ? done : 0);
+    write_states(&writer, &books);
+    free(books.accounts);
+    *output_size = (size_t)(writer.at - output);
+    return writer.is_full ? 0 : done;
+}
+
+/* Merkle roots (`leaves_of` in `consensus/decisions.py`) */
+
+static int is_decision(Text raw)
+{
+    return raw.size && *raw.bytes == 0x93;
+}
+
+/* Concatenate the parts of all decisions, and store their sizes and their number. */
+static int gather_parts(const uint8_t *bytes, const uint32_t *sizes, size_t count, Writer parts,
+                        uint32_t *part_sizes, size_t *part_count)
+{
+    for (size_t i = 0; i < count; i++) {
+        const Text raw = next_input(&bytes, sizes[i]);
+        Decision decision = {.count = 0};
+        if (is_decision(raw) && !read_decision(raw, &decision))
+            return 0;
+        for (size_t part = 0; part < decision.count; part++) {
+            write_text(&parts, decision.parts[part]);
+            part_sizes[(*part_count)++] = (uint32_t)decision.parts[part].size;
+        }
+    }
+    return !parts.is_full;
+}
+
+/* Concatenate the leaves, in which `hashes` replace the parts, and store their sizes. */
+static int gather_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count, Writer leaves,
+                         uint32_t *leaf_sizes, const uint8_t *hashes)
+{
+    for (size_t i = 0; i < count; i++) {
+        const Text raw = next_input(&bytes, sizes[i]);
+        const uint8_t *start = leaves.at;
+        Decision decision = {.head = raw};
+        if (is_decision(raw) && !read_decision(raw, &decision))
+            return 0;
+        write_text(&leaves, decision.head);
+        for (size_t part = 0; part < decision.count; part++) {
+            WRITE(&leaves, "\xc4\x20");
+            write_text(&leaves, next_input(&hashes, HASH));
+        }
+        leaf_sizes[i] = (uint32_t)(leaves.at - start);
+    }
+    return !leaves.is_full;
+}
+
+/* Compute the root of one or more transactions with `size` bytes in total. Returns 0 if a decision
+ * is not canonical or has more than 15 parts, or if out of memory. */
+int ledger_hash_decisions(const uint8_t *bytes, const uint32_t *sizes, size_t count, size_t size,
+                          uint8_t *root)
+{
+    /* A part has at least half the size of its hash. */
+    const size_t most = count + size / (HASH / 2), capacity = 2 * size + 1;
+    uint8_t *buffer = calloc(capacity, 1), *hashes = malloc(most * HASH);
+    uint32_t *lengths = calloc(most, sizeof *lengths);
+    size_t parts = 0;
+    int is_done = buffer && hashes && lengths;
+    if (is_done) {
+        const Writer writer = {buffer, buffer + capacity, 0};
+        is_done = gather_parts(bytes, sizes, count, writer, lengths, &parts) &&
+                  ledger_hash_leaves(buffer, lengths, parts, 0, hashes) &&
+                  gather_leaves(bytes, sizes, count, writer, lengths, hashes) &&
+                  ledger_hash_leaves(buffer, lengths, count, 1, hashes);
+    }
+    if (is_done)
+        memcpy(root, hashes, HASH);
+    free(buffer), free(hashes), free(lengths);
+    return is_done;
+}
+
+/* The index (`subjects_of` in `storage/index/subjects.py`) */
+
+static void write_subject(Writer *writer, size_t mark, Text name)
+{
+    write_number(writer, mark, 0, 0);
+    write_text(writer, name);
+    WRITE(writer, "\0");
+}
+
+/* Write the subjects of a verified transfer, and return their number. Return -1 for other
+ * operations and for holds. */
+static int write_subjects(Writer *writer, Text raw)
+{
+    Decision decision;
+    Transfer transfer;
+    if (!read_decision(raw, &decision))
+        return -1;
+    Reader operation = reader_of(unsalted(decision.parts[0]));
+    if (!read_booking(&operation, &transfer))
+        return -1;
+    int count = 0;
+    for (size_t part = 1; part < decision.count; part++) {
+        Reader result = reader_of(unsalted(decision.parts[part]));
+        Text name;
+        if (SKIP(&result, "\x94\x03")) /* the facts of a decline */
+            continue;
+        if (!SKIP(&result, ACCOUNT_STATE) || !read_text(&result, &name))
+            return -1;
+        write_subject(writer, 0xff, name);
+        count++;
+    }
+    if (transfer.reference.size) {
+        write_subject(writer, 0xfd, transfer.reference);
+        count++;
+    }
+    return writer->is_full ? -1 : count;
+}
+
+/* Write the subjects of each decision, each followed by NUL, and store their number in `counts`.
+ * A count of -1 leaves the decision to Python. */
+void ledger_list_subjects(const uint8_t *bytes, const uint32_t *sizes, size_t count, int8_t *counts,
+                          uint8_t *subjects, size_t *subjects_size)
+{
+    Writer writer = {subjects, subjects + *subjects_size, 0};
+    for (size_t i = 0; i < count; i++) {
+        Writer next = writer;
+        counts[i] = (int8_t)write_subjects(&next, next_input(&bytes, sizes[i]));
+        if (counts[i] >= 0)
+            writer = next;
+    }
+    *subjects_size = (size_t)(writer.at - subjects);
+}

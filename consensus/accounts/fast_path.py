@@ -1,0 +1,105 @@
+"""Validates, decides and verifies runs of simple transfers in the C library (`_accounts.c`).
+
+The library only accepts transfers, and stops at the first transaction that it cannot accept. The
+caller gives that transaction to the rules in Python, which define every decline and every error.
+Accounts stay in their encoded form, because decoding them costs more than deciding.
+"""
+
+from __future__ import annotations
+
+from array import array
+from itertools import count, islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from bitnexus.consensus.compiled import LIBRARY, Output, packed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+FEW: Final = 4
+"""Below this many transactions, the library is not called."""
+
+_MIN_RUN: Final = 16
+_MAX_SKIPPED: Final = 64
+_LIST_BYTES: Final = 16
+"""An upper bound on the list headers in an output."""
+_GROWTH_BYTES: Final = 128
+"""An upper bound on the bytes that a posting adds to an output, in addition to its old state."""
+_NAMES: Final = msgspec.msgpack.Decoder(list[str])
+_POSTED: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[bytes]])
+
+
+class Accepted(NamedTuple):
+    """The decisions of consecutive transfers, and the final state of each changed account."""
+
+    decisions: Sequence[bytes]
+    states: Iterable[tuple[str, bytes]]
+
+
+def remaining(
+    transactions: Sequence[bytes], take: Callable[[Sequence[bytes]], int]
+) -> Iterator[tuple[int, bytes]]:
+    """Offer runs of transactions to `take`, and yield the position and bytes of those it leaves.
+
+    `take` handles a prefix of a run and returns its length. The next run is offered only after the
+    caller has handled the yielded transactions, so the order is kept. Runs shrink after a stop, so
+    the total cost is linear for any mix of transactions.
+    """
+    position, length, skipped = 0, len(transactions), 1
+    while position < len(transactions):
+        run = transactions[position : position + length]
+        taken = take(run) if len(run) >= FEW else 0
+        position += taken
+        length = max(2 * taken, _MIN_RUN)
+        if taken < len(run):
+            yield from enumerate(transactions[position : position + skipped], position)
+            position += skipped
+            skipped = 1 if taken >= FEW else min(2 * skipped, _MAX_SKIPPED)
+
+
+def count_simple(operations: Sequence[bytes]) -> int:
+    """Count the leading operations that are valid simple transfers. The rest may be valid too."""
+    return _scan(packed(operations), are_decided=False)[0]
+
+
+def accept_transfers(
+    transactions: Sequence[bytes],
+    states_of: Callable[[list[str]], Sequence[bytes]],
+    *,
+    salts: Iterator[bytes] | None = None,
+    free_bytes: int = 0,
+) -> Accepted:
+    """Accept the leading simple transfers, or none if the library is missing.
+
+    With `salts`, the transactions are operations, whose decisions may take `free_bytes` of a block.
+    Without, they are decisions to verify. `states_of` returns the encoded state of each account,
+    which is empty if the account does not exist.
+    """
+    joined, sizes, _ = inputs = packed(transactions)
+    simple, names = _scan(inputs, are_decided=salts is None)
+    if LIBRARY is None or not simple:
+        return Accepted((), ())
+    firsts: dict[str, int] = {}
+    numbers = array("I", map(firsts.setdefault, names, count())).tobytes()
+    states, state_sizes, _ = packed(states_of(list(firsts)))
+    drawn = None if salts is None else b"".join(islice(salts, simple + len(names)))
+    output = Output(2 * len(joined) + len(states) + _GROWTH_BYTES * len(names) + _LIST_BYTES)
+    accounts = numbers, len(names), states, state_sizes
+    taken = LIBRARY.ledger_post_transfers(
+        joined, sizes, simple, *accounts, drawn, max(free_bytes, 0), *output.arguments
+    )
+    if not taken:
+        return Accepted((), ())
+    decisions, changed = _POSTED.decode(output.written)
+    return Accepted(decisions or transactions[:taken], zip(firsts, changed, strict=False))
+
+
+def _scan(inputs: tuple[bytes, bytes, int], *, are_decided: bool) -> tuple[int, list[str]]:
+    """Return the number of leading simple transfers, and the account of each of their postings."""
+    if LIBRARY is None:
+        return 0, []
+    output = Output(len(inputs[0]) + _LIST_BYTES)
+    simple = LIBRARY.ledger_scan_transfers(*inputs, are_decided, *output.arguments)
+    return simple, _NAMES.decode(output.written) if simple else []

@@ -1,0 +1,234 @@
+"""The C library's fast paths give the same results as the Python code, for any bytes."""
+
+from dataclasses import replace
+from itertools import repeat
+from random import Random
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from bitnexus.consensus import decisions
+from bitnexus.consensus.accounts import blocks, fast_path
+from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
+from bitnexus.consensus.accounts.operations import Posting, Transfer, check_operation
+from bitnexus.consensus.accounts.results import AccountState, encode_result
+from bitnexus.consensus.block import InvalidBlockError, encode_transaction
+from bitnexus.consensus.compiled import LIBRARY, hash_decisions
+from bitnexus.consensus.merkle import transactions_root
+from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
+from bitnexus.node.input.operations import (
+    open_operation,
+    postings_of,
+    simple_postings,
+    transfer_operation,
+    update_operation,
+)
+from bitnexus.storage.index import records, subjects
+from bitnexus.storage.index.recent import listings_of
+from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks
+
+pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python decides")
+
+SEEDS = [*range(30), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(30, 300))]
+NAMES = ["a", "ab", "b", "ü", "\U0010ffff", "x" * 31, "x" * 32, "y" * 256, *"cdefghijkl"]
+AMOUNTS = ["1", "2", "3", "10", "0.5", "0.25"] * 8 + [
+    *("0.001", "0." + "0" * 17 + "1", "9" * 15, "9" * 17, "9" * 18, "9" * 36)
+]
+BALANCES = [0, 1, 300, 301, -300] + [10**6] * 15 + [10**18 - 1, 1 - 10**18, 10**18, 10**38 - 1]
+VERSIONS = [1, 2**7 - 2, 2**8 - 2, 2**16 - 2, 2**32 - 2, 2**62 - 2]
+BYTES = [*b"\x00\x01\x7f\x80\xff-.0129Aa_", *range(0x90, 0xA4), *range(0xC0, 0xDD)]
+
+
+def mostly(random, usual, *others):
+    return random.choice(others) if random.random() < 0.04 else usual
+
+
+def make_books(random):
+    books = MemoryBooks()
+    for name in NAMES[1:]:
+        floor = random.choice([None, None, 0, 0, -100, 100, mostly(random, 0, -(10**20))])
+        books.accounts[name] = AccountState(
+            name,
+            mostly(random, "EUR", "EURO", "USD"),
+            mostly(random, 2, 0, 3, 18),
+            version=random.choice(VERSIONS),
+            amount=0,
+            balance=random.choice(BALANCES),
+            held=random.choice([0, 0, 1, 100]),
+            floor=floor,
+            initial_floor=random.choice([floor, None]),
+            closed=random.random() < 0.03,
+        )
+    return books
+
+
+def make_transfer(random):
+    amount = random.choice(AMOUNTS)
+    names = random.sample(NAMES, 2 * mostly(random, random.choice([1, 1, 2]), 7, 8))
+    lines = [(name, "-" * (at % 2) + amount, "EUR") for at, name in enumerate(names)]
+    lines += mostly(random, [], [("c", "0", "EUR")], [("c", "1", "USD"), ("d", "-1", "USD")])
+    lines += mostly(random, [], [(names[0], "7", "EUR"), ("b", "-7", "EUR")])
+    random.shuffle(lines)
+    return transfer_operation(
+        postings_of(lines),
+        hold_s=mostly(random, None, 1),
+        if_version=mostly(random, None, {"b": 1}),
+        date=random.choice([None, "2024-02-29", "1900-02-28", "0001-12-31"]),
+        memo=random.choice([None, "m", "m" * 1024]),
+        reference=random.choice([None, "r", "ü" * 128]),
+        metadata=mostly(random, random.choice([None, {"a": [1, 0.5]}]), "m" * 60_000),
+        operation_id=random.randbytes(16),
+    )
+
+
+def make_requests(random):
+    def other():
+        name, own = random.choice(NAMES), random.randbytes(16)
+        return random.choice(
+            [
+                open_operation(name, currency="EUR", operation_id=own),
+                update_operation(name, floor=random.choice([None, "1"]), operation_id=own),
+                encode_transaction(transaction_id=own, user_id=name, kind="transfer", payload=1),
+            ]
+        )
+
+    return [other() if random.random() < 0.04 else make_transfer(random) for _ in range(150)]
+
+
+def cache_of(books):
+    """Returns a cache that misses the account "b"."""
+    states = {name: encode_result(one) for name, one in books.accounts.items() if name != "b"}
+    return lambda names: list(map(states.get, names))
+
+
+def decided(requests, books, cache=None, salts=None):
+    salts = salts or repeat(b"s" * 16)
+    changes = decide_block(requests, books, timestamp_us=0, due_holds=(), salts=salts, cache=cache)
+    return [*changes.records, *changes.decisions.values()], changes.states
+
+
+def verified(transactions, books, cache=None):
+    block = SimpleNamespace(transactions=transactions, timestamp_us=0)
+    try:
+        changes = check_decisions(block, books, chain_format=2, cache=cache)
+    except InvalidBlockError as error:
+        return str(error)
+    return changes.decisions, changes.states
+
+
+def mutated(random, raw):
+    at = random.randrange(len(raw))
+    byte = bytes([random.choice([*BYTES, (raw[at] + 1) % 256, (raw[at] - 1) % 256])])
+    return random.choice([raw[:at] + byte + raw[at + 1 :]] * 6 + [raw[:at], raw + byte])
+
+
+def is_valid(operation):
+    try:
+        check_operation(operation)
+    except InvalidTransactionError:
+        return False
+    return True
+
+
+@pytest.fixture(autouse=True)
+def short_runs(monkeypatch):
+    monkeypatch.setattr(fast_path, "FEW", 1)
+    monkeypatch.setattr(fast_path, "_MAX_SKIPPED", 1)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_ways_decide_and_verify_the_same(seed):
+    random = Random(seed)
+    books, requests = make_books(random), make_requests(random)
+    transactions, states = decided(requests, books)
+    assert (transactions, states) == decided(requests, books, cache_of(books))
+    assert states == verified(transactions, books, cache_of(books))[1]
+    for _ in range(40):
+        forged = transactions[: random.randrange(1, 15)]
+        forged[-1] = mutated(random, forged[-1])
+        assert verified(forged, books) == verified(forged, books, cache_of(books))
+    others = make_books(random)
+    assert verified(transactions, others) == verified(transactions, others, cache_of(others))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_library_counts_only_valid_operations(seed):
+    random = Random(seed)
+    for raw in (make_transfer(random) for _ in range(20)):
+        for changed in (mutated(random, raw) for _ in range(50)):
+            assert not fast_path.count_simple([changed]) or is_valid(changed)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        *({"amount": one} for one in ("01", "1.0", "1.", ".5", "0", "+1", "1e2", "", "1.2.3")),
+        {"amount": "0." + "0" * 18 + "1"},
+        *({"currency": one} for one in ("eur", "1EUR", "", "E" * 17)),
+        *({"date": one} for one in ("1900-02-29", "0000-01-01", "2026-04-31", "2026-13-01", "")),
+        *({"memo": one} for one in ("", "m" * 1025, "\0")),
+        *({"target": one} for one in ("", "a", "b" * 257)),
+        {"reference": "r" * 257},
+        {"scope": "b"},
+        {"credit": "2"},
+        {"payload": "m" * 65_500},
+    ],
+    ids=lambda change: repr(change)[:30],
+)
+def test_the_library_refuses_each_invalid_field(change):
+    def encode(
+        amount="1", credit=None, currency="EUR", target="b", scope="a", payload=0, **booking
+    ):
+        postings = Posting("a", f"-{amount}", currency), Posting(target, credit or amount, currency)
+        terms = Transfer(postings=postings, **booking)
+        return ENCODER.encode((bytes(16), scope, "transfer", payload, terms, ()))
+
+    assert not is_valid(encode(**change))
+    assert fast_path.count_simple([encode(), encode(**change)]) == 1
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_ways_compute_the_same_root(seed):
+    random = Random(seed)
+    transactions, _ = decided(make_requests(random)[:12], make_books(random))
+    for _ in range(100):
+        some = [*random.sample(transactions, 2), mutated(random, random.choice(transactions))]
+        if (root := hash_decisions(LIBRARY, some)) is not None:
+            assert transactions_root(decisions.leaves_of(some)) == root
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_ways_index_the_same(seed, monkeypatch):
+    random = Random(seed)
+    bodies = [decided(make_requests(random)[:size], make_books(random))[0] for size in (3, 0, 60)]
+    chain = [SEALER.seal(PARENT, term=1, transactions=one, wall_us=0) for one in bodies]
+    chain = [replace(block, index=index) for index, block in enumerate(chain)]
+
+    def indexed():
+        read = records.records_of(chain)
+        columns = read.id_records.tolist(), read.user_records.tolist()
+        return read.ids, columns, read.names, read.holds, list(map(listings_of, bodies))
+
+    compiled = indexed()
+    monkeypatch.setattr(subjects, "LIBRARY", None)
+    monkeypatch.setattr(records, "LIBRARY", None)
+    assert indexed() == compiled
+
+
+def test_simple_transfers_bypass_python_and_fill_a_block_with_distinct_salts(monkeypatch):
+    books = MemoryBooks()
+    books.follow(books.decide(*(open_operation(one, currency="EUR", floor=None) for one in "ab")))
+    postings = simple_postings("a", "b", "19.99", "EUR")
+    requests = [transfer_operation(postings, memo="m" * 700) for _ in range(1_300)]
+    expected, _ = decided(requests, books)
+    calls, decide = [], blocks.decide
+    monkeypatch.setattr(blocks, "decide", lambda *given: calls.append(1) or decide(*given))
+    transactions, states = decided(requests, books, cache_of(books), SEALER.salts(PARENT, 1))
+    assert len(expected) == len(transactions) < len(requests)
+    assert states == verified(transactions, books, cache_of(books))[1]
+    assert len(calls) == 1, "only the transfer that does not fit is decided in Python"
+    salts = {part[:16] for raw in transactions for part in msgspec.msgpack.decode(raw)[2]}
+    assert len(salts) == 3 * len(transactions)
+    assert hash_decisions(LIBRARY, transactions) is not None
+    assert set(subjects.transfer_subjects(transactions)[1]) == {2}
