@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
 
+_TIME = Meta(
+    description="RFC 3339, in UTC, with microseconds", extra_json_schema={"format": "date-time"}
+)
+
+Time = Annotated[str, _TIME]
 Hash = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", description="32 bytes in hex")]
 TransactionId = Annotated[
     str, Meta(description="The transaction's id", extra_json_schema={"format": "uuid"})
 ]
 Index = Annotated[int, Meta(ge=0, description="The index of a block. The genesis block is 0")]
 Position = Annotated[int, Meta(ge=0, description="The position within the block, from 0")]
+Payload = Annotated[
+    Any,
+    Meta(
+        description="Any JSON value, nested at most 32 levels deep. Integers must fit in 64 bits"
+        " and numbers must be finite. NUL characters and duplicate keys are rejected"
+    ),
+]
 
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.errors import PicklableError
+from bitnexus.node.errors import LedgerError as LedgerError  # noqa: PLC0414 - exported here
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -99,6 +99,8 @@ class ReceiptStatus:
 
     state: TransactionState
     receipt: Receipt | None = None
+    decision: bytes | None = None
+    """The encoded decision, if the transaction is an operation."""
 
 
 class HistoryRow(msgspec.Struct, frozen=True):
@@ -243,10 +245,6 @@ class ClusterStatus:
     """The rate of applied transactions, as 10-second averages over the last ten minutes."""
     backup: BackupStatus | None = None
     """The state of the continuous backup, or None if no repository is configured."""
-
-
-class LedgerError(PicklableError):
-    """The base class of the errors of a node's Python interface."""
 
 
 class NoLeaderError(LedgerError):

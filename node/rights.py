@@ -14,8 +14,10 @@ class Right(StrEnum):
     """Record transactions and look up their receipts."""
     READ = "read"
     """Read all data in the ledger."""
+    TRANSFER = "transfer"
+    """Open and change accounts, and move money."""
     ADMINISTER = "administer"
-    """Change the membership and transfer leadership."""
+    """Change the membership, the leader and the chain format, and allow negative balances."""
 
 
 ALL_RIGHTS: Final = frozenset(Right)

@@ -26,7 +26,8 @@ LAYERS: Final = ("consensus", "storage", "node", "cluster", "tools")
 """Each may import itself and what stands before it."""
 
 NODE_ORDER: Final = (
-    "printable allocator amounts rights outcomes json_types aio limits files client_keys config "
+    "printable allocator amounts rights errors outcomes json_types account_types "
+    "aio limits files client_keys config "
     "identity file_modes access log input member index peers bootstrap proofs startup_repair "
     "repository runtime api http zmq_port client offline imports cli __main__"
 ).split()

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Meta
 
-from bitnexus.consensus.block import decode_transaction, transaction_ids
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.block import transaction_ids
 from bitnexus.node.access import ANYBODY, ApiClient, Users
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
@@ -19,6 +20,7 @@ from bitnexus.node.input.references import id_of_reference, is_uuid8
 from bitnexus.node.json_types import Shape
 from bitnexus.node.outcomes import ReceiptStatus, TransactionState
 from bitnexus.node.rights import Right
+from bitnexus.storage.index.recent import user_of
 
 if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest
@@ -30,7 +32,7 @@ UNKNOWN_CLIENT: Final = ApiClient("an unauthenticated client", frozenset(), User
 _SLICE_TRANSACTIONS: Final = 256
 """The number of transactions to check per event-loop iteration."""
 _OK: Final = 200
-_SHOWN_RIGHTS: Final = (Right.READ, Right.RECORD, Right.ADMINISTER)
+_SHOWN_RIGHTS: Final = (Right.READ, Right.RECORD, Right.TRANSFER, Right.ADMINISTER)
 
 
 def require_user(client: ApiClient, user_id: str) -> None:
@@ -46,7 +48,7 @@ async def require_users(client: ApiClient, submission: SubmitBody) -> None:
     for place, raw in enumerate(submission.transactions):
         if place and place % _SLICE_TRANSACTIONS == 0:
             await asyncio.sleep(0)
-        if decode_transaction(raw).user_id not in client.users:
+        if user_of(raw).decode() not in client.users:
             raise _other_users(client, f"{_path_of(submission, place)}.user_id")
 
 
@@ -73,26 +75,36 @@ async def require_own_ids(
         for place, identifier in enumerate(transaction_ids(submission.transactions))
         if is_uuid8(identifier) and identifier not in submission.keyed_ids
     ]
-    has_barrier, block = False, None
+    has_barrier = False
     for place, identifier in unproven:
         await api.fair.take(request.source)
-        user_id = decode_transaction(submission.transactions[place]).user_id
+        user_id = user_of(submission.transactions[place]).decode()
         if key is not None and identifier == id_of_reference(user_id, key):
             continue
         if not has_barrier:  # This node may not have applied the first attempt yet.
             await node.read_barrier(timeout_s=timeout_s)
             has_barrier = True
-        receipt = (await node.receipt_status(identifier)).receipt
-        if receipt is not None:
-            if block is None or block.index != receipt.index:
-                block = await node.block(receipt.index)
-            if decode_transaction(block.transactions[receipt.position]).user_id in client.users:
-                continue
-        detail = (
-            f"is a derived id (UUID version 8), which {client.name} may send only with its key. "
-            "Send `key` or an Idempotency-Key header, or use a UUID of another version"
-        )
-        raise fault_error(ProblemKind.FORBIDDEN, f"{_path_of(submission, place)}.id", detail)
+        if not await is_in_scope(node, await node.lookup(identifier), client.users):
+            raise derived_id_error(client, _path_of(submission, place))
+
+
+def derived_id_error(client: ApiClient, path: str) -> ProblemError:
+    """Build the error for a derived id that a scoped client sent without its key."""
+    detail = (
+        f"is a derived id (UUID version 8), which {client.name} may send only with its key. "
+        "Send `key` or an Idempotency-Key header, or use a UUID of another version"
+    )
+    return fault_error(ProblemKind.FORBIDDEN, f"{path}.id", detail)
+
+
+async def is_in_scope(node: Node, status: ReceiptStatus, scope: Users) -> bool:
+    """Return True if a transaction is recorded and `scope` may see it."""
+    if status.receipt is None:
+        return False
+    if status.decision is not None:
+        return await node.books.is_visible(decode_decision(status.decision), scope)
+    block = await node.block(status.receipt.index)
+    return user_of(block.transactions[status.receipt.position]).decode() in scope
 
 
 def reject_scoped(client: ApiClient, detail: str) -> None:
@@ -108,13 +120,8 @@ async def own_status(client: ApiClient, node: Node, status: ReceiptStatus) -> Re
     A scoped client sees only committed transactions of its own users. Every other id is reported as
     unknown, including pending ids, because the node does not expose their user.
     """
-    users = client.users
-    if users is None:
+    if client.users is None or await is_in_scope(node, status, client.users):
         return status
-    if status.receipt is not None:
-        block = await node.block(status.receipt.index)
-        if decode_transaction(block.transactions[status.receipt.position]).user_id in users:
-            return status
     return ReceiptStatus(TransactionState.UNKNOWN)
 
 

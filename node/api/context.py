@@ -43,6 +43,8 @@ class ApiContext:
     """Schedules the event-loop work of all connections."""
     pages: FairSemaphore = field(default_factory=lambda: FairSemaphore(4))
     """Limits how many large read responses are built concurrently."""
+    scans: FairSemaphore = field(default_factory=lambda: FairSemaphore(2))
+    """Limits how many reads by booking date run concurrently, because each can take long."""
     barriers: FairSemaphore = field(default_factory=lambda: FairSemaphore(64))
     """Limits how many large reads wait for the leader, because they would all resume at once."""
 

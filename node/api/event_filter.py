@@ -1,48 +1,66 @@
 """Selects the transactions of a filtered event stream, by user prefix, kind and token scope.
 
 Each transaction is encoded once for all filtered streams. Each stream concatenates the encoded
-transactions that match its filter.
+transactions that match its filter. Only a scoped stream encodes a transfer again, to omit the
+balances outside its scope.
 """
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bitnexus.consensus.accounts.results import count_plain, records_in
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
+from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import TextParam
 from bitnexus.node.api.reply import encode_json
-from bitnexus.node.api.serializers import history_item, time_text
+from bitnexus.node.api.serializers import decision_item, history_item, time_text
 from bitnexus.node.api.shapes import FilteredBlock
 from bitnexus.node.outcomes import HistoryRow
+from bitnexus.node.runtime.account_reads import STEP_BYTES
+from bitnexus.node.runtime.account_views import Recorded, kind_shown
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
     from bitnexus.node.api.request import ApiRequest
+    from bitnexus.node.runtime.account_reads import AccountReader
 
 FILTER_PARAMETERS: Final = (
     TextParam(
         "user_prefix",
-        "Only transactions of users whose id starts with this text. An empty prefix matches all"
-        " users that the token may read",
+        "Only records of users, and transfers of accounts, whose name starts with this text. An"
+        " empty prefix matches all that the token may read",
     ),
-    TextParam("kind", "Only transactions of this kind"),
+    TextParam("kind", "Only records and transfers of this kind"),
 )
 EVENT_END: Final = b"]}\n\n"
-"""The bytes that close the list of transactions, the JSON object and the event."""
+"""The bytes that close the last list, the JSON object and the event."""
+_DECISION_LISTS: Final = ("transfers", "accounts")
 
 
 class EncodedTransaction(NamedTuple):
-    """One transaction as JSON, and the fields that filters compare."""
+    """One plain record as JSON, and the fields that filters compare."""
 
     user_id: str
     kind: str
     data: bytes
+
+
+class EncodedDecision(NamedTuple):
+    """One transfer or changed account as JSON, and the fields that filters compare."""
+
+    parties: list[str]
+    kind: str
+    field: str
+    data: bytes
+    recorded: Recorded
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,16 +71,37 @@ class TransactionFilter:
     kind: str | None
     scope: Users | None
 
-    def select(self, rows: Sequence[EncodedTransaction]) -> list[bytes]:
-        """Return the JSON of the rows that match."""
+    def select(
+        self, rows: Sequence[EncodedTransaction], decisions: Sequence[EncodedDecision]
+    ) -> Iterator[bytes]:
+        """Yield the JSON of the matches with their separators, to follow `encode_start`."""
         prefix, kind, scope = self.user_prefix, self.kind, self.scope
-        return [
-            row.data
-            for row in rows
-            if row.user_id.startswith(prefix)
-            and (kind is None or row.kind == kind)
-            and (scope is None or row.user_id in scope)
-        ]
+        separator = b""
+        for row in rows:
+            if (
+                row.user_id.startswith(prefix)
+                and (kind is None or row.kind == kind)
+                and (scope is None or row.user_id in scope)
+            ):
+                yield separator + row.data
+                separator = b","
+        matches = [one for one in decisions if self._matches(one)]
+        for field in _DECISION_LISTS:
+            separator = b'],"%b":[' % field.encode()
+            for one in matches:
+                if one.field == field:
+                    yield separator + (one.data if scope is None else _scoped(one, scope))
+                    separator = b","
+
+    def _matches(self, decision: EncodedDecision) -> bool:
+        return self.kind in {None, decision.kind} and any(
+            name.startswith(self.user_prefix) and (self.scope is None or name in self.scope)
+            for name in decision.parties
+        )
+
+
+def _scoped(decision: EncodedDecision, scope: Users) -> bytes:
+    return encode_exact(decision_item(decision.recorded, scope).value)
 
 
 def read_filter(request: ApiRequest) -> TransactionFilter | None:
@@ -96,12 +135,28 @@ def encode_start(block: Block) -> bytes:
 
 
 def encode_rows(block: Block) -> list[EncodedTransaction]:
-    """Encode each transaction of a block separately, so that streams can filter them."""
+    """Encode each accepted record of a block separately, so that streams can filter them."""
     items = (
         history_item(HistoryRow(Place(block.index, position), raw, block.timestamp_us))
-        for position, raw in enumerate(block.transactions)
+        for position, raw in records_in(block.transactions)
     )
     return [EncodedTransaction(item.user_id, item.kind, encode_json(item)) for item in items]
+
+
+async def encode_decisions(block: Block, books: AccountReader) -> list[EncodedDecision]:
+    """Encode each transfer and changed account of a block. Raises DamagedBlockError."""
+    decisions, size_bytes = [], 0
+    for position in range(count_plain(block.transactions), len(block.transactions)):
+        recorded = Recorded.at(block, position)
+        field, value = decision_item(recorded)
+        if field in _DECISION_LISTS:
+            parties, kind = await books.parties(recorded.decision), kind_shown(recorded.decision)
+            decisions.append(EncodedDecision(parties, kind, field, encode_exact(value), recorded))
+        size_bytes += len(block.transactions[position])
+        if size_bytes > STEP_BYTES:
+            size_bytes = 0
+            await asyncio.sleep(0)
+    return decisions
 
 
 def _check_text(name: str, text: str | None, min_bytes: int, max_bytes: int) -> None:

@@ -22,9 +22,12 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.consensus.decisions import has_decisions
+from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.event_filter import (
     EVENT_END,
     FILTER_PARAMETERS,
+    encode_decisions,
     encode_rows,
     encode_start,
     read_filter,
@@ -50,7 +53,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.api.event_filter import EncodedTransaction, TransactionFilter
+    from bitnexus.node.api.event_filter import (
+        EncodedDecision,
+        EncodedTransaction,
+        TransactionFilter,
+    )
     from bitnexus.node.api.event_position import StreamPosition
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
@@ -76,6 +83,8 @@ _ENTRY_BYTES: Final = 512
 """The memory overhead of a cached event, excluding its data."""
 _ROW_BYTES: Final = 256
 """The memory overhead of a cached transaction, excluding its text."""
+_DECODED_FACTOR: Final = 5
+"""The memory of a cached decision, which is also kept decoded, relative to its JSON."""
 _POSITION_WAIT_S: Final = 1.0
 """How long a response waits for the leader if the subscriber is ahead of this node."""
 _PAGE_BYTES: Final = 256 << 10
@@ -111,15 +120,22 @@ class EventEncoding(Enum):
 class Event:
     """One encoded block, and the streams that are sending it."""
 
-    __slots__ = ("data", "holders", "memory_bytes", "rows")
+    __slots__ = ("data", "decisions", "holders", "memory_bytes", "rows")
 
-    def __init__(self, data: bytes, rows: Sequence[EncodedTransaction] = ()) -> None:
-        """For filtered streams, `data` is the start of the event and `rows` follow it."""
+    def __init__(
+        self,
+        data: bytes,
+        rows: Sequence[EncodedTransaction] = (),
+        decisions: Sequence[EncodedDecision] = (),
+    ) -> None:
+        """For filtered streams, `data` is the start of the event and the others follow it."""
         self.data = data
         self.rows = rows
+        self.decisions = decisions
         self.holders: set[Stream] = set()
         # A row holds its user id and kind twice: as fields and in the JSON.
         rows_bytes = sum(len(row.data) + len(row.user_id) + len(row.kind) for row in rows)
+        rows_bytes += sum(len(one.data) for one in decisions) * _DECODED_FACTOR
         self.memory_bytes = len(data) + _ENTRY_BYTES + rows_bytes + len(rows) * _ROW_BYTES
 
 
@@ -295,7 +311,7 @@ class EventFeed:
                 if taken:
                     break
                 event = await self._read(stream.next, stream.view)
-            size_bytes += event.memory_bytes if event.rows else len(event.data)
+            size_bytes += event.memory_bytes if event.rows or event.decisions else len(event.data)
             if taken and size_bytes > CHUNK_BYTES:
                 break
             event.holders.add(stream)
@@ -331,6 +347,10 @@ class EventFeed:
         async with self._pages:
             blocks = await self._source.committed_blocks(first, _PAGE_BYTES)
             events = await asyncio.to_thread(_encode, blocks, view)
+            for number, block in enumerate(blocks):
+                if view is EventEncoding.ROWS and has_decisions(block.transactions):
+                    decisions = await encode_decisions(block, self._node.books)
+                    events[number] = Event(events[number].data, events[number].rows, decisions)
         # Insert in reverse, so that the requested block is the last to be evicted.
         for block, event in reversed(list(zip(blocks, events, strict=True))):
             self._put((block.index, view), event)
@@ -418,7 +438,9 @@ def _encode(blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
     if view is EventEncoding.ROWS:
         return [Event(encode_start(block), encode_rows(block)) for block in blocks]
     shape = block_detail if view is EventEncoding.FULL else block_summary
-    return [Event(b"id: %d\ndata: %b\n\n" % (one.index, encode_json(shape(one)))) for one in blocks]
+    return [
+        Event(b"id: %d\ndata: %b\n\n" % (one.index, encode_exact(shape(one)))) for one in blocks
+    ]
 
 
 class HasEvents(Protocol):
@@ -497,24 +519,26 @@ async def _send_matches(
 ) -> None:
     """Send the matching transactions in chunks, to avoid copying the block for each stream."""
     chunk = bytearray()
-    rows: list[bytes] = []
+    has_match = False
     try:
         await feed.turns.take()
         for event in events:
-            rows = wanted.select(event.rows)
-            if not rows:
-                continue
-            for number, row in enumerate(rows):
-                chunk += b"," if number else event.data
+            has_match = False
+            for row in wanted.select(event.rows, event.decisions):
+                if not has_match:
+                    chunk += event.data
+                    has_match = True
                 chunk += row
                 if len(chunk) >= CHUNK_BYTES:
                     await put(bytes(chunk))
                     chunk.clear()
                     await feed.turns.take()
+            if not has_match:
+                continue
             chunk += EVENT_END
             feed.sent += 1
         if chunk:
             await put(bytes(chunk))
-        stream.keep_alive = _HEARTBEAT if rows else _PROGRESS + events[-1].data + EVENT_END
+        stream.keep_alive = _HEARTBEAT if has_match else _PROGRESS + events[-1].data + EVENT_END
     finally:
         feed.release(stream, events)

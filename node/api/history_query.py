@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import base64
 import binascii
-import re
 import struct
 import zlib
-from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -20,6 +18,7 @@ import msgspec
 from bitnexus.consensus.block import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import TextParam
+from bitnexus.node.input.times import FORM, Moment, parse_moment
 from bitnexus.node.outcomes import Selection
 from bitnexus.storage.index.recent import MAX_POSITION, Place
 
@@ -29,17 +28,8 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 _NUL: Final = "must not contain a NUL character"
-_FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"
-FROM: Final = TextParam("from", f"The start of the time range, inclusive: {_FORM}")
-TO: Final = TextParam("to", f"The end of the time range, inclusive (a day counts in full): {_FORM}")
-_DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_TIME: Final = re.compile(
-    _DAY.pattern + r"T[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,9})?(?:Z|[+-][0-9]{2}:[0-9]{2})",
-    re.IGNORECASE,
-)
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND: Final = timedelta(microseconds=1)
-_DAY_US: Final = timedelta(days=1) // _MICROSECOND
+FROM: Final = TextParam("from", f"The start of the time range, inclusive: {FORM}")
+TO: Final = TextParam("to", f"The end of the time range, inclusive (a day counts in full): {FORM}")
 _PLACE: Final = struct.Struct(">QI")
 _CHECKSUM: Final = struct.Struct(">I")
 _TEXT_LENGTH: Final = 22
@@ -77,8 +67,8 @@ def parse_history_query(request: ApiRequest, *, newest_first: bool) -> HistoryQu
     _check_user_id(user_id)
     kind = query.text("kind")
     if kind is not None:
-        _check_text("query.kind", kind, MAX_KIND_BYTES)
-    after = _read_cursor(query.text("after"), user_id)
+        check_text("query.kind", kind, MAX_KIND_BYTES)
+    after = read_cursor(query.text("after"), user_id)
     return HistoryQuery(user_id, newest_first, after, parse_time_range(query), kind)
 
 
@@ -86,10 +76,11 @@ def _check_user_id(user_id: str) -> None:
     if not user_id:
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, "the user id in the path is empty"))
     # The index cannot store an id that has a NUL or is too long, so such a user has no history.
-    _check_text("path.user_id", user_id, MAX_USER_ID_BYTES)
+    check_text("path.user_id", user_id, MAX_USER_ID_BYTES)
 
 
-def _check_text(path: str, text: str, max_bytes: int) -> None:
+def check_text(path: str, text: str, max_bytes: int) -> None:
+    """Raise ProblemError if a parameter is empty, is too long or has a NUL character."""
     if not text:
         raise fault_error(ProblemKind.INVALID_REQUEST, path, "must not be empty")
     if "\0" in text:
@@ -98,7 +89,8 @@ def _check_text(path: str, text: str, max_bytes: int) -> None:
         raise fault_error(ProblemKind.INVALID_REQUEST, path, f"has more than {max_bytes} bytes")
 
 
-def _read_cursor(text: str | None, user_id: str) -> Place | None:
+def read_cursor(text: str | None, user_id: str) -> Place | None:
+    """Parse the `after` parameter of a list that belongs to `user_id`. Raises ProblemError."""
     if text is None:
         return None
     try:
@@ -116,26 +108,19 @@ class TimeRange(NamedTuple):
 
 def parse_time_range(query: Query) -> TimeRange:
     """Parse the `from` and `to` parameters. Raises ProblemError."""
-    first, last = query.text("from"), query.text("to")
-    first_us = None if first is None else _read("from", first)
-    end_us = None if last is None else _read("to", last)
-    if last is not None and end_us is not None:
-        end_us += _DAY_US if _DAY.fullmatch(last) else 1
-        if first_us is not None and first_us >= end_us:
-            raise fault_error(ProblemKind.INVALID_REQUEST, "query.to", "is before `from`")
-    return TimeRange(first_us, end_us)
+    first, last = read_moment(query, "from"), read_moment(query, "to")
+    if first is not None and last is not None and first.first_us >= last.end_us:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.to", "is before `from`")
+    return TimeRange(first and first.first_us, last and last.end_us)
 
 
-def _read(name: str, text: str) -> int:
-    fault = fault_error(ProblemKind.INVALID_REQUEST, f"query.{name}", f"must be {_FORM}")
-    is_day = _DAY.fullmatch(text) is not None
-    if not is_day and _TIME.fullmatch(text) is None:
-        raise fault
+def read_moment(query: Query, name: str, *, needs_day: bool = False) -> Moment | None:
+    """Parse a parameter that is a day or a time. Raises ProblemError."""
+    text = query.text(name)
     try:
-        moment = datetime.fromisoformat(text.upper())
-    except ValueError:
-        raise fault from None  # The date does not exist.
-    return ((moment.replace(tzinfo=UTC) if is_day else moment) - _EPOCH) // _MICROSECOND
+        return None if text is None else parse_moment(text, needs_day=needs_day)
+    except ValueError as error:
+        raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{name}", str(error)) from None
 
 
 class CursorError(ValueError):

@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.consensus.block import TRANSACTION_ID_BYTES, decode_transaction
+from bitnexus.consensus.block import TRANSACTION_ID_BYTES
 from bitnexus.node.api.problems import ProblemKind, fault_error
 from bitnexus.node.api.transaction_decoder import read_submission
+from bitnexus.node.input.operations import id_of_key
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.outcomes import Refusal, RefusalReason
+from bitnexus.storage.index.recent import outlines_of, user_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -69,16 +71,18 @@ async def read_with_key(body: bytes, key: str) -> SubmitBody:
         )
         raise fault_error(ProblemKind.INVALID_REQUEST, _PLACE, detail)
     (raw,) = submission.transactions
-    identifier = id_of_reference(decode_transaction(raw).user_id, key)
+    identifier = id_of_reference(user_of(raw).decode(), key)
     named = raw[: _ID.start] + identifier + raw[_ID.stop :]
     return msgspec.structs.replace(submission, transactions=[named])
 
 
-def check_reuse(submission: SubmitBody, key: str, outcomes: Iterable[Outcome]) -> None:
+def check_reuse(transactions: Iterable[bytes], key: str, outcomes: Iterable[Outcome]) -> None:
     """Raise a 422 ProblemError, instead of 409, if the key was used with a different body."""
-    for raw, outcome in zip(submission.transactions, outcomes, strict=True):
+    for raw, outcome in zip(transactions, outcomes, strict=True):
         if not isinstance(outcome, Refusal) or outcome.reason is not RefusalReason.CONFLICT:
             continue
-        if outcome.id == id_of_reference(decode_transaction(raw).user_id, key):
+        (outline,) = outlines_of([raw])
+        scope = outline.user_id
+        if outcome.id in {id_of_reference(scope, key), id_of_key(outline.kind, scope, key)}:
             detail = "was already used by this user with a different body. Use a new key"
             raise fault_error(ProblemKind.INVALID_CONTENT, _PLACE, detail)

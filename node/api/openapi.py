@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from bitnexus.node.api.account_shapes import TransferResult
 from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.routes import error_response
@@ -29,6 +30,7 @@ Basic authentication.
 """
 _PART_SCHEMAS: Final[dict[str, dict[str, Any]]] = {
     "user_id": {"type": "string", "minLength": 1},
+    "account": {"type": "string", "minLength": 1},
     "id": {"type": "string", "format": "uuid"},
     "index": {"type": "string", "pattern": "^(latest|[0-9]{1,19}|[0-9a-fA-F]{64})$"},
     "name": {"type": "string", "pattern": "^[A-Za-z0-9.-]{1,63}$"},
@@ -46,8 +48,8 @@ _AUTH_ERRORS: Final = (
 
 def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     """Return the OpenAPI document as JSON. `version` is the version of the API."""
-    # No route lists these: `BatchEntry` is only referenced, and 401 and 403 are added below.
-    named: set[type] = {BatchEntry, Problem}
+    # No route lists these: the entries of batches are only referenced, and 401 and 403 come below.
+    named: set[type] = {BatchEntry, TransferResult, Problem}
     named.add(FilteredBlock)  # the data of an event, for which OpenAPI 3.1 has no field
     for route in routes:
         named.update(route.body)

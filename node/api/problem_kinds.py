@@ -42,6 +42,8 @@ class ProblemKind(StrEnum):
     VERSION = "http-version", 505, "HTTP version not supported"
     TOO_SLOW = "too-slow", 408, "Request timeout"
     CONFLICT = "conflict", 409, "The id belongs to a different transaction"
+    DECLINED = "declined", 409, "Declined"
+    CHAIN_FORMAT = "chain-format", 409, "The cluster must be upgraded first"
     POSITION_LOST = "position-lost", 410, "The position is not in the chain"
     TOO_LARGE = "too-large", 413, "Request too large"
     UNSUPPORTED_MEDIA_TYPE = "unsupported-media-type", 415, "Unsupported media type"

@@ -5,7 +5,12 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final, TypeAlias, assert_never
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.results import DeclineReason
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS, ChangeError, ChangeRefusal
+from bitnexus.node.account_types import DeclinedError
 from bitnexus.node.api.problem_kinds import (
     TYPE_PREFIX,
     ProblemError,
@@ -17,6 +22,7 @@ from bitnexus.node.api.reply import PROBLEM_JSON, Reply, encode_json
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.outcomes import (
     BehindError,
+    ChainFormatError,
     LedgerError,
     NoLeaderError,
     Refusal,
@@ -115,11 +121,15 @@ def error_reply(error: Handled) -> Reply:
     return problem_reply(error_problem(error))
 
 
-def error_problem(error: Handled) -> Problem:
+def error_problem(error: Handled) -> Problem:  # noqa: PLR0911 - one case per error
     """Map an exception raised by a handler to problem details."""
     match error:
         case ProblemError():
             return error.problem
+        case DeclinedError():
+            return _decline_problem(error)
+        case ChainFormatError():
+            return make_problem(ProblemKind.CHAIN_FORMAT, str(error))
         case NoLeaderError():
             detail = f"{error}; retry, or read with consistency=local"
             return retryable_problem(ProblemKind.NO_LEADER, detail)
@@ -138,6 +148,18 @@ def error_problem(error: Handled) -> Problem:
             return retryable_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case _:
             assert_never(error)
+
+
+def _decline_problem(error: DeclinedError) -> Problem:
+    is_record = error.reason == DeclineReason.CONDITION_FAILED and error.account is None
+    return replace(
+        make_problem(
+            ProblemKind.DECLINED, str(error), reason=error.reason, transaction_id=error.id
+        ),
+        account=error.account,
+        available=None if error.available is None else f"{error.available:f}",
+        last=error.last if is_record else UNSET,
+    )
 
 
 HANDLED_ERRORS: Final = (

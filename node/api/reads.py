@@ -13,14 +13,17 @@ import asyncio
 import re
 import time
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, MAX_USER_ID_BYTES, decode_transaction
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID
+from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.authorization import own_status, reject_scoped
 from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_history_query
 from bitnexus.node.api.problems import (
@@ -31,15 +34,16 @@ from bitnexus.node.api.problems import (
     make_problem,
 )
 from bitnexus.node.api.query import ChoiceParam, IntParam, Parameter, Query, TextParam
-from bitnexus.node.api.reply import Reply, encode_json, json_reply
+from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.serializers import (
+    BlockItem,
     block_detail,
+    block_item,
     block_summary,
     cluster_shape,
     history_item,
     lookup_shape,
     members_shape,
-    recorded_transaction,
 )
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
@@ -49,13 +53,15 @@ from bitnexus.node.input.user_names import spelling_fault
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.limits.fair_scheduling import NoSlotError
 from bitnexus.node.outcomes import HistoryRow, Selection
+from bitnexus.node.rights import Right
+from bitnexus.node.runtime.account_views import raise_decline
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.access import Users
+    from bitnexus.node.access import ApiClient, Users
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.limits.fair_scheduling import FairSemaphore
     from bitnexus.node.outcomes import ReceiptStatus
@@ -178,7 +184,9 @@ async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
         if count < len(rows):
             following = shown[-1].place
         page = HistoryPage(
-            transactions=await _make_each(api, request, history_item, shown, raws[:count]),
+            transactions=await make_each(
+                api, request, lambda row: encoded(history_item(row)), shown, raws[:count]
+            ),
             next=None if following is None else encode_cursor(following, wanted.user_id),
             read_index=read_index,
         )
@@ -189,8 +197,7 @@ async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the status of a transaction, and its receipt if it is committed."""
     identifier = read_id(request.path)
     await barrier(api.node, request.query)
-    status = await api.node.receipt_status(identifier)
-    return receipt_reply(await own_status(request.client, api.node, status))
+    return await fetch_receipt_reply(api.node, identifier, request.client)
 
 
 async def read_transaction_by_id(api: ApiContext, request: ApiRequest) -> Reply:
@@ -211,21 +218,30 @@ async def _transaction_reply(
 ) -> Reply:
     """Respond with a transaction if it belongs to one of `users`, or else with 404."""
     await barrier(api.node, request.query)
-    receipt = (await api.node.receipt_status(identifier)).receipt
-    if receipt is not None:
+    status = await api.node.lookup(identifier)
+    receipt, raw = status.receipt, None
+    if status.decision is not None:
+        raw = decode_decision(status.decision).record
+    elif receipt is not None:
         async with slot(api.pages, request, request.query.integer("timeout_ms")):
             raw = (await api.node.block(receipt.index)).transactions[receipt.position]
-        if users is None or decode_transaction(raw).user_id in users:
-            row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us)
-            return json_reply(_OK, history_item(row))
+    if receipt and raw and (users is None or decode_transaction(raw).user_id in users):
+        row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us)
+        return json_reply(_OK, history_item(row))
     text = uuid_text(identifier)
     detail = f"no committed transaction was found for the id {text}"
     raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
 
 
-async def fetch_receipt_reply(node: Node, transaction_id: bytes) -> Reply:
-    """Respond with a transaction's status on this node, without a read barrier."""
-    return receipt_reply(await node.receipt_status(transaction_id))
+async def fetch_receipt_reply(node: Node, transaction_id: bytes, client: ApiClient) -> Reply:
+    """Respond with a transaction's status on this node, without a read barrier.
+
+    Raises DeclinedError for a decline. The `record` right alone does not disclose a balance.
+    """
+    status = await own_status(client, node, await node.lookup(transaction_id))
+    sees_balances = not client.may.isdisjoint({Right.READ, Right.TRANSFER})
+    raise_decline(status, client.users if sees_balances else ())
+    return receipt_reply(status)
 
 
 def receipt_reply(status: ReceiptStatus) -> Reply:
@@ -238,8 +254,14 @@ async def read_block(api: ApiContext, request: ApiRequest) -> Reply:
     async with slot(api.pages, request):
         block = await _find_block(api.node, request.path["index"])
         raws = block.transactions
-        transactions = await _make_each(api, request, recorded_transaction, raws, raws)
-        return json_reply(_OK, block_detail(block, transactions))
+        make = partial(_encoded_item, block)
+        items = await make_each(api, request, make, range(len(raws)), raws)
+        return json_reply(_OK, block_detail(block, items))
+
+
+def _encoded_item(block: Block, position: int) -> BlockItem:
+    field, value = block_item(block, position)
+    return BlockItem(field, encoded(value))
 
 
 async def _find_block(node: Node, text: str) -> Block:
@@ -365,18 +387,19 @@ def _count_in_page(raws: list[bytes]) -> int:
     return count
 
 
-async def _make_each(
+def encoded(item: object) -> msgspec.Raw:
+    """Encode a list item immediately, because 64 kB of JSON can take 4.5 MB as objects."""
+    return msgspec.Raw(encode_exact(item))
+
+
+async def make_each(
     api: ApiContext,
     request: ApiRequest,
-    make: Callable[[Source], msgspec.Struct],
+    make: Callable[[Source], object],
     sources: Sequence[Source],
     raws: Sequence[bytes],
 ) -> list[Any]:
-    """Convert each input to a list item, yielding to the event loop if there are many.
-
-    The items of a large list are encoded immediately, because 64 kB of JSON can take 4.5 MB as
-    objects.
-    """
+    """Convert each input to a list item, yielding to the event loop if there are many."""
     if len(raws) <= PIECE_ROWS and sum(map(len, raws)) <= _SLICE_BYTES:
         return [make(source) for source in sources]
     made = []
@@ -386,7 +409,7 @@ async def _make_each(
             await api.fair.take(request.source)
             left_bytes = _SLICE_BYTES
         left_bytes -= len(raw)
-        made.append(msgspec.Raw(encode_json(make(source))))
+        made.append(make(source))
     return made
 
 
@@ -400,22 +423,20 @@ class _UserRange(NamedTuple):
 async def read_users(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of users. For a scoped token, search only within its scope."""
     query = request.query
-    prefix, after = _read_name(request, "prefix"), _read_name(request, "after")
+    prefix, after = read_name(request, "prefix"), read_name(request, "after")
     timeout_ms, limit = query.integer("timeout_ms"), query.integer("limit")
     async with slot(api.barriers, request, timeout_ms):
         read_index = await barrier(api.node, query)
-    names: list[str] = []
     async with slot(api.pages, request, timeout_ms):
-        for wanted in _user_ranges(request.client.users, prefix):
-            names += await _find_users(api, request.source, wanted, after, limit + 1 - len(names))
-            if len(names) > limit:
-                break
+        names = await find_names(api, request, api.node.users, prefix, after, limit + 2)
+    names = [name for name in names if name != CLUSTER_USER_ID]
     users = [User(user_id=name) for name in names[:limit]]
     following = names[limit - 1] if len(names) > limit else None
     return json_reply(_OK, UserPage(users=users, next=following, read_index=read_index))
 
 
-def _read_name(request: ApiRequest, parameter: str) -> str:
+def read_name(request: ApiRequest, parameter: str) -> str:
+    """Return a parameter that is a name or a prefix, or "" if omitted. Raises ProblemError."""
     text = request.query.text(parameter) or ""
     if "\0" in text or len(text.encode()) > MAX_USER_ID_BYTES:
         detail = f"must have at most {MAX_USER_ID_BYTES} bytes, and no NUL character"
@@ -440,22 +461,27 @@ def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
     )
 
 
-async def _find_users(
-    api: ApiContext, source: str, wanted: _UserRange, after: str, limit: int
+async def find_names(
+    api: ApiContext,
+    request: ApiRequest,
+    names: Callable[..., list[str]],
+    prefix: str,
+    after: str,
+    limit: int,
 ) -> list[str]:
-    """Return up to `limit` user ids in a range, yielding to the event loop between steps."""
-    names: list[str] = []
-    while len(names) < limit:
-        await api.fair.take(source)
-        count = 1 if wanted.is_exact else min(PIECE_ROWS, limit - len(names))
-        part = api.node.users(wanted.text, after=after, limit=count)
-        if wanted.is_exact:
-            return [name for name in part if name == wanted.text]
-        names += [name for name in part if name != CLUSTER_USER_ID]
-        if len(part) < count:
-            break
-        after = part[-1]
-    return names
+    """Return up to `limit` users or accounts in the token's scope, in steps that call `names`."""
+    found: list[str] = []
+    for wanted in _user_ranges(request.client.users, prefix):
+        last = after
+        while len(found) < limit:
+            await api.fair.take(request.source)
+            count = 1 if wanted.is_exact else min(PIECE_ROWS, limit - len(found))
+            part = names(wanted.text, after=last, limit=count)
+            found += [name for name in part if not wanted.is_exact or name == wanted.text]
+            if wanted.is_exact or len(part) < count:
+                break
+            last = part[-1]
+    return found
 
 
 async def read_totals(api: ApiContext, request: ApiRequest) -> Reply:
@@ -536,7 +562,7 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     identifier = read_id(request.path)
     await barrier(api.node, request.query)
     size = await _size(api, request, "size", began_s=began_s)
-    status = await api.node.receipt_status(identifier)
+    status = await api.node.lookup(identifier)
     status = await own_status(request.client, api.node, status)
     if status.receipt is None:
         reject_scoped(request.client, "no committed transaction in its scope has this id")

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
-from bitnexus.node.api import shapes
+from bitnexus.node import account_types
+from bitnexus.node.api import account_reads, account_writes, shapes
+from bitnexus.node.api.account_shapes import TransferResults
 from bitnexus.node.api.authorization import Access, read_access
 from bitnexus.node.api.changes import (
     CHANGE_PARAMETERS,
@@ -48,7 +50,15 @@ from bitnexus.node.api.reads import (
     read_users,
 )
 from bitnexus.node.api.reply import JSON, PROBLEM_JSON, Reply
-from bitnexus.node.api.submit import SUBMIT_PARAMETERS, record_batch, record_transactions
+from bitnexus.node.api.submit import SUBMIT_PARAMETERS, TIMEOUT, record_batch, record_transactions
+from bitnexus.node.input.account_requests import (
+    AccountChange,
+    Booking,
+    NewAccount,
+    NewCapture,
+    NewTransfer,
+    NewTransferBatch,
+)
 from bitnexus.node.proofs.shapes import Consistency, Proof
 from bitnexus.node.rights import Right
 
@@ -63,7 +73,8 @@ _PROBLEM: Final = PROBLEM_JSON.decode("ascii")
 TO_READ: Final = frozenset({Right.READ})
 TO_RECORD: Final = frozenset({Right.RECORD})
 TO_ADMINISTER: Final = frozenset({Right.ADMINISTER})
-TO_LOOK_UP: Final = TO_RECORD | TO_READ
+TO_TRANSFER: Final = frozenset({Right.TRANSFER})
+TO_LOOK_UP: Final = TO_RECORD | TO_TRANSFER | TO_READ
 TO_KNOW: Final = frozenset(Right)
 """All rights. A route that accepts any of them is open to every authenticated client."""
 
@@ -99,6 +110,8 @@ class Route:
     needs: frozenset[Right] = TO_READ
     for_users: bool = False
     """True if tokens that are scoped to specific users may call this route."""
+    records: bool = False
+    """True if the route records transactions."""
 
 
 def error_response(status: int, description: str, *more_shapes: type) -> ResponseSpec:
@@ -168,7 +181,10 @@ def _submit_responses(problem: type, *successes: ResponseSpec) -> tuple[Response
         _BAD_BODY,
         _LATE_BODY,
         error_response(
-            409, "A different transaction with this id is committed or pending", problem
+            409,
+            "By `type`: `declined` (recorded and final for this id, see `reason`), `conflict` (the "
+            "id belongs to a different transaction) or `chain-format` (upgrade the cluster first)",
+            problem,
         ),
         error_response(413, "The body, the batch or a transaction is too large"),
         _NO_JSON,
@@ -208,6 +224,7 @@ SUBMIT_ROUTE: Final = Route(
     body=(shapes.NewTransaction,),
     needs=TO_RECORD,
     for_users=True,
+    records=True,
     responses=_submit_responses(
         shapes.Problem,
         ResponseSpec(201, "Committed. A retry returns the original receipt", (shapes.Receipt,)),
@@ -243,14 +260,195 @@ BATCH_ROUTE: Final = replace(
 )
 
 
+_ACCOUNT: Final = (("account", "The account's name, percent-encoded. Encode a slash as %2F"),)
+_TRANSFER_ID: Final = (("id", "The transfer's id, a UUID"),)
+_TRANSFER_MADE: Final = ResponseSpec(
+    201, "Recorded. A retry returns the same transfer", (account_types.Transfer,)
+)
+
+
+def _write_route(
+    path: str,
+    operation_id: str,
+    summary: str,
+    handler: Handler,
+    body: type,
+    *successes: ResponseSpec,
+) -> Route:
+    """Build a route that records an account operation."""
+    return Route(
+        _LEDGER + path,
+        operation_id,
+        summary,
+        handler,
+        _submit_responses(shapes.Problem, *successes),
+        method="POST",
+        parameters=(TIMEOUT,),
+        path_parameters=_TRANSFER_ID if "{id}" in path else (),
+        header_parameters=(
+            ("Idempotency-Key", "The idempotency key, if the body has neither `id` nor `key`"),
+        ),
+        body=(body,),
+        is_body_required="{id}" not in path,
+        needs=TO_TRANSFER,
+        for_users=True,
+        records=True,
+    )
+
+
+def _read_route(
+    path: str,
+    operation_id: str,
+    summary: str,
+    handler: Handler,
+    *,
+    parameters: tuple[Parameter, ...],
+    shape: type,
+) -> Route:
+    """Build a route that reads accounts or transfers."""
+    in_path = _ACCOUNT if "{account}" in path else _TRANSFER_ID if "{id}" in path else ()
+    missing = (_NOT_FOUND,) if in_path else ()
+    success = ResponseSpec(200, (shape.__doc__ or "").partition("\n")[0], (shape,))
+    return Route(
+        _LEDGER + path,
+        operation_id,
+        summary,
+        handler,
+        (success, _BAD_REQUEST, *missing, error_response(503, _UNABLE)),
+        parameters=parameters,
+        path_parameters=in_path,
+        for_users=True,
+    )
+
+
+TRANSFER_ROUTE: Final = _write_route(
+    "transfers",
+    "transfer",
+    "Move money between accounts, or reserve it with `hold_s`",
+    account_writes.record_transfer,
+    NewTransfer,
+    _TRANSFER_MADE,
+)
+
+_ACCOUNT_ROUTES: Final = (
+    _write_route(
+        "accounts",
+        "openAccount",
+        "Open an account",
+        account_writes.open_account,
+        NewAccount,
+        ResponseSpec(200, "The account was already opened this way", (account_types.Account,)),
+        ResponseSpec(201, "Opened", (account_types.Account,)),
+    ),
+    _read_route(
+        "accounts",
+        "listAccounts",
+        "List accounts in pages, optionally filtered by prefix",
+        account_reads.read_accounts,
+        parameters=account_reads.ACCOUNTS_PARAMETERS,
+        shape=account_types.AccountPage,
+    ),
+    _read_route(
+        "accounts/{account}",
+        "readAccount",
+        "Get an account's balance: now, at a time or at a block",
+        account_reads.read_account,
+        parameters=account_reads.ACCOUNT_PARAMETERS,
+        shape=account_types.Account,
+    ),
+    replace(
+        _write_route(
+            "accounts/{account}",
+            "updateAccount",
+            "Change an account's floor, close the account or reopen it",
+            account_writes.update_account,
+            AccountChange,
+            ResponseSpec(200, "The account", (account_types.Account,)),
+        ),
+        method="PATCH",
+        path_parameters=_ACCOUNT,
+    ),
+    _read_route(
+        "accounts/{account}/entries",
+        "listEntries",
+        "List an account's entries in pages, newest first by default",
+        account_reads.read_entries,
+        parameters=account_reads.ENTRIES_PARAMETERS,
+        shape=account_types.EntryPage,
+    ),
+    TRANSFER_ROUTE,
+    replace(
+        TRANSFER_ROUTE,
+        path=_LEDGER + "transfers/batch",
+        operation_id="transferBatch",
+        summary="Record transfers in order. Each is decided separately",
+        handler=account_writes.record_transfers,
+        header_parameters=(),
+        body=(NewTransferBatch,),
+        responses=_submit_responses(
+            shapes.BatchRefusal, ResponseSpec(200, "The outcome of each", (TransferResults,))
+        ),
+    ),
+    _read_route(
+        "transfers",
+        "findTransfers",
+        "List the transfers that have a reference, with their current status",
+        account_reads.read_transfers,
+        parameters=account_reads.TRANSFERS_PARAMETERS,
+        shape=account_types.TransferPage,
+    ),
+    _read_route(
+        "transfers/{id}",
+        "readTransfer",
+        "Get a transfer with its current status",
+        account_reads.read_transfer,
+        parameters=READ_PARAMETERS,
+        shape=account_types.Transfer,
+    ),
+    _write_route(
+        "transfers/{id}/capture",
+        "captureHold",
+        "Post all or part of a hold, and release the rest",
+        partial(account_writes.record_follow_up, "capture"),
+        NewCapture,
+        _TRANSFER_MADE,
+    ),
+    _write_route(
+        "transfers/{id}/void",
+        "voidHold",
+        "Release a hold",
+        partial(account_writes.record_follow_up, "void"),
+        Booking,
+        _TRANSFER_MADE,
+    ),
+    _write_route(
+        "transfers/{id}/reverse",
+        "reverseTransfer",
+        "Apply the opposite postings of a posted transfer, at most once",
+        partial(account_writes.record_follow_up, "reverse"),
+        Booking,
+        _TRANSFER_MADE,
+    ),
+    _read_route(
+        "trial-balance",
+        "readTrialBalance",
+        "List balances and their sums per currency, in pages that describe one block",
+        account_reads.read_trial_balance,
+        parameters=account_reads.TRIAL_BALANCE_PARAMETERS,
+        shape=account_types.TrialBalance,
+    ),
+)
+
+
 def is_submit(route: Route | None) -> bool:
     """Return whether a route records transactions."""
-    return route is SUBMIT_ROUTE or route is BATCH_ROUTE
+    return route is not None and route.records
 
 
 ROUTES: Final[tuple[Route, ...]] = (
     SUBMIT_ROUTE,
     BATCH_ROUTE,
+    *_ACCOUNT_ROUTES,
     Route(
         _LEDGER + "transactions/{user_id}",
         "listTransactions",
@@ -323,7 +521,12 @@ ROUTES: Final[tuple[Route, ...]] = (
         "findReceipt",
         "Get a transaction's status. A transaction reported as unknown may still commit later",
         read_receipt,
-        (ResponseSpec(200, "The status", (shapes.ReceiptLookup,)), _BAD_REQUEST, _NO_LEADER),
+        (
+            ResponseSpec(200, "The status", (shapes.ReceiptLookup,)),
+            _BAD_REQUEST,
+            error_response(409, "The operation was declined. See `reason`"),
+            _NO_LEADER,
+        ),
         path_parameters=_ID,
         parameters=READ_PARAMETERS,
         needs=TO_LOOK_UP,

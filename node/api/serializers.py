@@ -6,23 +6,25 @@ The text of hashes and times is cached, because all transactions of a block shar
 from __future__ import annotations
 
 import dataclasses
-from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 from msgspec import UNSET
 
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, Header, decode_transaction
+from bitnexus.consensus.decisions import is_decision
 from bitnexus.node import VERSION
 from bitnexus.node.api import shapes
+from bitnexus.node.input.times import time_text as time_text  # noqa: PLC0414 - exported here
 from bitnexus.node.input.uuid7 import uuid_text, uuid_texts
 from bitnexus.node.outcomes import MemberStatus
+from bitnexus.node.runtime.account_views import Recorded, account_view, transfer_view
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
@@ -34,18 +36,11 @@ if TYPE_CHECKING:
         Receipt,
         ReceiptStatus,
     )
+    from bitnexus.node.runtime.account_views import Scope
     from bitnexus.node.runtime.administration import CommittedChange
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _POSITION_TEXTS: Final = tuple(map(str, range(MAX_BLOCK_TRANSACTIONS)))
 _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)
-
-
-@lru_cache(maxsize=1024)
-def time_text(timestamp_us: int) -> str:
-    """Format microseconds since the Unix epoch as RFC 3339, with six fractional digits."""
-    moment = _EPOCH + timedelta(microseconds=timestamp_us)
-    return moment.replace(tzinfo=None).isoformat(timespec="microseconds") + "Z"
 
 
 @lru_cache(maxsize=1024)
@@ -132,13 +127,45 @@ def block_summary(block: Block) -> shapes.BlockSummary:
     return shapes.BlockSummary(**_header_members(block))
 
 
-def block_detail(
-    block: Block, transactions: list[shapes.RecordedTransaction] | None = None
-) -> shapes.BlockDetail:
-    """Convert a block to its JSON struct. Pass `transactions` if they are already converted."""
-    if transactions is None:
-        transactions = [recorded_transaction(raw) for raw in block.transactions]
-    return shapes.BlockDetail(**_header_members(block), transactions=transactions)
+def block_detail(block: Block, items: Iterable[BlockItem] | None = None) -> shapes.BlockDetail:
+    """Convert a block to its JSON struct. Pass `items` if they are already converted."""
+    if items is None:
+        items = (block_item(block, position) for position in range(len(block.transactions)))
+    lists: dict[str, Any] = {"transactions": []}
+    for field, value in items:
+        if field:
+            lists.setdefault(field, []).append(value)
+    return shapes.BlockDetail(**_header_members(block), **lists)
+
+
+class BlockItem(NamedTuple):
+    """A transaction as a block shows it, and the name of the list that holds it.
+
+    `field` is empty for an operation that changed nothing and is not a transfer.
+    """
+
+    field: str
+    value: msgspec.Struct | msgspec.Raw | None
+
+
+def block_item(block: Block, position: int) -> BlockItem:
+    """Convert one of a block's transactions."""
+    raw = block.transactions[position]
+    if not is_decision(raw):
+        return BlockItem("transactions", recorded_transaction(raw))
+    return decision_item(Recorded.at(block, position))
+
+
+def decision_item(recorded: Recorded, scope: Scope = None) -> BlockItem:
+    """Convert a decision. A transfer shows only the balances in `scope`."""
+    decision = recorded.decision
+    if decision.status is not None:
+        return BlockItem("transfers", transfer_view(recorded, scope))
+    if (record := decision.record) is not None:
+        return BlockItem("transactions", recorded_transaction(record))
+    for state in decision.accounts:
+        return BlockItem("accounts", account_view(state, recorded.receipt.index))
+    return BlockItem("", None)
 
 
 def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:

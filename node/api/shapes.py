@@ -12,35 +12,26 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from bitnexus.consensus.accounts.results import DeclineReason
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES, ChangeRefusal
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
-from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
+from bitnexus.node.account_types import Account, Transfer
+from bitnexus.node.json_types import Hash, Index, Payload, Position, Shape, Time, TransactionId
 
 MAX_TIMEOUT_MS: Final = 60_000
 """The largest `timeout_ms` that a request may specify."""
 
-_TIME = Meta(
-    description="RFC 3339, in UTC, with microseconds", extra_json_schema={"format": "date-time"}
-)
 _KEY = Meta(
     min_length=1,
     description="An idempotency key. The id is derived from `user_id` and this key",
 )
 
-Time = Annotated[str, _TIME]
 UserId = Annotated[
     str, Meta(min_length=1, description=f"The user id: 1 to {MAX_USER_ID_BYTES} bytes of UTF-8")
 ]
 Kind = Annotated[
     str,
     Meta(min_length=1, description=f"The transaction type: 1 to {MAX_KIND_BYTES} bytes of UTF-8"),
-]
-Payload = Annotated[
-    Any,
-    Meta(
-        description="Any JSON value, nested at most 32 levels deep. Integers must fit in 64 bits"
-        " and numbers must be finite. NUL characters and duplicate keys are rejected"
-    ),
 ]
 
 
@@ -49,9 +40,16 @@ Address = Annotated[
     str,
     Meta(max_length=MAX_ADDRESS_BYTES, description="host:port; put an IPv6 address in brackets"),
 ]
-ChangeReason = Annotated[
-    str, Meta(description=f"Why the change was rejected: {', '.join(ChangeRefusal)}")
+Reason = Annotated[
+    str,
+    Meta(
+        description=f"Why an operation was declined ({', '.join(DeclineReason)}), or why a cluster"
+        f" change was rejected ({', '.join(ChangeRefusal)})"
+    ),
 ]
+_IF_LAST = Meta(
+    description="Record only if this id is the user's newest record. null: only if there is none"
+)
 
 
 class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -62,6 +60,7 @@ class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     payload: Payload
     id: UUID | UnsetType | None = UNSET
     key: Annotated[str, _KEY] | UnsetType | None = UNSET
+    if_last: Annotated[UUID, _IF_LAST] | UnsetType | None = UNSET
 
 
 class NewBatch(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -85,9 +84,12 @@ class Problem(Shape, frozen=True, kw_only=True, omit_defaults=True):
     status: int
     detail: str
     errors: tuple[Fault, ...] = ()
-    reason: ChangeReason | None = None
+    reason: Reason | None = None
     id: TransactionId | None = None
     retry_after_s: int | None = None
+    account: Annotated[str, Meta(description="The account that caused a decline")] | None = None
+    available: Annotated[str, Meta(description="That account's available amount")] | None = None
+    last: Annotated[str, Meta(description="The user's newest record")] | UnsetType | None = UNSET
 
 
 class Receipt(Shape, frozen=True, kw_only=True):
@@ -124,6 +126,8 @@ class BatchEntry(Shape, frozen=True, kw_only=True):
     status: Annotated[Any, Meta(description='The HTTP status of a problem, or "pending"')] = UNSET
     detail: str | UnsetType = UNSET
     retry_after_s: int | UnsetType = UNSET
+    reason: Reason | UnsetType = UNSET
+    last: str | UnsetType | None = UNSET
 
 
 _OUTCOME = Meta(extra_json_schema={"$ref": "#/components/schemas/BatchEntry"})
@@ -241,19 +245,27 @@ class BlockSummary(Shape, frozen=True, kw_only=True):
     size_bytes: Annotated[int, Meta(ge=0)]
 
 
-class BlockDetail(BlockSummary, frozen=True, kw_only=True):
-    """A block with its transactions."""
+class BlockDetail(BlockSummary, frozen=True, kw_only=True, omit_defaults=True):
+    """A block with its accepted records, its transfers and the accounts that it opens or updates.
+
+    `transfers` includes declined transfers, each with its status in this block. `transfers` and
+    `accounts` are absent if they are empty.
+    """
 
     transactions: list[RecordedTransaction]
+    transfers: list[Transfer] = []  # noqa: RUF012 - msgspec copies it
+    accounts: list[Account] = []  # noqa: RUF012 - msgspec copies it
 
 
-class FilteredBlock(Shape, frozen=True, kw_only=True):
-    """The transactions of one block that match a filter. The list is empty in a progress event."""
+class FilteredBlock(Shape, frozen=True, kw_only=True, omit_defaults=True):
+    """The parts of a `BlockDetail` that match a filter. The lists are empty in a progress event."""
 
     index: Index
     hash: Hash
     timestamp: Time
     transactions: list[HistoryItem]
+    transfers: list[Transfer] = []  # noqa: RUF012 - msgspec copies it
+    accounts: list[Account] = []  # noqa: RUF012 - msgspec copies it
 
 
 class BlockPage(Shape, frozen=True, kw_only=True):

@@ -5,11 +5,14 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, TypeGuard
 
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.api.authorization import require_own_ids, require_users
 from bitnexus.node.api.idempotency_key import check_reuse, read_key, read_with_key
 from bitnexus.node.api.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.api.problems import (
     ProblemError,
+    error_problem,
     full_problem,
     problem_reply,
     refusal_problem,
@@ -28,12 +31,15 @@ from bitnexus.node.api.shapes import (
 from bitnexus.node.api.transaction_decoder import read_submission
 from bitnexus.node.input.rules import check_deferred_errors
 from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text
-from bitnexus.node.outcomes import Accepted, Refusal, Wait
+from bitnexus.node.outcomes import Accepted, Decided, Wait
 from bitnexus.node.outcomes import Receipt as NodeReceipt
+from bitnexus.node.rights import Right
+from bitnexus.node.runtime.account_views import decline_error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from bitnexus.node.access import ApiClient
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.transaction_decoder import SubmitBody
@@ -82,9 +88,14 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
     await require_users(request.client, submission)
     await require_own_ids(api, request, submission, key, timeout_s=timeout_s)
     await check_deferred_errors(node, submission.deferred_errors, timeout_s=timeout_s)
-    outcomes = await node.submit(submission.transactions, wait=wait, timeout_s=timeout_s)
+    if submission.has_condition:
+        await require_accounts_format(node, request.client, timeout_s=timeout_s)
+    is_ordered = submission.has_condition and submission.is_batch
+    outcomes = await node.submit(
+        submission.transactions, wait=wait, timeout_s=timeout_s, is_ordered=is_ordered
+    )
     if key is not None:
-        check_reuse(submission, key, outcomes)
+        check_reuse(submission.transactions, key, outcomes)
     await api.fair.take(request.source)
     return submit_reply(submission, outcomes)
 
@@ -98,6 +109,12 @@ async def record_batch(api: ApiContext, request: ApiRequest) -> Reply:
         )
         raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", detail)
     return await record_transactions(api, request)
+
+
+async def require_accounts_format(node: Node, client: ApiClient, *, timeout_s: float) -> None:
+    """Raise ChainFormatError unless the chain can hold operations or the client may switch it."""
+    may_switch = Right.ADMINISTER in client.rights
+    await node.require_format(ACCOUNTS_FORMAT, may_switch=may_switch, timeout_s=timeout_s)
 
 
 def refuse_while_full(node: Node) -> None:
@@ -133,9 +150,9 @@ def _are_receipts(outcomes: Sequence[Outcome]) -> TypeGuard[Sequence[NodeReceipt
 
 
 def _single_reply(outcome: Outcome) -> Reply:
-    if isinstance(outcome, Refusal):
-        return problem_reply(refusal_problem(outcome))
     entry = _outcome_shape(outcome)
+    if isinstance(entry, Problem):
+        return problem_reply(entry)
     return json_reply(_ACCEPTED if isinstance(entry, Pending) else _CREATED, entry)
 
 
@@ -148,17 +165,17 @@ def _batch_reply(outcomes: Sequence[Outcome]) -> Reply:
     if _are_receipts(outcomes):
         return Reply(_CREATED, receipts_body(outcomes))
     entries = [_outcome_shape(outcome) for outcome in outcomes]
-    refusals = [outcome for outcome in outcomes if isinstance(outcome, Refusal)]
-    if not refusals:
+    problems = [entry for entry in entries if isinstance(entry, Problem)]
+    if not problems:
         is_pending = any(isinstance(outcome, Accepted) for outcome in outcomes)
         return json_reply(_ACCEPTED if is_pending else _CREATED, BatchAnswer(receipts=entries))
-    reasons = {refusal.reason for refusal in refusals}
-    if len(refusals) == len(outcomes) and len(reasons) == 1:
-        return _refused_batch([entry for entry in entries if isinstance(entry, Problem)])
+    if len(problems) == len(outcomes) and len({problem.type for problem in problems}) == 1:
+        return refused_batch(problems)
     return json_reply(_MULTI_STATUS, BatchAnswer(receipts=entries))
 
 
-def _refused_batch(problems: list[Problem]) -> Reply:
+def refused_batch(problems: list[Problem]) -> Reply:
+    """Build the response to a batch whose transactions all failed with one type of problem."""
     first = problems[0]
     detail = f"all {len(problems)} transactions failed; the first error: {first.detail}"
     return problem_reply(
@@ -178,5 +195,9 @@ def _outcome_shape(outcome: Outcome) -> Receipt | Pending | Problem:
         return receipt_shape(outcome)
     if isinstance(outcome, Accepted):
         return Pending(id=uuid_text(outcome.id), status="pending")
-    assert isinstance(outcome, Refusal), "this route accepts only plain records"
+    if isinstance(outcome, Decided):
+        decision = decode_decision(outcome.decision)
+        if decision.reason is None:
+            return receipt_shape(outcome.receipt)
+        return error_problem(decline_error(decision))
     return refusal_problem(outcome)

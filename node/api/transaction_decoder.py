@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
@@ -25,10 +26,12 @@ from bitnexus.consensus.block import (
     encode_transaction,
     transaction_ids,
 )
+from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.fast_codec import PlainKind, PlainPayload, PlainUserId, encode_plain
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.api.json_scanner import find_violation, show_step
 from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.input.account_requests import check_batch_size
 from bitnexus.node.input.exact_numbers import (
     ChangedNumberError,
     are_exact,
@@ -36,6 +39,7 @@ from bitnexus.node.input.exact_numbers import (
     have_floats,
     may_change,
 )
+from bitnexus.node.input.operations import conditional_record
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.rules import DeferredError
 from bitnexus.node.input.user_names import are_valid_names, name_fault
@@ -67,6 +71,7 @@ class _Incoming(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     payload: Any
     id: UUID | UnsetType | None = UNSET
     key: str | UnsetType | None = UNSET
+    if_last: UUID | UnsetType | None = UNSET
 
 
 class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -113,6 +118,7 @@ class _Either(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     payload: Any = UNSET
     id: UUID | UnsetType | None = UNSET
     key: str | UnsetType | None = UNSET
+    if_last: UUID | UnsetType | None = UNSET
     transactions: list[msgspec.Raw] | UnsetType = UNSET
 
 
@@ -159,6 +165,8 @@ class SubmitBody(msgspec.Struct, frozen=True):
     deferred_errors: tuple[DeferredError, ...] = ()
     keyed_ids: frozenset[bytes] = frozenset()
     """The ids that were derived from a `key` in the body."""
+    has_condition: bool = False
+    """True if a transaction has `if_last`, which needs chain format 2 and orders the batch."""
 
 
 class _Notes(NamedTuple):
@@ -168,8 +176,13 @@ class _Notes(NamedTuple):
     keyed_ids: set[bytes]
 
     def add_to(self, submission: SubmitBody) -> SubmitBody:
+        has_condition = max(submission.transactions).startswith(OPERATION_MARK)
+        if has_condition:
+            raws = submission.transactions
+            check_ordered_batch("transactions", len(raws), sum(map(len, raws)))
         return msgspec.structs.replace(
             submission,
+            has_condition=has_condition,
             deferred_errors=tuple(self.deferred_errors),
             keyed_ids=frozenset(self.keyed_ids),
         )
@@ -269,7 +282,7 @@ def _read_single(
         raise _duplicate(body, "$", _SINGLE_DEPTH)
     assert isinstance(head.user_id, str)
     assert isinstance(head.kind, str)
-    incoming = _Incoming(head.user_id, head.kind, head.payload, head.id, head.key)
+    incoming = _Incoming(head.user_id, head.kind, head.payload, head.id, head.key, head.if_last)
     return _encode(incoming, body, "$", new_ids, notes)
 
 
@@ -295,7 +308,7 @@ def read_plain_singles(
 
 def _refuse_both(head: _Either) -> None:
     """Reject a body that has both `transactions` and the fields of a single transaction."""
-    for name in ("user_id", "kind", "payload", "id", "key"):
+    for name in ("user_id", "kind", "payload", "id", "key", "if_last"):
         if getattr(head, name) is not UNSET:
             detail = "must not be combined with `transactions`"
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", detail)
@@ -336,6 +349,14 @@ def check_batch(count: int, size_bytes: int = 0) -> None:
         raise _too_large("$.transactions", detail)
     if size_bytes > MAX_BODY_BYTES:
         raise _too_large("$.transactions", f"has more than {MAX_BODY_BYTES} bytes")
+
+
+def check_ordered_batch(field: str, count: int, size_bytes: int) -> None:
+    """Raise ProblemError if a batch that keeps its order is too large."""
+    try:
+        check_batch_size(field, count, size_bytes)
+    except InvalidTransactionError as error:
+        raise _too_large(f"$.{field}", error.detail) from None
 
 
 def _read_plain(
@@ -431,14 +452,19 @@ def _encode(
         notes.keyed_ids.add(identifier)
     else:
         identifier = incoming.id.bytes if incoming.id else new_ids(1)[0]
+    encode: Callable[..., bytes] = encode_transaction
+    if incoming.if_last is not UNSET:
+        encode = partial(conditional_record, if_last=incoming.if_last)
     try:
-        raw = encode_transaction(
+        raw = encode(
             transaction_id=identifier,
             user_id=incoming.user_id,
             kind=incoming.kind,
             payload=incoming.payload,
         )
     except InvalidTransactionError as error:
+        if error.field == "operation":
+            raise _too_large(path, error.detail) from None
         kind = ProblemKind.TOO_LARGE if _is_too_large(incoming) else ProblemKind.INVALID_CONTENT
         raise fault_error(kind, f"{path}.{error.field}", error.detail) from None
     deferred = _deferred_error(incoming, text, path, identifier)

@@ -4,21 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.errors import LedgerClientError as LedgerClientError  # noqa: PLC0414 - exported here
 
 if TYPE_CHECKING:
     from uuid import UUID
 
     from bitnexus.node.api.shapes import Problem, Receipt
-
-
-class LedgerClientError(PicklableError):
-    """The base class of all client errors.
-
-    After UnavailableError, retry later. After UnknownOutcomeError, retry with the same id, which
-    never records a transaction twice. After any other error, first fix the call, token or URLs.
-    """
 
 
 class UsageError(LedgerClientError, ValueError):

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _VARY: Final = b"vary: origin\r\n"
 _RESPONSE: Final = b"access-control-expose-headers: *\r\n"
 _PREFLIGHT: Final = (
-    b"access-control-allow-methods: GET, HEAD, POST\r\n"
+    b"access-control-allow-methods: GET, HEAD, POST, PATCH\r\n"
     b"access-control-allow-headers: authorization, *\r\n"  # the wildcard excludes Authorization
     b"access-control-max-age: 600\r\n"
 )

@@ -21,6 +21,7 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from bitnexus.node.aio.failure_guard import Guard
+from bitnexus.node.api.account_writes import read_plain_transfers, record_transfer, transfer_reply
 from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
@@ -39,10 +40,12 @@ from bitnexus.node.api.submit import (
 )
 from bitnexus.node.api.transaction_decoder import read_plain_singles
 from bitnexus.node.input.uuid7 import new_transaction_ids
+from bitnexus.node.outcomes import Wait
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
+    from bitnexus.node.access import ApiClient
     from bitnexus.node.api.context import ApiContext, Handler
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.shapes import Problem
@@ -149,6 +152,7 @@ class BatchJob(Job):
         super().__init__(service)
         self._query = query
         self._items: list[bytes] = []
+        self._clients: list[ApiClient] = []
         self._size_bytes = 0
 
     @property
@@ -156,9 +160,10 @@ class BatchJob(Job):
         """True if the batch has reached its count or size limit."""
         return len(self._items) >= MAX_REQUESTS or self._size_bytes >= MAX_BYTES
 
-    def join(self, connection: Requester, item: bytes) -> None:
+    def join(self, connection: Requester, client: ApiClient, item: bytes) -> None:
         """Add a request to a batch that has not started."""
         self._connections.append(connection)
+        self._clients.append(client)
         self._items.append(item)
         self._size_bytes += len(item)
         connection.job = self
@@ -170,7 +175,7 @@ class BatchJob(Job):
     def leave(self, connection: Requester) -> None:
         """Remove a connection and its item from the batch, to free the item's memory early."""
         slot = self._connections.index(connection)
-        del self._connections[slot], self._items[slot]
+        del self._connections[slot], self._clients[slot], self._items[slot]
 
 
 class SubmitBatch(BatchJob):
@@ -189,11 +194,11 @@ class SubmitBatch(BatchJob):
         if not self._items:
             return
         node = self._service.api.node
-        wait, timeout_s = options_of(self._query)
+        wait, timeout_s = self._options()
         with Guard(partial(self.fail, self._connections)):
             try:
                 refuse_while_full(node)
-                transactions = read_plain_singles(self._items, new_transaction_ids)
+                transactions = self._encode(self._items)
                 if transactions is None:
                     transactions = self._split_off_slow_path()
                 self._items.clear()  # Free the bodies, because the wait may be long.
@@ -223,14 +228,16 @@ class SubmitBatch(BatchJob):
         """Start separate jobs for batches and invalid bodies. Return the other transactions."""
         stay: list[Requester] = []
         transactions: list[bytes] = []
-        for connection, body in zip(self._connections, self._items, strict=True):
-            plain = read_plain_singles([body], new_transaction_ids)
+        for connection, client, body in zip(
+            self._connections, self._clients, self._items, strict=True
+        ):
+            plain = self._encode([body])
             if plain is None:
                 single = SingleJob(
                     self._service, connection, connection.source, stopping=self.stopping
                 )
-                request = ApiRequest({}, self._query, body, source=connection.source)
-                single.start(partial(record_transactions, self._service.api, request))
+                request = ApiRequest({}, self._query, body, client, connection.source)
+                single.start(partial(self._run_alone, request))
             else:
                 stay.append(connection)
                 transactions += plain
@@ -243,7 +250,36 @@ class SubmitBatch(BatchJob):
         connections = self._callers[slot:end]
         self._callers[slot:end] = [None] * len(outcomes)
         with Guard(partial(self.fail, connections)):
-            self.respond(connections, single_replies(outcomes))
+            self.respond(connections, self._replies(outcomes))
+
+    def _options(self) -> tuple[Wait, float]:
+        return options_of(self._query)
+
+    def _encode(self, bodies: Sequence[bytes]) -> list[bytes] | None:
+        """Return the transaction of each body, or None if any body needs the slow path."""
+        return read_plain_singles(bodies, new_transaction_ids)
+
+    def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
+        return single_replies(outcomes)
+
+    def _run_alone(self, request: ApiRequest) -> Awaitable[Reply]:
+        return record_transactions(self._service.api, request)
+
+
+class TransferBatch(SubmitBatch):
+    """Single transfers that are passed to the node in one call. They have no order."""
+
+    def _options(self) -> tuple[Wait, float]:
+        return Wait.COMMITTED, self._query.integer("timeout_ms") / 1000
+
+    def _encode(self, bodies: Sequence[bytes]) -> list[bytes] | None:
+        return read_plain_transfers(self._service.api.node, bodies)
+
+    def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
+        return [transfer_reply(outcome, None) for outcome in outcomes]
+
+    def _run_alone(self, request: ApiRequest) -> Awaitable[Reply]:
+        return record_transfer(self._service.api, request)
 
 
 class ReceiptBatch(BatchJob):
@@ -272,14 +308,14 @@ class ReceiptBatch(BatchJob):
             except HANDLED_ERRORS as error:
                 self.respond_all(error_reply(error))
                 return
-            for connection, transaction_id, status in zip(
-                self._connections, self._items, statuses, strict=True
+            for connection, client, transaction_id, status in zip(
+                self._connections, self._clients, self._items, statuses, strict=True
             ):
                 if connection.job is not self:
                     continue
-                if status is None:
+                if status is None or status.decision is not None:
                     single = SingleJob(self._service, connection, connection.source)
-                    single.start(partial(fetch_receipt_reply, node, transaction_id))
+                    single.start(partial(fetch_receipt_reply, node, transaction_id, client))
                 else:
                     connection.respond(receipt_reply(status))
 
@@ -370,7 +406,14 @@ class Batcher:
         """For each query, the newest batch that has not started yet."""
         self._is_due = False
 
-    def join(self, kind: type[BatchJob], connection: Requester, query: Query, item: bytes) -> None:
+    def join(
+        self,
+        kind: type[BatchJob],
+        connection: Requester,
+        client: ApiClient,
+        query: Query,
+        item: bytes,
+    ) -> None:
         """Add a request to the open batch of its query, creating a batch if necessary."""
         batch = self._joinable.get(id(query))
         if batch is None or batch.is_full:
@@ -378,7 +421,7 @@ class Batcher:
             self._waiting.append((id(query), batch))
             if not self._is_due:
                 self._schedule()
-        batch.join(connection, item)
+        batch.join(connection, client, item)
 
     def _begin_some(self) -> None:
         """Start at least one batch. Stop after a full batch or when the time slice ends."""

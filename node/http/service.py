@@ -31,7 +31,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reads import read_id, read_receipt
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, is_submit
+from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, TRANSFER_ROUTE, is_submit
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES, MAX_BODY_BYTES
 from bitnexus.node.http.cors import Cors
 from bitnexus.node.http.jobs import (
@@ -43,6 +43,7 @@ from bitnexus.node.http.jobs import (
     Requester,
     SingleJob,
     SubmitBatch,
+    TransferBatch,
 )
 from bitnexus.node.http.parser import (
     HEAD_END,
@@ -218,8 +219,10 @@ class Service:
         assert route is not None
         # Scoped tokens and idempotency keys need extra checks, so they are not batched.
         is_batchable = client.users is None and not sender.has_key
-        if is_batchable and route is SUBMIT_ROUTE and len(body) <= MAX_AT_ONCE_BYTES:
-            self._batches.join(SubmitBatch, connection, call.query, body)
+        is_single = route is SUBMIT_ROUTE or route is TRANSFER_ROUTE
+        if is_batchable and is_single and len(body) <= MAX_AT_ONCE_BYTES:
+            kind = SubmitBatch if route is SUBMIT_ROUTE else TransferBatch
+            self._batches.join(kind, connection, client, call.query, body)
             return
         if client.users is None and route.handler is read_receipt:
             try:
@@ -227,7 +230,7 @@ class Service:
             except ProblemError as error:
                 self.refuse(connection, head, error_reply(error))
                 return
-            self._batches.join(ReceiptBatch, connection, call.query, item)
+            self._batches.join(ReceiptBatch, connection, client, call.query, item)
             return
         stopping = STOPPING_SUBMIT if is_submit(route) else STOPPING_CHANGE
         if route.method == "GET":
@@ -339,11 +342,13 @@ def _body_rejection(route: Route, fields: HeaderFields) -> Reply | None:
     """Return the error response for a cross-origin request or invalid body headers, else None."""
     headers = fields.headers
     has_body = fields.is_chunked or bool(fields.body_bytes)
+    needs_json = bool(route.body) and (has_body or route.is_body_required)
     try:
-        if not is_submit(route):  # A cross-origin page cannot send JSON without a preflight.
+        # A cross-origin page cannot send JSON without a preflight.
+        if not (is_submit(route) and needs_json):
             refuse_other_origin(headers)
         check_lengths(headers, limit_bytes=body_limit(route))
-        if route.body and (has_body or route.is_body_required):
+        if needs_json:
             check_type(headers)
     except ProblemError as error:
         return error_reply(error)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class ReceiptReader(Protocol):
     """The node methods that are needed to check whether a transaction is a retry."""
 
-    async def receipt_status(self, transaction_id: bytes) -> ReceiptStatus:
+    async def lookup(self, transaction_id: bytes) -> ReceiptStatus:
         """Return the status of a transaction on this node."""
 
     async def read_barrier(self, *, timeout_s: float) -> int:
@@ -45,9 +45,9 @@ async def check_deferred_errors(
 
 async def is_new(node: ReceiptReader, transaction_id: bytes, *, timeout_s: float) -> bool:
     """Return whether no transaction with this id is committed or pending."""
-    status = await node.receipt_status(transaction_id)
+    status = await node.lookup(transaction_id)
     if status.state is TransactionState.UNKNOWN:
         # This node may be behind.
         await node.read_barrier(timeout_s=timeout_s)
-        status = await node.receipt_status(transaction_id)
+        status = await node.lookup(transaction_id)
     return status.state is TransactionState.UNKNOWN

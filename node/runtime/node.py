@@ -26,6 +26,7 @@ from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
+from bitnexus.node.input.operations import UNCHANGED, Unchanged, conditional_record
 from bitnexus.node.input.rules import is_new
 from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
@@ -54,6 +55,9 @@ from bitnexus.node.peers.disk_ids import KeyReuseGuard
 from bitnexus.node.peers.report import Report
 from bitnexus.node.peers.transport import Transport
 from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.runtime.account_methods import AccountMethods
+from bitnexus.node.runtime.account_reads import AccountReader
+from bitnexus.node.runtime.account_views import raise_decline
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
@@ -95,7 +99,7 @@ if TYPE_CHECKING:
 MICROS_PER_MILLI: Final = 1_000
 
 
-class Node:
+class Node(AccountMethods):
     """A member of a cluster, embedded in this process: `async with Node(config) as node`."""
 
     def __init__(self, config: NodeConfig, *, beside: Callable[[], None] = lambda: None) -> None:
@@ -182,13 +186,16 @@ class Node:
         payload: object,
         transaction_id: IdLike | None = None,
         key: str | None = None,
+        if_last: IdLike | Unchanged | None = UNCHANGED,
         timeout_s: float = 10.0,
     ) -> Receipt:
         """Record one transaction and return its receipt when it is committed.
 
         `key` is an idempotency key. The id is derived from `user_id` and `key`, as it is over HTTP.
+        With `if_last`, that id must be the user's newest record (None: the user must have none).
 
         Raises:
+            DeclinedError: `if_last` is not the user's newest record.
             InvalidTransactionError: the transaction is invalid and was not recorded.
             RefusedError: there is no receipt. `refusal` shows whether to retry with the same id.
         """
@@ -201,6 +208,15 @@ class Node:
             raise InvalidTransactionError("user_id", fault)
         if self.is_full:
             raise RefusedError(queue_full(id_of(raw)))
+        if if_last is not UNCHANGED:
+            raw = conditional_record(
+                transaction_id=id_of(raw),
+                user_id=user_id,
+                kind=kind,
+                payload=payload,
+                if_last=if_last,
+            )
+            return (await self._decide(raw, timeout_s)).receipt
         (outcome,) = await self.submit([raw], wait=Wait.COMMITTED, timeout_s=timeout_s)
         if isinstance(outcome, Refusal):
             raise RefusedError(outcome)
@@ -367,8 +383,15 @@ class Node:
         """Return whether a transaction is committed, pending or unknown on this node.
 
         Raises:
+            DeclinedError: the transaction is an operation that was declined.
             DamagedBlockError: the transaction's block is damaged on this disk.
         """
+        status = await self.lookup(transaction_id)
+        raise_decline(status)
+        return status
+
+    async def lookup(self, transaction_id: IdLike) -> ReceiptStatus:
+        """Return the status like `receipt_status`, but report a recorded decline as committed."""
         self._check_running()
         if not isinstance(transaction_id, bytes):
             transaction_id = id_bytes(transaction_id)
@@ -405,6 +428,12 @@ class Node:
         """
         self._check_running()
         return await self._queries.find_block(to_hash(block_hash), self.applied_index)
+
+    @property
+    def books(self) -> AccountReader:
+        """The accounts as this node has applied them. Raises NodeFailedError if not running."""
+        self._check_running()
+        return self._books
 
     @property
     def administration(self) -> Administration:
@@ -628,6 +657,11 @@ class Node:
             self._chain,
             recent=self._raft.log.recent_block,
             on_fault=self._repairs.fault,
+        )
+        self._books = AccountReader(
+            self._queries,
+            cached=self._replica.books.applied.cached_account,
+            applied_index=lambda: self.applied_index,
         )
         self.applied_blocks = AppliedBlocks(self._loop, self._chain, on_damage=self._loop.damaged)
         self.proving = ProofBuilder(

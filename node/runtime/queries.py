@@ -119,6 +119,13 @@ class QueryService:
             ]
         return HistoryPart(rows, None if is_end else own[-1])
 
+    def listed(self, subject: str, *, after: Place, limit: int, newest_first: bool) -> list[Place]:
+        """Return the next positions of a subject (see `storage.index.subjects`)."""
+        history = self._lookup.history
+        return self._looked_up(
+            lambda: history(subject, after=after, limit=limit, newest_first=newest_first)
+        )
+
     def users(self, prefix: str, *, after: str, limit: int) -> list[str]:
         """Return up to `limit` sorted user names that start with `prefix` and follow `after`.
 
@@ -146,7 +153,7 @@ class QueryService:
         row = (await self.rows_at([place]))[place]
         recorded = _recorded(transaction_id, place, row)
         if recorded is None:
-            raise self._mistaken(f"the index maps an id to the wrong transaction, at {place}")
+            raise self.index_mismatch(f"the index maps an id to the wrong transaction, at {place}")
         return recorded
 
     def receipts_at_hand(self, transaction_ids: Sequence[bytes]) -> list[ReceiptStatus | None]:
@@ -199,7 +206,7 @@ class QueryService:
         try:
             return look()
         except DamagedStoreError as error:
-            raise self._mistaken(error.what) from error
+            raise self.index_mismatch(error.what) from error
 
     def _in_memory(self, index: int) -> Block | None:
         return self._recent(index) or self._chain.cached_block(index)
@@ -248,9 +255,10 @@ class QueryService:
             self._on_fault(error)
             raise
         except BlockNotFoundError as error:
-            raise self._mistaken(str(error)) from error
+            raise self.index_mismatch(str(error)) from error
 
-    def _mistaken(self, what: str) -> IndexMismatchError:
+    def index_mismatch(self, what: str) -> IndexMismatchError:
+        """Report a damaged index, and return the error to raise."""
         error = IndexMismatchError(what)
         self._on_fault(error)
         return error
@@ -327,7 +335,8 @@ def _recorded(transaction_id: bytes, place: Place, row: StoredRow | None) -> Rec
     if row is None or id_of(row.transaction) != transaction_id:
         return None
     (receipt,) = receipts((transaction_id,), place, row.block_hash, row.timestamp_us)
-    return ReceiptStatus(TransactionState.COMMITTED, receipt)
+    decision = row.transaction if is_decision(row.transaction) else None
+    return ReceiptStatus(TransactionState.COMMITTED, receipt, decision)
 
 
 def _row_in(block: Block, place: Place) -> StoredRow | None:

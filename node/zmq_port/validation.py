@@ -17,6 +17,7 @@ from bitnexus.consensus.block import (
     decode_transaction,
     transaction_id,
 )
+from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.fast_codec import plain_user_ids
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
@@ -111,6 +112,12 @@ def deferred_name_error(raw: bytes, place: str = "$") -> DeferredError | None:
 
 def transaction_problem(raw: bytes, place: str = "$") -> Problem | None:
     """Return the problem of an invalid transaction, or None. `place` is its JSON path."""
+    if raw.startswith(OPERATION_MARK):
+        detail = (
+            "is an account operation or a conditional record. The client port accepts only plain"
+            " records: send this request over HTTP"
+        )
+        return fault_error(ProblemKind.INVALID_CONTENT, place, detail).problem
     try:
         kind = check_transaction(raw).kind
     except InvalidTransactionError as error:

@@ -134,8 +134,9 @@ class FakeNode:
         """How many transactions were given to the node in all."""
         return sum(len(transactions) for transactions, _, _ in self.submits)
 
-    async def submit(self, transactions, *, wait, timeout_s):
+    async def submit(self, transactions, *, wait, timeout_s, is_ordered=False):
         """Seal all that is new at once."""
+        assert not is_ordered, "this node records only plain records"
         if self.fault is not None:
             raise self.fault
         if self.gate is not None:
@@ -259,6 +260,9 @@ class FakeNode:
             return ReceiptStatus(TransactionState.COMMITTED, receipt)
         is_pending = transaction_id in self.pending
         return ReceiptStatus(TransactionState.PENDING if is_pending else TransactionState.UNKNOWN)
+
+    async def lookup(self, transaction_id):
+        return await self.receipt_status(transaction_id)
 
     def receipts_at_hand(self, transaction_ids):
         """Those that are committed, unless the test says that they are on a disk."""

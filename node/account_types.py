@@ -1,0 +1,194 @@
+"""The results of account operations, as `Node` and the clients return them and HTTP encodes them.
+
+Amounts are Decimals with the account's decimals, and strings in JSON. Ids are UUID strings. Times
+are RFC 3339 in UTC.
+"""
+
+from __future__ import annotations
+
+from decimal import Context, Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta
+
+from bitnexus.node.errors import LedgerClientError, LedgerError
+from bitnexus.node.json_types import Hash, Index, Position, Shape, Time, TransactionId
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+Amount = Annotated[Decimal, Meta(description='An exact decimal string, such as "19.99"')]
+Day = Annotated[str, Meta(description="The booking date", extra_json_schema={"format": "date"})]
+Status = Annotated[
+    str, Meta(description="posted, held, captured, voided, expired, reversed or declined")
+]
+_KINDS: Final = "transfer, hold, capture, void, expire or reverse"
+_EXACT: Final = Context(prec=100)
+"""The default context would round sums to 28 digits."""
+_ENCODER: Final = msgspec.json.Encoder(decimal_format="{:f}".format)
+
+
+class Account(Shape, frozen=True, kw_only=True):
+    """An account as of block `read_index`. `available` is `balance` minus `held`."""
+
+    account: str
+    currency: str
+    decimals: int
+    balance: Amount
+    held: Amount
+    available: Amount
+    floor: Annotated[Decimal, Meta(description="The lowest allowed `available`, or null")] | None
+    closed: bool
+    version: Annotated[int, Meta(description="Counts the account's entries. The opening is 1")]
+    read_index: Index
+
+
+class AccountPage(Shape, frozen=True, kw_only=True):
+    """A page of accounts, sorted by name. Pass `next` as `after` until `next` is null."""
+
+    accounts: list[Account]
+    next: str | None
+    read_index: Index
+
+
+class Posting(Shape, frozen=True, kw_only=True):
+    """One line of a transfer. A negative amount debits the account.
+
+    `balance` is the account's balance after the whole transfer. It is null if the transfer did not
+    change the account, or if the account is outside the token's scope.
+    """
+
+    account: str
+    amount: Amount
+    currency: str
+    balance: Amount | None = None
+
+
+class Transfer(Shape, frozen=True, kw_only=True):
+    """A recorded transfer, hold, capture, void, expiry or reversal."""
+
+    id: TransactionId
+    kind: Annotated[str, Meta(description=_KINDS)]
+    status: Status
+    postings: list[Posting]
+    index: Index
+    position: Position
+    block_hash: Hash
+    timestamp: Time
+    date: Day
+    memo: str | None = None
+    reference: str | None = None
+    metadata: Any = None
+    expires_at: Annotated[str, Meta(description="The deadline of a hold")] | None = None
+    original: (
+        Annotated[str, Meta(description="The id of the transfer that this one ends or reverses")]
+        | None
+    ) = None
+    ended_by: (
+        Annotated[str, Meta(description="The id of its capture, void, expiry or reversal")] | None
+    ) = None
+    reason: Annotated[str, Meta(description="Why the transfer was declined")] | None = None
+    account: Annotated[str, Meta(description="The account that caused the decline")] | None = None
+    available: Annotated[Decimal, Meta(description="With `insufficient_funds`")] | None = None
+
+
+class TransferPage(Shape, frozen=True, kw_only=True):
+    """A page of transfers, oldest first. Pass `next` as `after` until `next` is null."""
+
+    transfers: list[Transfer]
+    next: str | None
+    read_index: Index
+
+
+class Entry(Shape, frozen=True, kw_only=True):
+    """One version of an account: the change of its balance, and the resulting state."""
+
+    version: int
+    kind: Annotated[str, Meta(description=f"open, update, {_KINDS}")]
+    transfer: Annotated[str, Meta(description="The id, or null for `open` and `update`")] | None
+    amount: Amount
+    balance: Amount
+    held: Amount
+    currency: str
+    date: Day
+    timestamp: Time
+    index: Index
+    position: Position
+    memo: str | None
+    reference: str | None
+    counterparties: Annotated[list[str], Meta(description="The transfer's other accounts")]
+
+
+class EntryPage(Shape, frozen=True, kw_only=True):
+    """A page of an account's entries. Pass `next` as `after` until `next` is null."""
+
+    entries: list[Entry]
+    next: str | None
+    read_index: Index
+
+
+class CurrencySum(Shape, frozen=True, kw_only=True):
+    """The sum of balances in one currency."""
+
+    currency: str
+    balance: Amount
+
+
+class TrialBalance(Shape, frozen=True, kw_only=True):
+    """Accounts as of block `read_index`, and the sums of their balances.
+
+    All pages describe the same block. `sums` covers the accounts of this page. Over all accounts of
+    the ledger, each sum is zero.
+    """
+
+    accounts: list[Account]
+    sums: list[CurrencySum]
+    next: str | None
+    read_index: Index
+
+
+class DeclinedError(LedgerClientError, LedgerError):
+    """The ledger declined an operation and recorded the decline.
+
+    A retry with the same id or key returns the same decline. A new attempt needs a new id or key.
+    `last` is the id of the user's newest record, if a conditional record was declined.
+    """
+
+    def __init__(
+        self,
+        reason: str,
+        id: str,  # noqa: A002 - the name of the field in every result
+        *,
+        account: str | None = None,
+        available: Decimal | None = None,
+        last: str | None = None,
+        message: str | None = None,
+    ) -> None:
+        super().__init__(message or f"declined: {reason.replace('_', ' ')}")
+        self.reason = reason
+        self.id = id
+        self.account = account
+        self.available = available
+        self.last = last
+
+
+def sums_of(accounts: Iterable[Account]) -> list[CurrencySum]:
+    """Return the exact sum of the balances in each currency, sorted by currency."""
+    sums: dict[str, Decimal] = {}
+    for one in accounts:
+        sums[one.currency] = _EXACT.add(sums.get(one.currency, 0), one.balance)
+    return [CurrencySum(currency=currency, balance=sums[currency]) for currency in sorted(sums)]
+
+
+def join_pages(pages: Sequence[TrialBalance]) -> TrialBalance:
+    """Combine all pages of a trial balance."""
+    accounts = [account for page in pages for account in page.accounts]
+    return TrialBalance(
+        accounts=accounts, sums=sums_of(accounts), next=None, read_index=pages[0].read_index
+    )
+
+
+def encode_exact(value: object) -> bytes:
+    """Encode results as JSON without exponents. `str(Decimal("0.00000001"))` would be "1E-8"."""
+    return _ENCODER.encode(value)

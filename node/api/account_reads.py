@@ -1,0 +1,231 @@
+"""Handlers that read accounts, entries, transfers and the trial balance.
+
+A query by booking date scans each account, so such queries have slots of their own. The cursor of
+a list that depends on a block starts with that block's index, so that all pages agree.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
+from bitnexus.node.account_types import (
+    AccountPage,
+    EntryPage,
+    TransferPage,
+    TrialBalance,
+    encode_exact,
+    sums_of,
+)
+from bitnexus.node.api.history_query import (
+    FROM,
+    TO,
+    check_text,
+    encode_cursor,
+    parse_time_range,
+    read_cursor,
+    read_moment,
+)
+from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
+from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
+from bitnexus.node.api.reads import (
+    AFTER,
+    MAX_PAGE_ROWS,
+    READ_PARAMETERS,
+    barrier,
+    find_names,
+    read_id,
+    read_name,
+    slot,
+)
+from bitnexus.node.api.reply import Reply
+from bitnexus.node.input.times import FORM
+from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.runtime.account_reads import EntryKey, EntryQuery
+
+if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
+    from bitnexus.node.account_types import Account
+    from bitnexus.node.api.context import ApiContext, ApiRequest
+
+_OK: Final = 200
+_LIMIT: Final = IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The maximum number of items")
+_PREFIX: Final = TextParam("prefix", "Only accounts whose name starts with this text")
+_BY: Final = ChoiceParam(
+    "by",
+    ("time", "date"),
+    "`time` selects by recording time. `date` selects by booking date, takes only days, and scans"
+    " all entries of the account",
+)
+ACCOUNT_PARAMETERS: Final = (
+    TextParam("at", f"As of the end of {FORM}"),
+    IntParam(
+        "at_index", 0, (1 << 40) - 1, None, "As of this block. The node waits until it has it"
+    ),
+    _BY,
+    *READ_PARAMETERS,
+)
+ACCOUNTS_PARAMETERS: Final = (_PREFIX, _LIMIT, AFTER, *READ_PARAMETERS)
+TRIAL_BALANCE_PARAMETERS: Final = (_PREFIX, _LIMIT, AFTER, *ACCOUNT_PARAMETERS)
+ENTRIES_PARAMETERS: Final = (
+    FROM,
+    TO,
+    _BY,
+    ChoiceParam("order", ("desc", "asc"), "`desc` returns the newest first"),
+    _LIMIT,
+    AFTER,
+    *READ_PARAMETERS,
+)
+TRANSFERS_PARAMETERS: Final = (
+    TextParam("reference", "The exact reference", is_required=True),
+    _LIMIT,
+    AFTER,
+    *READ_PARAMETERS,
+)
+_NAME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([^\0]{1,256})")
+_DATE_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([0-9-]{10})\.(.*)")
+
+
+async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with an account: now, at a time or at a block."""
+    name = _own_account(request)
+    index, day = await _pin(api, request)
+    if day is None:
+        account = await api.node.books.account(name, index=index)
+    else:
+        async with _slot(api, request, by_date=True):
+            account = await api.node.books.account(name, index=index, day=day)
+    if account is None:
+        raise _no_account(name, index)
+    return Reply(_OK, encode_exact(account))
+
+
+async def read_accounts(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of accounts. For a scoped token, search only within its scope."""
+    after = read_name(request, "after")
+    index = await _barrier(api, request)
+    accounts, last = await _page_of_accounts(api, request, after, index, None)
+    return Reply(_OK, encode_exact(AccountPage(accounts=accounts, next=last, read_index=index)))
+
+
+async def read_trial_balance(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of balances and their sums, at the block of the first page."""
+    cursor = _match_cursor(request, _NAME_CURSOR)
+    index, day = await _pin(api, request, None if cursor is None else int(cursor[1]))
+    accounts, last = await _page_of_accounts(api, request, cursor[2] if cursor else "", index, day)
+    following = None if last is None else f"{index}.{last}"
+    page = TrialBalance(accounts=accounts, sums=sums_of(accounts), next=following, read_index=index)
+    return Reply(_OK, encode_exact(page))
+
+
+async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of an account's entries."""
+    name, query = _own_account(request), request.query
+    by_date = query.choice("by") == "date"
+    parse_time_range(query)  # rejects a range that ends before it starts
+    first, last = (read_moment(query, one, needs_day=by_date) for one in ("from", "to"))
+    cursor = _match_cursor(request, _DATE_CURSOR) if by_date else None
+    place = read_cursor(query.text("after") if cursor is None else cursor[3], name)
+    after = None if place is None else EntryKey("" if cursor is None else cursor[2], place)
+    index = await _barrier(api, request, None if cursor is None else int(cursor[1]))
+    is_down = query.choice("order") == "desc"
+    wanted = EntryQuery(name, index, query.integer("limit"), is_down, first, last, by_date, after)
+    async with _slot(api, request, by_date=by_date):
+        entries, key = await api.node.books.entries(wanted)
+    if not entries and await api.node.books.state(name, index) is None:
+        raise _no_account(name, index)
+    following = None if key is None else encode_cursor(key.place, name)
+    if key is not None and by_date:
+        following = f"{index}.{key.date}.{following}"
+    return Reply(_OK, encode_exact(EntryPage(entries=entries, next=following, read_index=index)))
+
+
+async def read_transfer(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a transfer and its current status."""
+    identifier = read_id(request.path)
+    await barrier(api.node, request.query)
+    transfer = await api.node.books.transfer(identifier, request.client.users)
+    if transfer is None:
+        text = uuid_text(identifier)
+        detail = f"no transfer was found for the id {text}"
+        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
+    return Reply(_OK, encode_exact(transfer))
+
+
+async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of the transfers that have a reference."""
+    query = request.query
+    reference = query.text("reference") or ""
+    check_text("query.reference", reference, MAX_REFERENCE_BYTES)
+    after = read_cursor(query.text("after"), reference)
+    index = await _barrier(api, request)
+    async with _slot(api, request, by_date=False):
+        transfers, place = await api.node.books.transfers(
+            reference, after=after, limit=query.integer("limit"), scope=request.client.users
+        )
+    following = None if place is None else encode_cursor(place, reference)
+    page = TransferPage(transfers=transfers, next=following, read_index=index)
+    return Reply(_OK, encode_exact(page))
+
+
+async def _page_of_accounts(
+    api: ApiContext, request: ApiRequest, after: str, index: int, day: str | None
+) -> tuple[list[Account], str | None]:
+    """Return a page of accounts, and the name to continue after. It omits later accounts."""
+    books, limit = api.node.books, request.query.integer("limit")
+    prefix = read_name(request, "prefix")
+    async with _slot(api, request, by_date=day is not None):
+        names = await find_names(api, request, books.names, prefix, after, limit + 1)
+        accounts = await books.accounts(names[:limit], index=index, day=day)
+    return accounts, names[limit - 1] if len(names) > limit else None
+
+
+async def _pin(
+    api: ApiContext, request: ApiRequest, pinned: int | None = None
+) -> tuple[int, str | None]:
+    """Return the block and the booking date that `at`, `at_index` and `by` select."""
+    query = request.query
+    by_date = query.choice("by") == "date"
+    at = read_moment(query, "at", needs_day=by_date)
+    index = await _barrier(
+        api, request, query.optional_integer("at_index") if pinned is None else pinned
+    )
+    return await api.node.books.pin(index, at, by_date=by_date)
+
+
+async def _barrier(api: ApiContext, request: ApiRequest, pinned: int | None = None) -> int:
+    """Pass the read barrier. Return `pinned` once it is applied, or else the applied index."""
+    await barrier(api.node, request.query)
+    if pinned is None:
+        return api.node.applied_index
+    await api.node.wait_applied(pinned, timeout_s=request.query.integer("timeout_ms") / 1000)
+    return pinned
+
+
+def _slot(
+    api: ApiContext, request: ApiRequest, *, by_date: bool
+) -> AbstractAsyncContextManager[None]:
+    return slot(api.scans if by_date else api.pages, request, request.query.integer("timeout_ms"))
+
+
+def _match_cursor(request: ApiRequest, form: re.Pattern[str]) -> re.Match[str] | None:
+    text = request.query.text("after")
+    match = None if text is None else form.fullmatch(text)
+    if text is not None and match is None:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", "is not a valid cursor")
+    return match
+
+
+def _own_account(request: ApiRequest) -> str:
+    name, client = request.path["account"], request.client
+    if client.users is not None and name not in client.users:
+        detail = f"{client.name} has no access to this account"
+        raise fault_error(ProblemKind.FORBIDDEN, "path.account", detail)
+    return name
+
+
+def _no_account(name: str, index: int) -> ProblemError:
+    detail = f"account {name!r:.300} does not exist as of block {index}"
+    return ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))

@@ -1,0 +1,94 @@
+"""Checks whether a token may send an operation. The route has already required `transfer`.
+
+A scoped token may open, change and debit only the accounts in its scope, and may credit any
+account. A rejection is the same whether or not the other account, transfer or id exists.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from bitnexus.consensus.accounts.operations import (
+    FollowUp,
+    Open,
+    Transfer,
+    Update,
+    debited_accounts,
+    decode_operation,
+)
+from bitnexus.node.api.authorization import derived_id_error, is_in_scope
+from bitnexus.node.api.problems import ProblemKind, fault_error
+from bitnexus.node.api.reads import PIECE_ROWS
+from bitnexus.node.input.references import is_uuid8
+from bitnexus.node.rights import Right
+from bitnexus.node.runtime.account_reads import credited_accounts
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from bitnexus.consensus.accounts.operations import Operation
+    from bitnexus.node.access import ApiClient, Users
+    from bitnexus.node.api.context import ApiContext, ApiRequest
+    from bitnexus.node.api.operation_decoder import Requested
+    from bitnexus.node.runtime.node import Node
+
+
+async def require_rights(
+    api: ApiContext, request: ApiRequest, batch: Sequence[Requested], *, timeout_s: float
+) -> None:
+    """Raise ProblemError for the first operation that the client may not send."""
+    client, node, scope = request.client, api.node, request.client.users
+    if scope is None:
+        if len(batch) == 1:  # a longer batch holds only transfers
+            _require_floor_right(client, decode_operation(batch[0].raw))
+        return
+    has_barrier = False
+    for number, requested in enumerate(batch, 1):
+        if number % PIECE_ROWS == 0:
+            await api.fair.take(request.source)
+        operation = decode_operation(requested.raw)
+        terms = operation.terms
+        _require_floor_right(client, operation)
+        _require_accounts(client.name, scope, operation, requested.path)
+        # Anyone can compute the id of another scope's key (see `require_own_ids`).
+        is_unproven = is_uuid8(operation.id) and not requested.has_key
+        if not has_barrier and (is_unproven or isinstance(terms, FollowUp)):
+            await node.read_barrier(timeout_s=timeout_s)
+            has_barrier = True
+        if isinstance(terms, FollowUp) and not await _is_payee(node, scope, terms.original):
+            detail = (
+                f"is not a transfer whose credited accounts are all in the scope of {client.name}"
+            )
+            raise fault_error(ProblemKind.FORBIDDEN, "path.id", detail)
+        if is_unproven and not await is_in_scope(node, await node.lookup(operation.id), scope):
+            raise derived_id_error(client, requested.path)
+
+
+def _require_floor_right(client: ApiClient, operation: Operation) -> None:
+    terms = operation.terms
+    if isinstance(terms, Open) or (isinstance(terms, Update) and terms.sets_floor):
+        creates_money = terms.floor is None or terms.floor.startswith("-")
+        if creates_money and Right.ADMINISTER not in client.rights:
+            detail = f"a negative or null floor creates money, so {client.name} needs `administer`"
+            raise fault_error(ProblemKind.FORBIDDEN, "$.floor", detail)
+
+
+def _require_accounts(name: str, scope: Users, operation: Operation, path: str) -> None:
+    """Check the accounts that an operation changes, debits or compares with a version."""
+    terms = operation.terms
+    named = [] if isinstance(terms, FollowUp) else [operation.user_id]
+    if isinstance(terms, Transfer):
+        named = [*debited_accounts(terms.postings), *(account for account, _ in terms.if_version)]
+    for account in named:
+        if account not in scope:
+            detail = f"{name} has no access to account {account!r}"
+            raise fault_error(ProblemKind.FORBIDDEN, path, detail)
+
+
+async def _is_payee(node: Node, scope: Users, transfer_id: bytes) -> bool:
+    """Return True if `scope` may see a transfer and covers every account that it credits."""
+    original = await node.books.recorded(transfer_id)
+    if original is None or not await node.books.is_visible(original.decision, scope):
+        return False
+    credited = credited_accounts(original.decision)
+    return bool(credited) and all(account in scope for account in credited)

@@ -1,0 +1,68 @@
+"""The JSON responses to account requests that are not in `node.account_types`."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import UNSET, Meta
+
+from bitnexus.node.account_types import DeclinedError, Transfer
+from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
+from bitnexus.node.api.shapes import Problem
+from bitnexus.node.json_types import Shape, TransactionId
+
+
+class FailedTransfer(Shape, frozen=True, kw_only=True):
+    """A transfer of a batch that has no recorded outcome. `problem` shows whether to retry."""
+
+    id: TransactionId
+    status: Literal["failed"]
+    problem: Problem
+
+
+TransferResult: Final = msgspec.defstruct(
+    "TransferResult",
+    [
+        ("id", TransactionId),
+        ("status", Annotated[str, Meta(description="posted, held, declined or failed")]),
+        *(
+            (field.name, field.type, UNSET)
+            for field in msgspec.structs.fields(Transfer)
+            if field.name not in {"id", "status"}
+        ),
+        ("problem", Problem, UNSET),
+    ],
+    namespace={"__doc__": 'A transfer, or only `id` and `problem` if `status` is "failed".'},
+)
+"""The OpenAPI schema that covers both `Transfer` and `FailedTransfer`."""
+
+_RESULT: Final = Meta(extra_json_schema={"$ref": "#/components/schemas/TransferResult"})
+
+
+class TransferResults(Shape, frozen=True, kw_only=True):
+    """The outcome of each transfer of a batch, in request order."""
+
+    results: list[Annotated[Any, _RESULT]]
+
+
+def read_result(document: object) -> Transfer | FailedTransfer:
+    """Convert one entry of a batch's `results` to its struct. Raises msgspec.ValidationError."""
+    if isinstance(document, dict) and document.get("status") == "failed":
+        return msgspec.convert(document, FailedTransfer)
+    return msgspec.convert(document, Transfer)
+
+
+def decline_of(problem: Problem) -> DeclinedError | None:
+    """Return the decline that a problem describes, or None for any other problem."""
+    if problem.type != TYPE_PREFIX + ProblemKind.DECLINED:
+        return None
+    return DeclinedError(
+        problem.reason or "",
+        problem.id or "",
+        account=problem.account,
+        available=None if problem.available is None else Decimal(problem.available),
+        last=problem.last or None,
+        message=problem.detail,
+    )

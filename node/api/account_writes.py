@@ -1,0 +1,213 @@
+"""Handlers that open and change accounts and that record transfers.
+
+A request that is invalid or forbidden records nothing. Any other request is decided by the leader,
+and its outcome is final for its id, even if it is a decline.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, Literal, TypeVar
+
+import msgspec
+from msgspec import UNSET
+
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.node.account_types import encode_exact
+from bitnexus.node.api.account_rights import require_rights
+from bitnexus.node.api.account_shapes import FailedTransfer, TransferResults
+from bitnexus.node.api.idempotency_key import check_reuse, read_key
+from bitnexus.node.api.operation_decoder import read_batch, read_operation
+from bitnexus.node.api.problems import (
+    ProblemError,
+    ProblemKind,
+    error_reply,
+    fault_error,
+    full_problem,
+    problem_reply,
+    refusal_problem,
+)
+from bitnexus.node.api.reads import encoded, make_each, read_id
+from bitnexus.node.api.reply import Reply
+from bitnexus.node.api.submit import refused_batch, require_accounts_format
+from bitnexus.node.input import operations
+from bitnexus.node.input.account_requests import (
+    AccountChange,
+    Booking,
+    NewAccount,
+    NewCapture,
+    NewTransfer,
+    Write,
+    encode_transfer,
+)
+from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.outcomes import Decided, Refusal, RefusalReason
+from bitnexus.node.runtime.account_views import Recorded, decline_error, transfer_view
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from bitnexus.node.api.context import ApiContext, ApiRequest
+    from bitnexus.node.api.operation_decoder import Requested
+    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.runtime.account_views import Scope
+    from bitnexus.node.runtime.node import Node
+
+_Body = TypeVar("_Body", bound=Write)
+_OK: Final = 200
+_CREATED: Final = 201
+
+
+async def open_account(api: ApiContext, request: ApiRequest) -> Reply:
+    """Open an account. Respond with 200 if it already had this definition."""
+
+    def encode(new: NewAccount) -> bytes:
+        return operations.open_operation(
+            new.account,
+            currency=new.currency,
+            floor=new.floor,
+            decimals=new.decimals,
+            operation_id=new.id,
+            key=new.key,
+        )
+
+    return await _account_reply(api, await _decide(api, request, NewAccount, encode), _CREATED)
+
+
+async def update_account(api: ApiContext, request: ApiRequest) -> Reply:
+    """Change an account's floor, close the account or reopen it."""
+
+    def encode(change: AccountChange) -> bytes:
+        return operations.update_operation(
+            request.path["account"],
+            floor=operations.UNCHANGED if change.floor is UNSET else change.floor,
+            closed=change.closed,
+            operation_id=change.id,
+            key=change.key,
+        )
+
+    return await _account_reply(api, await _decide(api, request, AccountChange, encode), _OK)
+
+
+async def record_transfer(api: ApiContext, request: ApiRequest) -> Reply:
+    """Record one transfer or hold."""
+    outcome = await _decide(api, request, NewTransfer, encode_transfer)
+    return transfer_reply(outcome, request.client.users)
+
+
+async def record_follow_up(
+    action: Literal["capture", "void", "reverse"], api: ApiContext, request: ApiRequest
+) -> Reply:
+    """Capture, void or reverse the transfer with the id in the path."""
+    original = read_id(request.path)
+
+    def encode(new: Booking) -> bytes:
+        return operations.follow_up_operation(
+            action,
+            original,
+            amount=new.amount if isinstance(new, NewCapture) else None,
+            date=new.date,
+            memo=new.memo,
+            reference=new.reference,
+            metadata=new.metadata,
+            operation_id=new.id,
+            key=new.key,
+        )
+
+    request = msgspec.structs.replace(request, body=request.body or b"{}")
+    outcome = await _decide(api, request, NewCapture if action == "capture" else Booking, encode)
+    return transfer_reply(outcome, request.client.users)
+
+
+async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
+    """Record a batch of transfers in order, and respond with the outcome of each."""
+    if read_key(request.headers) is not None:
+        detail = "applies to a single transfer. In a batch, give each transfer an `id` or `key`"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "header.idempotency-key", detail)
+    await _refuse_while_full(api)
+    async with api.bodies.to_read(api.node, len(request.body), request.source):
+        await api.fair.take(request.source)
+        batch = await read_batch(request.body)
+    outcomes = await _submit(api, request, batch, is_ordered=True)
+    refusals = [outcome for outcome in outcomes if isinstance(outcome, Refusal)]
+    reasons = {refusal.reason for refusal in refusals}
+    if (
+        len(refusals) == len(outcomes)
+        and len(reasons) == 1
+        and RefusalReason.CONFLICT not in reasons
+    ):
+        return refused_batch([refusal_problem(refusal) for refusal in refusals])
+    make = partial(_batch_result, scope=request.client.users)
+    results = await make_each(api, request, make, outcomes, [one.raw for one in batch])
+    return Reply(_OK, encode_exact(TransferResults(results=results)))
+
+
+def read_plain_transfers(node: Node, bodies: Sequence[bytes]) -> list[bytes] | None:
+    """Encode the transfers of unscoped tokens. Return None if any needs `record_transfer`."""
+    if node.chain_format < ACCOUNTS_FORMAT:
+        return None
+    try:
+        return [read_operation(body, NewTransfer, encode_transfer).raw for body in bodies]
+    except ProblemError:
+        return None
+
+
+def transfer_reply(outcome: Outcome, scope: Scope) -> Reply:
+    """Build the response to one transfer: the transfer, its decline, or why it has no outcome."""
+    if isinstance(outcome, Refusal):
+        return problem_reply(refusal_problem(outcome))
+    assert isinstance(outcome, Decided), "a committed operation has a decision"
+    recorded = Recorded.of(outcome)
+    if recorded.decision.reason is not None:
+        return error_reply(decline_error(recorded.decision, scope))
+    return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))
+
+
+async def _decide(
+    api: ApiContext, request: ApiRequest, shape: type[_Body], encode: Callable[[_Body], bytes]
+) -> Decided:
+    """Record the operation in a request body. Raises ProblemError if it has no outcome."""
+    key = read_key(request.headers)
+    await _refuse_while_full(api)
+    requested = read_operation(request.body, shape, encode, header_key=key)
+    (outcome,) = await _submit(api, request, [requested], is_ordered=False)
+    if isinstance(outcome, Refusal):
+        if key is not None:
+            check_reuse([requested.raw], key, [outcome])
+        raise ProblemError(refusal_problem(outcome))
+    assert isinstance(outcome, Decided), "a committed operation has a decision"
+    return outcome
+
+
+async def _submit(
+    api: ApiContext, request: ApiRequest, batch: Sequence[Requested], *, is_ordered: bool
+) -> list[Outcome]:
+    timeout_s = request.query.integer("timeout_ms") / 1000
+    await require_rights(api, request, batch, timeout_s=timeout_s)
+    await require_accounts_format(api.node, request.client, timeout_s=timeout_s)
+    raws = [one.raw for one in batch]
+    return await api.node.submit(raws, timeout_s=timeout_s, is_ordered=is_ordered)
+
+
+async def _refuse_while_full(api: ApiContext) -> None:
+    if api.node.is_full:
+        await api.refusals.take()
+        raise ProblemError(full_problem())
+
+
+async def _account_reply(api: ApiContext, outcome: Decided, changed_status: int) -> Reply:
+    """Respond with today's account, so that a retry never reports an outdated balance."""
+    decision = Recorded.of(outcome).decision
+    if decision.reason is not None:
+        raise decline_error(decision)
+    account = await api.node.books.account(decision.operation.user_id)
+    assert account is not None, "an outcome is reported after its block is applied"
+    return Reply(changed_status if decision.results else _OK, encode_exact(account))
+
+
+def _batch_result(outcome: Outcome, scope: Scope) -> msgspec.Raw:
+    if isinstance(outcome, Refusal):
+        problem = refusal_problem(outcome)
+        return encoded(FailedTransfer(id=uuid_text(outcome.id), status="failed", problem=problem))
+    assert isinstance(outcome, Decided), "a committed operation has a decision"
+    return encoded(transfer_view(Recorded.of(outcome), scope))

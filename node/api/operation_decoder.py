@@ -1,0 +1,141 @@
+"""Decodes the body of an account request into canonical operations, or rejects all of it.
+
+The JSON rules are those of `transaction_decoder`. A batch is decoded in slices, so that it does not
+block the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+import msgspec
+
+from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
+from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.api.transaction_decoder import (
+    MAX_AT_ONCE_BYTES,
+    MAX_TEXT_BYTES,
+    check_ordered_batch,
+    count_quotes,
+    explain,
+    locate,
+)
+from bitnexus.node.input.account_requests import Booking, NewTransfer, Write, encode_transfer
+from bitnexus.node.input.exact_numbers import are_exact
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_Body = TypeVar("_Body", bound=Write)
+
+_ENCODER: Final = msgspec.json.Encoder()
+_AMOUNT_FIELDS: Final = (".amount", ".floor")
+_AMOUNT_ADVICE: Final = (
+    'must be a decimal string such as "19.99". A JSON number is rejected, because many parsers'
+    " round it"
+)
+_Items: Final = msgspec.defstruct(
+    "_Items",
+    [(f"item{number}", msgspec.Raw, None) for number in range(MAX_BATCH_OPERATIONS + 1)],
+    array_like=True,
+)
+"""The start of a JSON array. Unlike a list, it allocates nothing for the items past the limit."""
+_BATCH_DECODER: Final[msgspec.json.Decoder[Any]] = msgspec.json.Decoder(
+    msgspec.defstruct("_Batch", [("transfers", _Items)], forbid_unknown_fields=True)
+)
+
+
+class Requested(NamedTuple):
+    """An operation's canonical bytes, and where the request specifies it."""
+
+    raw: bytes
+    has_key: bool
+    """True if the id was derived from a key."""
+    path: str
+
+
+def read_operation(
+    body: bytes,
+    shape: type[_Body],
+    encode: Callable[[_Body], bytes],
+    *,
+    header_key: str | None = None,
+    path: str = "$",
+) -> Requested:
+    """Decode a JSON object as `shape`, and encode it. Raises ProblemError.
+
+    `header_key` is the Idempotency-Key, which applies if the body has neither `id` nor `key`.
+    """
+    new = _decode(body, shape, path)
+    if header_key is not None and new.id is None and new.key is None:
+        new = msgspec.structs.replace(new, key=header_key)
+    try:
+        return Requested(encode(new), new.key is not None, path)
+    except InvalidTransactionError as error:
+        if error.field == "operation":
+            raise fault_error(ProblemKind.TOO_LARGE, path, error.detail) from None
+        field = error.field
+        if isinstance(new, NewTransfer) and new.postings is None and field.startswith("postings["):
+            field = field.rpartition(".")[2]
+        raise fault_error(ProblemKind.INVALID_CONTENT, f"{path}.{field}", error.detail) from None
+
+
+async def read_batch(body: bytes) -> list[Requested]:
+    """Decode `{"transfers": [...]}`. Raises ProblemError for the first error."""
+    try:
+        items = msgspec.structs.astuple(_BATCH_DECODER.decode(body).transfers)
+    except DECODE_ERRORS as error:
+        raise explain(body[:MAX_TEXT_BYTES], error, "$", 3) from None
+    texts = [bytes(item) for item in items if item is not None]
+    if not texts:
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$.transfers", "must not be empty")
+    check_ordered_batch("transfers", len(texts), 0)
+    batch: list[Requested] = []
+    quotes, size_bytes, slice_bytes = count_quotes(b'"transfers"'), 0, 0
+    for number, text in enumerate(texts):
+        batch.append(
+            read_operation(text, NewTransfer, encode_transfer, path=f"$.transfers[{number}]")
+        )
+        quotes += count_quotes(text)
+        size_bytes += len(batch[-1].raw)
+        slice_bytes += len(text)
+        if slice_bytes > MAX_AT_ONCE_BYTES:
+            check_ordered_batch("transfers", len(texts), size_bytes)
+            slice_bytes = 0
+            await asyncio.sleep(0)
+    check_ordered_batch("transfers", len(texts), size_bytes)
+    if quotes != count_quotes(body):
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$.transfers", "is a duplicate key")
+    return batch
+
+
+def _decode(text: bytes, shape: type[_Body], path: str) -> _Body:
+    if len(text) > MAX_TEXT_BYTES:
+        detail = f"has {len(text)} bytes of JSON; the limit is {MAX_TEXT_BYTES}"
+        raise fault_error(ProblemKind.TOO_LARGE, path, detail)
+    try:
+        new = msgspec.json.decode(text, type=shape)
+        # Decoding keeps one value of a duplicate key, so the re-encoded JSON has fewer quotes.
+        # It also has fewer if the request states a default, which only the untyped form keeps.
+        quotes = count_quotes(text)
+        has_duplicate = quotes != count_quotes(_ENCODER.encode(new)) and quotes != count_quotes(
+            _ENCODER.encode(msgspec.json.decode(text))
+        )
+    except DECODE_ERRORS as error:
+        raise _with_advice(explain(text, error, path, 1)) from None
+    fault = "has a duplicate key" if has_duplicate else None
+    if isinstance(new, Booking) and new.metadata is not None and not are_exact(text):
+        fault = "has a number that would lose precision: send it as a quoted string"
+    if fault is not None:
+        raise locate(text, path, 1) or fault_error(ProblemKind.INVALID_CONTENT, path, fault)
+    return new
+
+
+def _with_advice(error: ProblemError) -> ProblemError:
+    """Replace the error for a JSON number in place of an amount."""
+    fault = error.problem.errors[0]
+    if fault.path.endswith(_AMOUNT_FIELDS) and fault.detail.endswith(("got int", "got float")):
+        return fault_error(ProblemKind.INVALID_CONTENT, fault.path, _AMOUNT_ADVICE)
+    return error

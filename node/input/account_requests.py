@@ -1,0 +1,144 @@
+"""The JSON bodies of account requests, shared by server, clients, `Node` and OpenAPI."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+from uuid import UUID
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.account_types import Day
+from bitnexus.node.input.operations import postings_of, simple_postings, transfer_operation
+from bitnexus.node.json_types import Payload, Shape
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from bitnexus.consensus.accounts.operations import Posting
+    from bitnexus.node.input.operations import AmountLike
+
+AmountText = Annotated[str, Meta(description='A decimal string, such as "19.99". Never a number')]
+_KEY: Final = Meta(
+    min_length=1, description="An idempotency key, from which the operation's id is derived"
+)
+
+
+class Write(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Set `id` or `key` for safe retries. The default id is a UUIDv7."""
+
+    id: UUID | None = None
+    key: Annotated[str, _KEY] | None = None
+
+
+class NewAccount(Write, frozen=True, kw_only=True):
+    """An account to open. `decimals` defaults to ISO 4217. A `floor` of null means no floor."""
+
+    account: str
+    currency: str
+    floor: AmountText | None = "0"
+    decimals: int | None = None
+
+
+class AccountChange(Write, frozen=True, kw_only=True):
+    """A new floor (null for none), or a request to close or reopen the account."""
+
+    floor: AmountText | UnsetType | None = UNSET
+    closed: bool | None = None
+
+
+class NewPosting(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """One line of a transfer. A negative amount debits the account."""
+
+    account: str
+    amount: AmountText
+    currency: str
+
+
+class Booking(Write, frozen=True, kw_only=True):
+    """The optional fields of every transfer. `date` defaults to the block's date in UTC."""
+
+    date: Day | None = None
+    memo: str | None = None
+    reference: str | None = None
+    metadata: Payload = None
+
+
+class NewTransfer(Booking, frozen=True, kw_only=True):
+    """A transfer: either `from`, `to`, `amount` and `currency`, or `postings`."""
+
+    source: str | None = msgspec.field(default=None, name="from")
+    target: str | None = msgspec.field(default=None, name="to")
+    amount: AmountText | None = None
+    currency: str | None = None
+    postings: list[NewPosting] | None = None
+    hold_s: (
+        Annotated[int, Meta(description="Only reserve the debits, for this many seconds")] | None
+    ) = None
+    if_version: (
+        Annotated[dict[str, int], Meta(description="The expected version of some accounts")] | None
+    ) = None
+
+
+class NewCapture(Booking, frozen=True, kw_only=True):
+    """The capture of a hold. With `amount`, the rest of the hold is released."""
+
+    amount: AmountText | None = None
+
+
+class NewTransferBatch(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Transfers that are decided separately and in order: at most 2,000 and 1 MiB encoded."""
+
+    transfers: Annotated[list[NewTransfer], Meta(min_length=1, max_length=MAX_BATCH_OPERATIONS)]
+
+
+def requested_postings(
+    source: str | None,
+    target: str | None,
+    amount: AmountLike | None,
+    currency: str | None,
+    postings: Iterable[tuple[str, AmountLike, str]] | None,
+) -> tuple[Posting, ...]:
+    """Return the postings of either form of a transfer. Raises InvalidTransactionError."""
+    if postings is None and not (
+        source is None or target is None or amount is None or currency is None
+    ):
+        return simple_postings(source, target, amount, currency)
+    simple = {"from": source, "to": target, "amount": amount, "currency": currency}
+    for field, value in simple.items():
+        if postings is None and value is None:
+            detail = "is missing. Set `from`, `to`, `amount` and `currency`, or `postings`"
+            raise InvalidTransactionError(field, detail)
+        if postings is not None and value is not None:
+            raise InvalidTransactionError(field, "must not be combined with `postings`")
+    return postings_of(postings or ())
+
+
+def encode_transfer(new: NewTransfer) -> bytes:
+    """Return a transfer's canonical bytes. Raises InvalidTransactionError."""
+    lines = None
+    if new.postings is not None:
+        lines = [(one.account, one.amount, one.currency) for one in new.postings]
+    return transfer_operation(
+        requested_postings(new.source, new.target, new.amount, new.currency, lines),
+        hold_s=new.hold_s,
+        if_version=new.if_version,
+        date=new.date,
+        memo=new.memo,
+        reference=new.reference,
+        metadata=new.metadata,
+        operation_id=new.id,
+        key=new.key,
+    )
+
+
+def check_batch_size(field: str, count: int, size_bytes: int = 0) -> None:
+    """Raise InvalidTransactionError if an ordered batch does not fit into one message."""
+    if count > MAX_BATCH_OPERATIONS:
+        detail = f"has {count} items; the limit for an ordered batch is {MAX_BATCH_OPERATIONS}"
+        raise InvalidTransactionError(field, detail)
+    if size_bytes > MAX_BATCH_BYTES:
+        detail = f"exceeds the limit of {MAX_BATCH_BYTES} encoded bytes for an ordered batch"
+        raise InvalidTransactionError(field, detail)

@@ -1,0 +1,53 @@
+"""Parses the days and times that select a part of the chain. Days are in UTC."""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+TimeLike = str | dt.date | dt.datetime
+"""A day, or a time with a time zone."""
+
+FORM: Final = "a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z"
+_DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_TIME: Final = re.compile(
+    _DAY.pattern + r"T[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,9})?(?:Z|[+-][0-9]{2}:[0-9]{2})",
+    re.IGNORECASE,
+)
+_EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+_MICROSECOND: Final = dt.timedelta(microseconds=1)
+_DAY_US: Final = dt.timedelta(days=1) // _MICROSECOND
+
+
+class Moment(NamedTuple):
+    """A whole day or one microsecond, as a half-open range since the Unix epoch."""
+
+    first_us: int
+    end_us: int
+    day: str | None
+    """The day as YYYY-MM-DD, or None for a time."""
+
+
+def parse_moment(value: TimeLike, *, needs_day: bool = False) -> Moment:
+    """Parse a day or a time. Raises ValueError."""
+    text = value.isoformat() if isinstance(value, dt.date) else str(value)
+    is_day = _DAY.fullmatch(text) is not None
+    if needs_day and not is_day:
+        raise ValueError("must be a day such as 2026-12-20, because it selects a booking date")
+    if not is_day and _TIME.fullmatch(text) is None:
+        raise ValueError(f"must be {FORM}")
+    try:
+        moment = dt.datetime.fromisoformat(text.upper())
+    except ValueError:
+        raise ValueError(f"must be {FORM}") from None  # The date does not exist.
+    first_us = ((moment.replace(tzinfo=dt.UTC) if is_day else moment) - _EPOCH) // _MICROSECOND
+    return Moment(first_us, first_us + (_DAY_US if is_day else 1), text if is_day else None)
+
+
+@lru_cache(maxsize=1024)
+def time_text(timestamp_us: int) -> str:
+    """Format microseconds since the Unix epoch as RFC 3339, with six fractional digits."""
+    moment = _EPOCH + dt.timedelta(microseconds=timestamp_us)
+    return moment.replace(tzinfo=None).isoformat(timespec="microseconds") + "Z"

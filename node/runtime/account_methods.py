@@ -1,0 +1,368 @@
+"""The methods of `Node` that open accounts, move money and read the books.
+
+A write raises InvalidTransactionError if it is invalid in itself, DeclinedError if the decline was
+recorded, RefusedError if it has no outcome, and ChainFormatError if the cluster cannot switch to
+chain format 2. Set `key` or `transaction_id` to make a retry safe. Reads are linearizable, and
+raise the errors of `Node.read_barrier` and DamagedBlockError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Final, Literal, TypedDict, Unpack
+
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.account_types import TrialBalance, sums_of
+from bitnexus.node.input import operations
+from bitnexus.node.input.account_requests import (
+    check_batch_size,
+    encode_transfer,
+    requested_postings,
+)
+from bitnexus.node.input.operations import UNCHANGED
+from bitnexus.node.input.times import parse_moment
+from bitnexus.node.input.uuid7 import id_bytes, uuid_text
+from bitnexus.node.outcomes import Decided, LedgerError, Refusal, RefusedError
+from bitnexus.node.runtime.account_reads import STEP_ROWS, EntryQuery
+from bitnexus.node.runtime.account_views import Recorded, decline_error, transfer_view
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+
+    from bitnexus.node.account_types import Account, Entry, Transfer
+    from bitnexus.node.input.account_requests import NewTransfer
+    from bitnexus.node.input.identifiers import IdLike
+    from bitnexus.node.input.operations import AmountLike, DateLike, Unchanged
+    from bitnexus.node.input.times import Moment, TimeLike
+    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.runtime.account_reads import AccountReader
+
+TIMEOUT_S: Final = 10.0
+By = Literal["time", "date"]
+"""Whether a query selects by recording time or by booking date."""
+
+
+class UnknownAccountError(LedgerError, LookupError):
+    """The account does not exist, or did not exist at the requested time."""
+
+
+class UnknownTransferError(LedgerError, LookupError):
+    """No transfer with this id is recorded."""
+
+
+class Details(TypedDict, total=False):
+    """The optional arguments of every transfer. `date` is the booking date."""
+
+    key: str | None
+    date: DateLike | None
+    memo: str | None
+    reference: str | None
+    metadata: object
+
+
+class AccountMethods(ABC):
+    """The account methods of `Node`."""
+
+    @property
+    @abstractmethod
+    def books(self) -> AccountReader:
+        """The accounts as this node has applied them, without a read barrier."""
+
+    @abstractmethod
+    async def submit(
+        self, transactions: Sequence[bytes], *, timeout_s: float, is_ordered: bool = False
+    ) -> list[Outcome]:
+        """Record encoded transactions and return their outcomes."""
+
+    @abstractmethod
+    async def require_format(self, wanted: int, *, may_switch: bool, timeout_s: float) -> None:
+        """Wait until the chain has a format."""
+
+    @abstractmethod
+    async def read_barrier(self, *, timeout_s: float) -> int:
+        """Wait until every committed block is applied."""
+
+    @abstractmethod
+    async def wait_applied(self, index: int, *, timeout_s: float) -> int:
+        """Wait until a block is applied."""
+
+    # Writes
+
+    async def open_account(
+        self,
+        account: str,
+        *,
+        currency: str,
+        floor: AmountLike | None = "0",
+        decimals: int | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> Account:
+        """Open an account, or return it if it was opened with the same definition."""
+        raw = operations.open_operation(
+            account,
+            currency=currency,
+            floor=floor,
+            decimals=decimals,
+            operation_id=transaction_id,
+            key=key,
+        )
+        await self._decide(raw, timeout_s)
+        return await self._existing(account)
+
+    async def update_account(
+        self,
+        account: str,
+        *,
+        floor: AmountLike | Unchanged | None = UNCHANGED,
+        closed: bool | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> Account:
+        """Change an account's floor (None for no floor), close the account or reopen it."""
+        raw = operations.update_operation(
+            account, floor=floor, closed=closed, operation_id=transaction_id, key=key
+        )
+        await self._decide(raw, timeout_s)
+        return await self._existing(account)
+
+    async def transfer(
+        self,
+        source: str | None = None,
+        target: str | None = None,
+        amount: AmountLike | None = None,
+        currency: str | None = None,
+        *,
+        postings: Iterable[tuple[str, AmountLike, str]] | None = None,
+        hold_s: int | None = None,
+        if_version: Mapping[str, int] | None = None,
+        transaction_id: IdLike | None = None,
+        timeout_s: float = TIMEOUT_S,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Move `amount` from `source` to `target`, or apply (account, amount, currency) postings.
+
+        With `hold_s`, only reserve the debits until `capture`, `void` or the deadline.
+        """
+        raw = operations.transfer_operation(
+            requested_postings(source, target, amount, currency, postings),
+            hold_s=hold_s,
+            if_version=if_version,
+            operation_id=transaction_id,
+            **details,
+        )
+        return transfer_view(await self._decide(raw, timeout_s), None)
+
+    async def transfers(
+        self, transfers: Sequence[NewTransfer], *, timeout_s: float = TIMEOUT_S
+    ) -> list[Transfer]:
+        """Decide each transfer separately and in order. A decline is a status, not an error.
+
+        After a RefusedError, other transfers of the batch may have been recorded.
+        """
+        check_batch_size("transfers", len(transfers))
+        raws = []
+        for number, new in enumerate(transfers):
+            try:
+                raws.append(encode_transfer(new))
+            except InvalidTransactionError as error:
+                field = f"transfers[{number}].{error.field}"
+                raise InvalidTransactionError(field, error.detail) from None
+            await _yield_after(number)
+        check_batch_size("transfers", len(raws), sum(map(len, raws)))
+        await self.require_format(ACCOUNTS_FORMAT, may_switch=True, timeout_s=timeout_s)
+        results: list[Transfer] = []
+        for outcome in await self.submit(raws, timeout_s=timeout_s, is_ordered=True):
+            await _yield_after(len(results))
+            results.append(transfer_view(_recorded(outcome), None))
+        return results
+
+    async def capture(
+        self,
+        hold_id: IdLike,
+        *,
+        amount: AmountLike | None = None,
+        transaction_id: IdLike | None = None,
+        timeout_s: float = TIMEOUT_S,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Post a hold, or only `amount` of it, and release the rest."""
+        raw = operations.follow_up_operation(
+            "capture", hold_id, amount=amount, operation_id=transaction_id, **details
+        )
+        return transfer_view(await self._decide(raw, timeout_s), None)
+
+    async def void(
+        self,
+        hold_id: IdLike,
+        *,
+        transaction_id: IdLike | None = None,
+        timeout_s: float = TIMEOUT_S,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Release a hold."""
+        raw = operations.follow_up_operation(
+            "void", hold_id, operation_id=transaction_id, **details
+        )
+        return transfer_view(await self._decide(raw, timeout_s), None)
+
+    async def reverse(
+        self,
+        transfer_id: IdLike,
+        *,
+        transaction_id: IdLike | None = None,
+        timeout_s: float = TIMEOUT_S,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Apply the opposite postings of a posted transfer, at most once."""
+        raw = operations.follow_up_operation(
+            "reverse", transfer_id, operation_id=transaction_id, **details
+        )
+        return transfer_view(await self._decide(raw, timeout_s), None)
+
+    # Reads
+
+    async def account(
+        self,
+        account: str,
+        *,
+        at: TimeLike | None = None,
+        at_index: int | None = None,
+        by: By = "time",
+        timeout_s: float = TIMEOUT_S,
+    ) -> Account:
+        """Return an account now, after a day or time, or after a block. Raises LookupError."""
+        index, day = await self._pin(at, at_index, by, timeout_s)
+        return await self._existing(account, index, day)
+
+    async def accounts(
+        self, prefix: str = "", *, timeout_s: float = TIMEOUT_S
+    ) -> AsyncIterator[Account]:
+        """Yield the accounts whose name starts with `prefix`, sorted and as of one block."""
+        index = await self.read_barrier(timeout_s=timeout_s)
+        async for account in self._accounts(prefix, index, None):
+            yield account
+
+    async def entries(
+        self,
+        account: str,
+        *,
+        since: TimeLike | None = None,
+        until: TimeLike | None = None,
+        by: By = "time",
+        newest_first: bool = True,
+        timeout_s: float = TIMEOUT_S,
+    ) -> AsyncIterator[Entry]:
+        """Yield an account's entries. `since` and `until` are inclusive. Raises LookupError."""
+        first, last = _moment("since", since, by), _moment("until", until, by)
+        index = await self.read_barrier(timeout_s=timeout_s)
+        await self._existing(account, index)
+        # Each page by booking date scans the account, so those pages are large.
+        limit = 100 * STEP_ROWS if by == "date" else STEP_ROWS
+        wanted = EntryQuery(account, index, limit, newest_first, first, last, by == "date")
+        while True:
+            entries, after = await self.books.entries(wanted)
+            for entry in entries:
+                yield entry
+            if after is None:
+                return
+            wanted = replace(wanted, after=after)
+
+    async def get_transfer(self, transfer_id: IdLike, *, timeout_s: float = TIMEOUT_S) -> Transfer:
+        """Return a transfer with its current status. Raises LookupError."""
+        identifier = id_bytes(transfer_id)
+        await self.read_barrier(timeout_s=timeout_s)
+        transfer = await self.books.transfer(identifier)
+        if transfer is None:
+            raise UnknownTransferError(f"no transfer has the id {uuid_text(identifier)}")
+        return transfer
+
+    async def find_transfers(
+        self, reference: str, *, timeout_s: float = TIMEOUT_S
+    ) -> AsyncIterator[Transfer]:
+        """Yield the transfers that have a reference, oldest first, including declined transfers."""
+        await self.read_barrier(timeout_s=timeout_s)
+        after = None
+        while True:
+            transfers, after = await self.books.transfers(reference, after=after, limit=STEP_ROWS)
+            for transfer in transfers:
+                yield transfer
+            if after is None:
+                return
+
+    async def trial_balance(
+        self,
+        *,
+        prefix: str = "",
+        at: TimeLike | None = None,
+        at_index: int | None = None,
+        by: By = "time",
+        timeout_s: float = TIMEOUT_S,
+    ) -> TrialBalance:
+        """Return the accounts as of one block, and the sums of their balances per currency."""
+        index, day = await self._pin(at, at_index, by, timeout_s)
+        accounts = [account async for account in self._accounts(prefix, index, day)]
+        return TrialBalance(accounts=accounts, sums=sums_of(accounts), next=None, read_index=index)
+
+    async def _decide(self, raw: bytes, timeout_s: float) -> Recorded:
+        """Record one operation and return it if it was accepted."""
+        await self.require_format(ACCOUNTS_FORMAT, may_switch=True, timeout_s=timeout_s)
+        (outcome,) = await self.submit([raw], timeout_s=timeout_s)
+        recorded = _recorded(outcome)
+        if recorded.decision.reason is not None:
+            raise decline_error(recorded.decision)
+        return recorded
+
+    async def _existing(
+        self, name: str, index: int | None = None, day: str | None = None
+    ) -> Account:
+        account = await self.books.account(name, index=index, day=day)
+        if account is None:
+            raise UnknownAccountError(f"account {name!r} does not exist")
+        return account
+
+    async def _accounts(self, prefix: str, index: int, day: str | None) -> AsyncIterator[Account]:
+        after = ""
+        while names := self.books.names(prefix, after=after, limit=STEP_ROWS):
+            for account in await self.books.accounts(names, index=index, day=day):
+                yield account
+            after = names[-1]
+
+    async def _pin(
+        self, at: TimeLike | None, at_index: int | None, by: By, timeout_s: float
+    ) -> tuple[int, str | None]:
+        """Return the block and the booking date that a query selects."""
+        moment = _moment("at", at, by)
+        if at_index is not None and at_index < 0:
+            raise ValueError("at_index: must not be negative")
+        index = await self.read_barrier(timeout_s=timeout_s)
+        if at_index is not None:
+            await self.wait_applied(index := at_index, timeout_s=timeout_s)
+        return await self.books.pin(index, moment, by_date=by == "date")
+
+
+def _moment(name: str, value: TimeLike | None, by: By) -> Moment | None:
+    if by not in {"time", "date"}:
+        raise ValueError(f'by: must be "time" or "date", not {by!r}')
+    try:
+        return None if value is None else parse_moment(value, needs_day=by == "date")
+    except ValueError as error:
+        raise ValueError(f"{name}: {error}") from None
+
+
+def _recorded(outcome: Outcome) -> Recorded:
+    if isinstance(outcome, Refusal):
+        raise RefusedError(outcome)
+    assert isinstance(outcome, Decided), "a committed operation has a decision"
+    return Recorded.of(outcome)
+
+
+async def _yield_after(number: int) -> None:
+    if number % STEP_ROWS == STEP_ROWS - 1:
+        await asyncio.sleep(0)

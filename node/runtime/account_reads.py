@@ -1,0 +1,311 @@
+"""Reads accounts, entries and transfers from the results in a node's applied blocks.
+
+An account's state at any block is its newest result up to that block, which the index locates. The
+caller passes a read barrier first if it needs one. A damaged block or index raises an error
+(see `QueryService.history`), so None always means "does not exist".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import insort
+from collections import Counter
+from contextlib import aclosing
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, to_units
+from bitnexus.consensus.accounts.operations import FollowUp, Movement
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.decisions import is_decision
+from bitnexus.node.input.times import Moment
+from bitnexus.node.outcomes import Receipt
+from bitnexus.node.runtime.account_views import Recorded, account_view, entry_view, transfer_view
+from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
+from bitnexus.storage.index.subjects import ACCOUNT, REFERENCE, TRANSFER, describe, subjects_of
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+
+    from bitnexus.consensus.accounts.results import AccountState, Decision
+    from bitnexus.node import account_types as types
+    from bitnexus.node.runtime.account_views import Scope
+    from bitnexus.node.runtime.queries import QueryService
+
+STEP_ROWS: Final = 100
+"""The number of decisions that are read from the chain at once."""
+STEP_BYTES: Final = 16 << 10
+"""The bytes of decisions to decode per event-loop iteration, which takes about a millisecond."""
+
+
+class EntryKey(NamedTuple):
+    """The sort key of an entry. `date` is the booking date, or empty in recording order."""
+
+    date: str
+    place: Place
+
+
+class EntryQuery(msgspec.Struct, frozen=True):
+    """Selects an account's entries up to block `index`. `first` and `last` are inclusive."""
+
+    account: str
+    index: int
+    limit: int
+    newest_first: bool = True
+    first: Moment | None = None
+    last: Moment | None = None
+    by_date: bool = False
+    """If true, `first` and `last` must be days, and select by booking date."""
+    after: EntryKey | None = None
+
+
+class _Change(NamedTuple):
+    """What one entry adds to the balance and the held amount, in units."""
+
+    key: EntryKey
+    amount: int
+    held: int
+
+
+class AccountReader:
+    """Serves the account queries of a running node."""
+
+    def __init__(
+        self,
+        queries: QueryService,
+        *,
+        cached: Callable[[str], AccountState | None],
+        applied_index: Callable[[], int],
+    ) -> None:
+        """`cached` returns an account as of the applied index, if the account is in memory."""
+        self._queries = queries
+        self._cached = cached
+        self._applied_index = applied_index
+
+    async def pin(self, index: int, at: Moment | None, *, by_date: bool) -> tuple[int, str | None]:
+        """Return the `index` and the `day` that select the books at `at`, up to block `index`."""
+        if at is None or by_date:
+            return index, None if at is None else at.day
+        # No account exists in the genesis block, so that block stands for all earlier times.
+        return max(0, await self._queries.first_block_at(at.end_us, index) - 1), None
+
+    async def account(
+        self, name: str, *, index: int | None = None, day: str | None = None
+    ) -> types.Account | None:
+        """Return an account as of the applied block `index`, by default the newest.
+
+        With `day`, the amounts cover only the entries that are booked up to and including that day.
+        """
+        index = self._applied_index() if index is None else index
+        state = await self.state(name, index)
+        if state is not None and day is not None:
+            balance = held = 0
+            async for change in self._changes(name, index):
+                if change.key.date <= day:
+                    balance, held = balance + change.amount, held + change.held
+            state = replace(state, balance=balance, held=held)
+        return None if state is None else account_view(state, index)
+
+    async def state(self, name: str, index: int) -> AccountState | None:
+        """Return an account's newest result up to the applied block `index`."""
+        if index == self._applied_index() and (state := self._cached(name)) is not None:
+            return state
+        newest = await self._newest(ACCOUNT + name, index)
+        return None if newest is None else _state_in(newest, name)
+
+    def names(self, prefix: str, *, after: str, limit: int) -> list[str]:
+        """Return up to `limit` sorted account names that start with `prefix` and follow `after`."""
+        found = self._queries.users(ACCOUNT + prefix, after=ACCOUNT + after, limit=limit)
+        return [subject.removeprefix(ACCOUNT) for subject in found]
+
+    async def accounts(
+        self, names: Sequence[str], *, index: int, day: str | None = None
+    ) -> list[types.Account]:
+        """Return the named accounts that existed at block `index`. See `account`."""
+        accounts = []
+        for number, name in enumerate(names):
+            if number % 10 == 0:
+                await asyncio.sleep(0)
+            if (account := await self.account(name, index=index, day=day)) is not None:
+                accounts.append(account)
+        return accounts
+
+    async def entries(self, wanted: EntryQuery) -> tuple[list[types.Entry], EntryKey | None]:
+        """Return a page of entries, and the key to continue after, or None at the end."""
+        if wanted.by_date:
+            return await self._entries_by_date(wanted)
+        low = Place(0, 0)  # the genesis block has no decisions
+        if wanted.first is not None:
+            first = await self._queries.first_block_at(wanted.first.first_us, wanted.index)
+            low = max(low, Place(first - 1, MAX_POSITION))
+        last, _ = await self.pin(wanted.index, wanted.last, by_date=False)
+        high = Place(last + 1, 0)
+        if wanted.after is not None and wanted.newest_first:
+            high = min(high, wanted.after.place)
+        elif wanted.after is not None:
+            low = max(low, wanted.after.place)
+        name = wanted.account
+        entries: list[types.Entry] = []
+        listed = self._listed(
+            ACCOUNT + name, low, high, wanted.limit + 1, is_down=wanted.newest_first
+        )
+        async with aclosing(listed):
+            async for recorded in listed:
+                if len(entries) == wanted.limit:
+                    return entries, EntryKey("", Place(entries[-1].index, entries[-1].position))
+                entries.append(entry_view(recorded, _state_in(recorded, name)))
+        return entries, None
+
+    async def recorded(self, operation_id: bytes) -> Recorded | None:
+        """Return the decision with this id. A plain record without a condition has no decision."""
+        status = await self._queries.receipt(operation_id)
+        if status is None or status.receipt is None or status.decision is None:
+            return None
+        return Recorded(status.receipt, decode_decision(status.decision))
+
+    async def transfer(self, transfer_id: bytes, scope: Scope = None) -> types.Transfer | None:
+        """Return a transfer with its current status, or None if `scope` may not see it."""
+        recorded = await self.recorded(transfer_id)
+        return None if recorded is None else await self._current(recorded, scope)
+
+    async def transfers(
+        self, reference: str, *, after: Place | None, limit: int, scope: Scope = None
+    ) -> tuple[list[types.Transfer], Place | None]:
+        """Return up to `limit` transfers with a reference, and the position to continue after."""
+        transfers: list[types.Transfer] = []
+        high = Place(self._applied_index() + 1, 0)
+        listed = self._listed(REFERENCE + reference, after or Place(0, 0), high)
+        async with aclosing(listed):
+            async for recorded in listed:
+                if (transfer := await self._current(recorded, scope)) is None:
+                    continue
+                if len(transfers) == limit:
+                    return transfers, Place(transfers[-1].index, transfers[-1].position)
+                transfers.append(transfer)
+        return transfers, None
+
+    async def parties(self, decision: Decision) -> list[str]:
+        """Return the accounts or the user whose scopes may see a decision.
+
+        A decline discloses something about a balance, so only the scope that sent it may see it.
+        """
+        terms = decision.operation.terms
+        if decision.reason is None and (postings := decision.postings):
+            return [posting.account for posting in postings]
+        if not isinstance(terms, FollowUp):
+            return [decision.operation.user_id]
+        original = await self.recorded(terms.original)
+        if original is None:
+            return []
+        if decision.reason is None:
+            return [posting.account for posting in original.decision.postings]
+        return credited_accounts(original.decision)
+
+    async def is_visible(self, decision: Decision, scope: Scope) -> bool:
+        """Return True if `scope` covers one of the decision's `parties`."""
+        return scope is None or any(name in scope for name in await self.parties(decision))
+
+    async def _current(self, recorded: Recorded, scope: Scope) -> types.Transfer | None:
+        decision = recorded.decision
+        is_transfer = isinstance(decision.operation.terms, Movement)
+        if not is_transfer or not await self.is_visible(decision, scope):
+            return None
+        end = await self._newest(TRANSFER + recorded.receipt.id.hex(), self._applied_index())
+        return transfer_view(recorded, scope, None if end is None else end.decision)
+
+    async def _entries_by_date(
+        self, wanted: EntryQuery
+    ) -> tuple[list[types.Entry], EntryKey | None]:
+        """Scan the whole account, keeping only one page of changes and the sums before it."""
+        first = "" if wanted.first is None else wanted.first.day or ""
+        last = "~" if wanted.last is None else wanted.last.day or ""
+        after, is_down = wanted.after, wanted.newest_first
+        page: list[_Change] = []
+        balance = held = 0
+        has_more = False
+        async for change in self._changes(wanted.account, wanted.index):
+            key, earlier = change.key, None
+            if key.date > last or (is_down and after is not None and key >= after):
+                continue
+            if key.date < first or (not is_down and after is not None and key <= after):
+                earlier = change
+            else:
+                insort(page, change, key=attrgetter("key"))
+                if len(page) > wanted.limit:
+                    has_more, dropped = True, page.pop(0 if is_down else -1)
+                    earlier = dropped if is_down else None
+            if earlier is not None:
+                balance, held = balance + earlier.amount, held + earlier.held
+        entries, changes = [], iter(page)
+        places = [change.key.place for change in page]
+        async for recorded in self._read(ACCOUNT + wanted.account, places):
+            change = next(changes)
+            balance, held = balance + change.amount, held + change.held
+            state = replace(_state_in(recorded, wanted.account), balance=balance, held=held)
+            entries.append(entry_view(recorded, state))
+        following = page[0 if is_down else -1].key if has_more else None
+        return entries[::-1] if is_down else entries, following
+
+    async def _changes(self, name: str, index: int) -> AsyncIterator[_Change]:
+        """Yield all changes of an account up to block `index`, in recording order."""
+        held = 0
+        async for recorded in self._listed(ACCOUNT + name, Place(0, 0), Place(index + 1, 0)):
+            state, receipt = _state_in(recorded, name), recorded.receipt
+            key = EntryKey(recorded.date, Place(receipt.index, receipt.position))
+            yield _Change(key, state.amount, state.held - held)
+            held = state.held
+
+    async def _newest(self, subject: str, index: int) -> Recorded | None:
+        end = Place(index + 1, 0)
+        places = self._queries.listed(subject, after=end, limit=1, newest_first=True)
+        found = [recorded async for recorded in self._read(subject, places)]
+        return found[0] if found else None
+
+    async def _listed(
+        self, subject: str, low: Place, high: Place, step: int = STEP_ROWS, *, is_down: bool = False
+    ) -> AsyncGenerator[Recorded]:
+        """Yield a subject's decisions between two exclusive positions, reading `step` at once."""
+        after, step = high if is_down else low, min(step, STEP_ROWS)
+        while True:
+            places = self._queries.listed(subject, after=after, limit=step, newest_first=is_down)
+            own = [place for place in places if low < place < high]
+            async for recorded in self._read(subject, own):
+                yield recorded
+            if len(own) < step:
+                return
+            after = own[-1]
+            await asyncio.sleep(0)
+
+    async def _read(self, subject: str, places: Sequence[Place]) -> AsyncIterator[Recorded]:
+        """Yield the decisions at `places`, and check that each belongs to `subject`."""
+        size_bytes = 0
+        for start in range(0, len(places), STEP_ROWS):
+            rows = await self._queries.rows_at(places[start : start + STEP_ROWS])
+            for place, row in rows.items():
+                raw = b"" if row is None else row.transaction
+                decision = decode_decision(raw) if is_decision(raw) else None
+                if row is None or decision is None or subject not in subjects_of(decision):
+                    what = f"the index lists {place} for {describe(subject)}, which is not there"
+                    raise self._queries.index_mismatch(what)
+                yield Recorded(
+                    Receipt(id_of(raw), *place, row.block_hash, row.timestamp_us), decision
+                )
+                size_bytes += len(raw)
+                if size_bytes > STEP_BYTES:
+                    size_bytes = 0
+                    await asyncio.sleep(0)
+
+
+def credited_accounts(decision: Decision) -> list[str]:
+    """Return the accounts that a transfer credits after netting."""
+    changes: Counter[str] = Counter()
+    for posting in decision.postings:
+        changes[posting.account] += to_units(posting.amount, MAX_DECIMALS) or 0
+    return list(+changes)
+
+
+def _state_in(recorded: Recorded, name: str) -> AccountState:
+    return next(state for state in recorded.decision.accounts if state.name == name)

@@ -1,0 +1,194 @@
+"""Converts recorded decisions to the public result types, and hides what a scope may not see.
+
+A `scope` holds the accounts whose balances and versions the reader may see. None means all.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+
+from bitnexus.consensus.accounts import operations
+from bitnexus.consensus.accounts.amounts import format_units
+from bitnexus.consensus.accounts.results import Decision, TransferStatus, decode_decision
+from bitnexus.consensus.currencies import DECIMALS
+from bitnexus.node.account_types import Account, DeclinedError, Entry, Posting, Transfer
+from bitnexus.node.input.times import time_text
+from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.outcomes import Receipt
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.accounts.results import AccountState
+    from bitnexus.consensus.block import Block
+    from bitnexus.node.outcomes import Decided, ReceiptStatus
+
+
+class _Names(Protocol):
+    def __contains__(self, name: str, /) -> bool: ...
+
+
+Scope = _Names | None
+
+_METADATA_DECODER: Final = msgspec.msgpack.Decoder()
+_DATE_LENGTH: Final = len("YYYY-MM-DD")
+
+
+class Recorded(msgspec.Struct, frozen=True, gc=False):
+    """A decoded decision and its position in the chain."""
+
+    receipt: Receipt
+    decision: Decision
+
+    @classmethod
+    def of(cls, outcome: Decided) -> Recorded:
+        """Decode the outcome of a submitted operation."""
+        return cls(outcome.receipt, decode_decision(outcome.decision))
+
+    @classmethod
+    def at(cls, block: Block, position: int) -> Recorded:
+        """Decode the decision at a position of a block."""
+        decision = decode_decision(block.transactions[position])
+        place = block.index, position
+        return cls(Receipt(decision.operation.id, *place, block.hash, block.timestamp_us), decision)
+
+    @property
+    def date(self) -> str:
+        """The booking date, which defaults to the block's date in UTC."""
+        terms = self.decision.operation.terms
+        given = terms.date if isinstance(terms, operations.Movement) else None
+        return given or time_text(self.receipt.timestamp_us)[:_DATE_LENGTH]
+
+
+def account_view(state: AccountState, read_index: int) -> Account:
+    """Convert an account's state as of block `read_index`."""
+    decimals = state.decimals
+    return Account(
+        account=state.name,
+        currency=state.currency,
+        decimals=decimals,
+        balance=_amount(state.balance, decimals),
+        held=_amount(state.held, decimals),
+        available=_amount(state.available, decimals),
+        floor=None if state.floor is None else _amount(state.floor, decimals),
+        closed=state.closed,
+        version=state.version,
+        read_index=read_index,
+    )
+
+
+def transfer_view(recorded: Recorded, scope: Scope, ended_by: Decision | None = None) -> Transfer:
+    """Convert a transfer. `ended_by` is its capture, void, expiry or reversal, if there is one."""
+    receipt, decision = recorded.receipt, recorded.decision
+    terms, status = decision.operation.terms, decision.status
+    assert isinstance(terms, operations.Movement)
+    assert status is not None, "every transfer has a status"
+    hold = decision.status_change if status is TransferStatus.HELD else None
+    end = None if ended_by is None else ended_by.status_change
+    decline = None if decision.reason is None else decline_error(decision, scope)
+    return Transfer(
+        id=uuid_text(receipt.id),
+        kind=kind_shown(decision),
+        status=(status if end is None else end.status).value,
+        postings=_postings(decision, scope),
+        index=receipt.index,
+        position=receipt.position,
+        block_hash=receipt.block_hash.hex(),
+        timestamp=time_text(receipt.timestamp_us),
+        date=recorded.date,
+        memo=terms.memo,
+        reference=terms.reference,
+        metadata=_METADATA_DECODER.decode(decision.operation.payload),
+        expires_at=time_text(hold.deadline_us) if hold and hold.deadline_us else None,
+        original=uuid_text(terms.original) if isinstance(terms, operations.FollowUp) else None,
+        ended_by=None if ended_by is None else uuid_text(ended_by.operation.id),
+        reason=None if decline is None else decline.reason,
+        account=None if decline is None else decline.account,
+        available=None if decline is None else decline.available,
+    )
+
+
+def entry_view(recorded: Recorded, state: AccountState) -> Entry:
+    """Convert the version `state` of an account, which `recorded` created."""
+    receipt, decision = recorded.receipt, recorded.decision
+    terms = decision.operation.terms
+    movement = terms if isinstance(terms, operations.Movement) else None
+    parties = dict.fromkeys(posting.account for posting in decision.postings)
+    return Entry(
+        version=state.version,
+        kind=kind_shown(decision),
+        transfer=None if movement is None else uuid_text(receipt.id),
+        amount=_amount(state.amount, state.decimals),
+        balance=_amount(state.balance, state.decimals),
+        held=_amount(state.held, state.decimals),
+        currency=state.currency,
+        date=recorded.date,
+        timestamp=time_text(receipt.timestamp_us),
+        index=receipt.index,
+        position=receipt.position,
+        memo=None if movement is None else movement.memo,
+        reference=None if movement is None else movement.reference,
+        counterparties=[name for name in parties if name != state.name],
+    )
+
+
+def decline_error(decision: Decision, scope: Scope = None) -> DeclinedError:
+    """Return the error that describes a declined operation."""
+    assert decision.reason is not None, "the operation was declined"
+    facts, reason = decision.facts, decision.reason.value
+    available = facts.available if scope is None or (facts.account or "") in scope else None
+    last = None if facts.last is None else uuid_text(facts.last)
+    message = f"declined: {reason.replace('_', ' ')}"
+    if available is not None:
+        currency = next((p.currency for p in decision.postings if p.account == facts.account), "")
+        message += f" ({f'{available} {currency}'.rstrip()} available in {facts.account!r})"
+    elif facts.account is not None:
+        message += f" (account {facts.account!r})"
+    elif isinstance(decision.operation.terms, operations.Condition):
+        message += f" (the user's newest record is {last})" if last else " (the user has no record)"
+    return DeclinedError(
+        reason,
+        uuid_text(decision.operation.id),
+        account=facts.account,
+        available=None if available is None else Decimal(available),
+        last=last,
+        message=message,
+    )
+
+
+def raise_decline(status: ReceiptStatus, scope: Scope = None) -> None:
+    """Raise DeclinedError if the result of `Node.lookup` is a decline."""
+    if status.decision is not None and (decision := decode_decision(status.decision)).reason:
+        raise decline_error(decision, scope)
+
+
+def kind_shown(decision: Decision) -> str:
+    """Return the operation's kind, or "hold" for a transfer with `hold_s`."""
+    terms = decision.operation.terms
+    is_hold = isinstance(terms, operations.Transfer) and terms.hold_s is not None
+    return "hold" if is_hold else decision.operation.kind
+
+
+def _postings(decision: Decision, scope: Scope) -> list[Posting]:
+    """Convert the postings. An amount has the decimals of the changed accounts in its currency."""
+    states = {state.name: state for state in decision.accounts}
+    decimals = {state.currency: state.decimals for state in states.values()}
+    postings = []
+    for posting in decision.postings:
+        name, currency = posting.account, posting.currency
+        state = states.get(name)
+        wanted = (
+            decimals.get(currency, DECIMALS.get(currency, 0)) if state is None else state.decimals
+        )
+        whole, _, fraction = posting.amount.partition(".")
+        balance = None
+        if state is not None and (scope is None or name in scope):
+            balance = _amount(state.balance, wanted)
+        amount = Decimal(f"{whole}.{fraction.ljust(wanted, '0')}")
+        postings.append(Posting(account=name, amount=amount, currency=currency, balance=balance))
+    return postings
+
+
+def _amount(units: int, decimals: int) -> Decimal:
+    return Decimal(format_units(units, decimals))

@@ -1,0 +1,97 @@
+"""A real three-node cluster in this process, with the HTTP API of one follower."""
+
+import itertools
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import httpx
+
+from bitnexus.node.access import add_client
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.http.credentials import Credentials
+from bitnexus.node.http.server import HttpServer
+from bitnexus.node.rights import ALL_RIGHTS, Right
+from tests.node.access_stage import bearer
+from tests.node.real_nodes import cluster_folders, start_all
+
+_NUMBERS = itertools.count()
+_TELLER = frozenset({Right.READ, Right.RECORD, Right.TRANSFER})
+_TOKENS = {
+    "admin": (ALL_RIGHTS, ()),
+    "teller": (_TELLER, ()),
+    "old": (frozenset({Right.READ, Right.RECORD}), ()),
+    "recorder": (frozenset({Right.RECORD}), ()),
+    "ada": (_TELLER, ["ada-*"]),
+    "shop": (_TELLER, ["shop-*"]),
+    "eve": (_TELLER, ["eve-*"]),
+}
+
+
+class Books:
+    """Sends requests with the tokens in `_TOKENS`. `node` is the follower that serves them."""
+
+    def __init__(self, node, http, tokens):
+        self.node, self.http, self.tokens = node, http, tokens
+
+    async def send(self, method, path, body=None, *, token="admin", headers=None, **query):  # noqa: S107 - a name
+        headers = bearer(self.tokens[token]) | (headers or {})
+        if isinstance(body, str):
+            headers["content-type"] = "application/json"
+        content = {"content" if isinstance(body, str) else "json": body}
+        return await self.http.request(method, path, params=query, headers=headers, **content)
+
+    async def post(self, path, body=None, **options):
+        return await self.send("POST", path, body, **options)
+
+    async def get(self, path, **options):
+        return await self.send("GET", path, **options)
+
+    async def read(self, path, **options):
+        response = await self.get(path, **options)
+        assert 200 == response.status_code, response.text
+        return response.json()
+
+    async def pages(self, path, field, **options):
+        page = await self.read(path, **options)
+        items = page[field]
+        while page["next"] is not None:
+            page = await self.read(path, after=page["next"], **options)
+            items += page[field]
+        return items
+
+    async def open(self, deposit="100"):
+        """Open new EUR accounts, and return the names of a bank, of Ada and of a shop."""
+        number = next(_NUMBERS)
+        bank, ada, shop = (f"{name}-{number}" for name in ("bank", "ada", "shop"))
+        for name in (bank, ada, shop):
+            await self.node.open_account(name, currency="EUR", floor=None if name == bank else 0)
+        if deposit:
+            await self.node.transfer(bank, ada, deposit, "EUR")
+        return bank, ada, shop
+
+
+def pay(source, target, amount, **more):
+    return {"from": source, "to": target, "amount": amount, "currency": "EUR", **more}
+
+
+@asynccontextmanager
+async def served_books(directory):
+    tokens = {
+        name: add_client(directory / "access.toml", name, rights, users)
+        for name, (rights, users) in _TOKENS.items()
+    }
+    config = NodeConfig(
+        data_dir=directory, name="node1", http_port=0, access_file=Path("access.toml")
+    )
+    async with AsyncExitStack() as stack:
+        nodes = await start_all(stack, cluster_folders(directory, 3))
+        await nodes[0].read_barrier(timeout_s=30)
+        node = next(one for one in nodes if one.status().role != "leader")
+        server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
+        await server.start()
+        stack.push_async_callback(server.stop)
+        url = f"{server.url}/api/v1/ledger/"
+        http = await stack.enter_async_context(
+            httpx.AsyncClient(base_url=url, trust_env=False, timeout=30)
+        )
+        yield Books(node, http, tokens)
