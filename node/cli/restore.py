@@ -36,6 +36,7 @@ from bitnexus.node.cli.repository import checked_location, parse_until
 from bitnexus.node.config import split_bucket
 from bitnexus.node.offline.backup import (
     MANIFEST_MISMATCH,
+    BackupError,
     blocks_through,
     check_backup,
     head_at,
@@ -167,6 +168,8 @@ def _warn(changes: Sequence[Difference], count: int) -> None:
 def open_backup(directory: Path) -> BackupSource:
     """Check a backup's files against its manifest, and return it as a restore source."""
     with naming(directory):
+        if (directory / SEGMENTS).exists():
+            raise BackupError(f"{directory} is a backup repository. Verify it with --repository")
         return BackupSource(directory, check_backup(directory))
 
 

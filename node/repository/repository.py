@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.block import InvalidBlockError, decode_block
-from bitnexus.node.config import split_bucket
+from bitnexus.node.config import GENESIS_FILE, split_bucket
 from bitnexus.node.repository.errors import (
     DamagedRepositoryError,
     NotARepositoryError,
@@ -99,6 +99,9 @@ class Repository:
         try:
             manifest = msgspec.json.decode(raw, type=RepositoryManifest)
         except (ValueError, RecursionError) as error:
+            if self.objects.read(GENESIS_FILE) is not None:
+                detail = f"{self.location} is a full backup, not a repository. Use --data-dir"
+                raise NotARepositoryError(f"{detail} to read it") from error
             detail = f"{self.location} is not a backup repository: {MANIFEST}: {error}"
             raise NotARepositoryError(detail) from error
         if manifest.format != FORMAT:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
@@ -29,6 +30,8 @@ RETRIES: Final[RetryConfig] = {
     "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=10)},
 }
 _REQUEST_TIMEOUT: Final = timedelta(minutes=2)
+_MAX_DETAIL: Final = 400
+"""The character limit of an error. A proxy may respond with a whole web page."""
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
 
@@ -79,7 +82,7 @@ class S3Objects:
         """Upload an object with `If-None-Match: *`. Return False if the name is taken."""
         with self._errors():
             try:
-                self._store.put(name, content, mode="create", use_multipart=False)
+                self._put_new(name, content)
             except AlreadyExistsError:
                 return False
             except PermissionDeniedError:
@@ -89,6 +92,23 @@ class S3Objects:
                 return False
         return True
 
+    def _put_new(self, name: str, content: bytes) -> None:
+        """Upload an object. Raises AlreadyExistsError only if it exists.
+
+        S3 responds with 409 while another upload of the same name is in progress. obstore reports
+        that as an existing object, but the other upload may still fail.
+        """
+        for attempt in range(RETRIES["max_retries"]):
+            try:
+                self._store.put(name, content, mode="create", use_multipart=False)
+            except AlreadyExistsError as error:
+                if "409 Conflict" not in str(error):
+                    raise
+                time.sleep(2**attempt * RETRIES["backoff"]["init_backoff"].total_seconds() / 2)
+            else:
+                return
+        raise RepositoryUnavailableError(f"{self._location}: another upload of {name} does not end")
+
     @contextmanager
     def _errors(self) -> Iterator[None]:
         try:
@@ -97,4 +117,4 @@ class S3Objects:
             text = str(error).partition("\n\nDebug source")[0]
             found = _S3_ERROR.search(text)
             detail = " ".join((text if found is None else f"{found[1]}: {found[2]}").split())
-            raise RepositoryUnavailableError(f"{self._location}: {detail}") from error
+            raise RepositoryUnavailableError(f"{self._location}: {detail[:_MAX_DETAIL]}") from error

@@ -9,9 +9,11 @@ an old and a new leader may overlap, which the repository allows.
 from __future__ import annotations
 
 import asyncio
+import re
+import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import structlog
@@ -21,7 +23,6 @@ from bitnexus.node.outcomes import BackupStatus
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from asyncio.subprocess import Process
     from collections.abc import Awaitable, Callable
 
     from bitnexus.consensus.block import Block
@@ -38,6 +39,7 @@ ALARM_INTERVALS: Final = 3
 """A block waits up to one interval for its backup, and another until a follower reads it."""
 ALARM_MARGIN_S: Final = 60
 _EXIT_S: Final = 5.0
+_PROGRESS: Final = re.compile(rb"(-1|[0-9]+) ([0-9]+)\n")
 _PROGRAM: Final = "bitnexus.node.repository.process"
 
 _log = structlog.get_logger("backup")
@@ -152,41 +154,50 @@ class ContinuousBackup:
 
     async def _run_child(self) -> str | None:
         """Perform one run and return its error, or None after a success."""
+        program = (sys.executable, "-P", "-m", _PROGRAM, str(self._config.chain_dir))
+        mode = "write" if self._has_written else "check"
         try:
-            child = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", _PROGRAM, self._config.chain_dir, self._location),
-                *(str(self._applied_index()), "write" if self._has_written else "check"),
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE,
+            # Popen uses vfork. uvloop's own fork blocks the loop for 30 ms per 500 MB of memory.
+            child = subprocess.Popen(  # noqa: ASYNC220, S603 - see above; the program is our own
+                (*program, self._location, str(self._applied_index()), mode),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
                 env=child_environment(),
                 start_new_session=True,  # Ctrl-C stops the node, which then stops the child
             )
         except OSError as error:
             return f"cannot start the backup process: {error}"
         try:
-            return await self._follow(child)
-        except TimeoutError:
+            message = await self._follow(child)
+            status = await asyncio.to_thread(child.wait, _EXIT_S)
+        except ValueError:  # from `readline`
+            return "the backup process printed a line that is too long"
+        except (TimeoutError, subprocess.TimeoutExpired):
             return f"{self._location}: no progress for {STALL_S:g} s"
         finally:
-            if child.returncode is None:
-                # A process that is blocked on a dead network mount may not exit.
-                with suppress(ProcessLookupError, TimeoutError):
-                    child.kill()
-                    await asyncio.wait_for(child.communicate(), _EXIT_S)
+            child.kill()
+            # A process that is blocked on a dead network mount may not exit.
+            with suppress(subprocess.TimeoutExpired):
+                await asyncio.to_thread(child.wait, _EXIT_S)
+        return None if status == 0 else message or f"the backup process ended with status {status}"
 
-    async def _follow(self, child: Process) -> str | None:
-        assert child.stdout is not None, "the child's stdout must be a pipe"
-        while line := await asyncio.wait_for(child.stdout.readline(), STALL_S):
-            self._index, sealed_us = map(int, line.split())
-            self._sealed_s = None if self._index < 0 else sealed_us / 1e6
-            self._waiting_since_s = None
-            await self._note_waiting()
-        _, errors = await asyncio.wait_for(child.communicate(), STALL_S)
-        if child.returncode == 0:
-            return None
-        last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
-        return last_line or f"the backup process ended with status {child.returncode}"
+    async def _follow(self, child: subprocess.Popen[bytes]) -> str:
+        """Process the child's progress until its output ends, and return its last other line."""
+        output, message = asyncio.StreamReader(), ""
+        pipe, _ = await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(output), child.stdout
+        )
+        with closing(pipe):
+            while line := await asyncio.wait_for(output.readline(), STALL_S):
+                if (progress := _PROGRESS.fullmatch(line)) is None:
+                    message = line.decode(errors="replace").strip()
+                    continue
+                self._index = int(progress[1])
+                self._sealed_s = None if self._index < 0 else int(progress[2]) / 1e6
+                self._waiting_since_s = None
+                await self._note_waiting()
+        return message
 
     def _since(self, then_s: float) -> int:
         return max(0, int(self._wall_s() - then_s))

@@ -1,8 +1,10 @@
 """`backup --repository` in a directory and on S3: increments, races, interruptions and refusals."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from threading import Barrier
 
 import msgspec
 import pytest
@@ -67,6 +69,24 @@ def test_interleaved_runs_write_each_block_once(location, society, node_at, tmp_
         assert society.blocks[30] == newest_block(repository, chain, 30)
     assert 31 == sum(step.blocks for step in written)
     assert any(step.blocks == 0 for step in written)
+    assert bytes_of(society.blocks) == restored(location, tmp_path / "new")
+
+
+def test_concurrent_runs_write_each_block_once(location, society, node_at, tmp_path):
+    ends = (7, 30, 19, 30)
+    start = Barrier(len(ends))
+
+    def back_up_through(end):
+        repository = open_repository(location)
+        start.wait()
+        last = newest_block(repository, chain, end)
+        return sum(one.blocks for one in append_blocks(repository, chain, after=last, through=end))
+
+    with (
+        closing(ChainStore.open(node_at(30) / "chain", readonly=True)) as chain,
+        ThreadPoolExecutor(len(ends)) as pool,
+    ):
+        assert 31 == sum(pool.map(back_up_through, ends))
     assert bytes_of(society.blocks) == restored(location, tmp_path / "new")
 
 
@@ -170,6 +190,14 @@ def test_a_full_backup_converts_to_a_repository(society, node_at, tmp_path):
     run("backup", "--data-dir", node_at(9), "--output", tmp_path / "full")
     assert None is back_up(tmp_path / "full", tmp_path / "repository")["warning"]
     assert bytes_of(society.blocks[:10]) == restored(tmp_path / "repository", tmp_path / "new")
+
+
+def test_the_two_kinds_of_backup_are_not_confused(node_at, tmp_path):
+    node = node_at(2)
+    run("backup", "--data-dir", node, "--output", tmp_path / "full")
+    back_up(node, tmp_path / "repository")
+    assert "is a full backup" in try_backup(node, tmp_path / "full").error
+    assert "with --repository" in run("verify", "--data-dir", tmp_path / "repository").error
 
 
 def test_the_files_have_the_documented_format(society, tmp_path):

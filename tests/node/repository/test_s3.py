@@ -56,6 +56,16 @@ def test_an_upload_whose_response_is_lost_is_not_repeated(s3, society, node_at, 
     assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
 
 
+def test_a_conflict_with_an_upload_that_then_fails_is_retried(s3, society, node_at, tmp_path):
+    def conflict_once(request):
+        is_first = s3.requests.count(("PUT", request.path)) == 1 and request.command == "PUT"
+        return s3_error(409, "ConditionalRequestConflict") if is_first else request.forward()
+
+    s3.respond = conflict_once
+    assert 31 == back_up(node_at(30), s3.location)["new_blocks"]
+    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+
+
 def test_an_outage_fails_the_run_and_the_next_run_continues(s3, society, node_at, tmp_path):
     node = node_at(30)
     s3.respond = lambda one: s3_error(503, "SlowDown") if len(s3.requests) > 8 else one.forward()
@@ -106,6 +116,13 @@ def test_a_wrong_key_is_reported_without_the_key(s3, node_at, monkeypatch):
     result = try_backup(node_at(10), s3.location)
     assert (30, True) == (result.code, "SignatureDoesNotMatch" in result.error)
     assert "wrong-secret" not in result.error
+
+
+def test_other_aws_variables_do_not_conflict(s3, node_at, monkeypatch):
+    others = {"ALLOW_HTTP": "true", "CHECKSUM_ALGORITHM": "sha256", "BUCKET": "x", "PROFILE": "x"}
+    for name, value in others.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    assert 2 == back_up(node_at(2), s3.location)["through"]
 
 
 def test_a_missing_bucket_is_reported(s3):
