@@ -1,6 +1,6 @@
 """A reference model of accounts, written from their specification. It shares no code with the node.
 
-The model favors clarity over speed: amounts are fractions, and the state is three dictionaries. A
+The model favors clarity over speed: amounts are fractions, and the state is in dictionaries. A
 request can break several rules at once, and the specification does not rank the reasons. The model
 therefore returns every reason that applies, and a node may report any one of them.
 """
@@ -20,7 +20,7 @@ DIVISIBLE_POSTINGS: Final = 2
 class Request:
     """A plain record (`action` is "record") or an operation. Each action uses only some fields."""
 
-    id: bytes
+    id: bytes | str
     action: str
     subject: str
     """The account that is opened or updated, or the user of a record."""
@@ -32,7 +32,7 @@ class Request:
     postings: tuple[tuple[str, Fraction, str], ...] = ()
     hold_s: int | None = None
     if_version: tuple[tuple[str, int], ...] = ()
-    original: bytes | None = None
+    original: bytes | str | None = None
     """The transfer that a follow-up refers to, or the `if_last` of a conditional record."""
     amount: Fraction | None = None
 
@@ -43,10 +43,12 @@ class Account:
     decimals: int
     floor: Fraction | None
     initial_floor: Fraction | None
+    closed: bool = False
     version: int = 1
     balance: Fraction = ZERO
     held: Fraction = ZERO
-    closed: bool = False
+    amount: Fraction = ZERO
+    """The change of the balance since the previous version."""
 
 
 @dataclass(slots=True)
@@ -64,12 +66,15 @@ class Bank:
 
     def __init__(self) -> None:
         self.accounts: dict[str, Account] = {}
-        self.bookings: dict[bytes, Booking] = {}
-        self.last_records: dict[str, bytes] = {}
-        self.declined: set[bytes] = set()
+        self.bookings: dict[bytes | str, Booking] = {}
+        self.last_records: dict[str, bytes | str] = {}
+        self.declined: set[bytes | str] = set()
+        self.changed: dict[str, Account] = {}
+        """The accounts that the last request changed."""
 
     def apply(self, request: Request, now_us: int) -> set[str]:
         """Apply a request at a block's time, or change nothing and return the decline reasons."""
+        self.changed = {}
         match request.action:
             case "record" | "condition":
                 reasons = self._record(request)
@@ -83,6 +88,8 @@ class Bank:
                 reasons = self._follow_up(request, now_us)
         if reasons:
             self.declined.add(request.id)
+            self.changed = {}
+        self.accounts.update(self.changed)
         return reasons
 
     def _record(self, request: Request) -> set[str]:
@@ -94,7 +101,9 @@ class Bank:
 
     def _open(self, request: Request) -> set[str]:
         new = Account(request.currency, request.decimals, request.floor, request.floor)
-        old = self.accounts.setdefault(request.subject, new)
+        old = self.accounts.get(request.subject)
+        if old is None:
+            old = self.changed[request.subject] = new
         definitions = {(each.currency, each.decimals, each.initial_floor) for each in (old, new)}
         return {"account_exists"} if len(definitions) > 1 else set()
 
@@ -107,9 +116,9 @@ class Bank:
         reasons = _misfits(floor or ZERO, old)
         if closed and (old.balance or old.held):
             reasons.add("account_not_empty")
-        if not reasons and (floor, closed) != (old.floor, old.closed):
-            new = replace(old, floor=floor, closed=closed, version=old.version + 1)
-            self.accounts[request.subject] = new
+        if (floor, closed) != (old.floor, old.closed):
+            new = replace(old, floor=floor, closed=closed, version=old.version + 1, amount=ZERO)
+            self.changed[request.subject] = new
         return reasons
 
     def _transfer(self, request: Request, now_us: int) -> set[str]:
@@ -162,8 +171,7 @@ class Bank:
         released = {name: amount for name, amount in hold.changes.items() if amount < 0}
         is_due = hold.deadline_us is not None and now_us >= hold.deadline_us
         if request.action != "capture":
-            is_early = request.action == "expire" and not is_due
-            reasons = {"expiry before the deadline"} if is_early else set()
+            reasons = {"hold_expired"} if is_due != (request.action == "expire") else set()
             return self._book(request, Booking("release"), {}, released, reasons)
         reasons, posted = {"hold_expired"} if is_due else set(), hold.changes
         if (part := request.amount) is not None and not hold.is_divisible:
@@ -182,24 +190,23 @@ class Bank:
         reasons: set[str],
     ) -> set[str]:
         """Add `posted` to the balances and `held` to the held amounts, unless a rule is broken."""
-        changed = {}
         for name in {**posted, **held}:
             old = self.accounts[name]
-            changed[name] = new = replace(
+            self.changed[name] = new = replace(
                 old,
                 balance=old.balance + posted.get(name, ZERO),
                 held=old.held + held.get(name, ZERO),
                 version=old.version + 1,
+                amount=posted.get(name, ZERO),
             )
             available = new.balance - new.held
             reasons |= _misfits(new.balance, old) | _misfits(new.held, old)
-            reasons |= _misfits(available, old)
+            reasons |= _misfits(available, old) | _misfits(new.amount, old)
             reasons |= {"account_closed"} if old.closed else set()
             is_lowered = available < old.balance - old.held and request.action != "capture"
             if is_lowered and old.floor is not None and available < old.floor:
                 reasons.add("insufficient_funds")
         if not reasons:
-            self.accounts.update(changed)
             self.bookings[request.id] = booking
         return reasons
 

@@ -87,6 +87,10 @@ class Write(Operation, kw_only=True, gc=False):
     content: Id
     outcome: WriteOutcome = WriteOutcome.UNKNOWN
     place: tuple[int, int] | None = None
+    verdict: str | None = None
+    """The reported verdict of an account operation. A decline is acknowledged too."""
+    follows: Id | None = None
+    """The id of the previous transaction in an ordered batch."""
 
 
 class Row(msgspec.Struct, frozen=True, gc=False):

@@ -136,6 +136,13 @@ class SimulateOptions:
             min=1, max=100, help="Number of concurrent clients. (default: from the scenario, or 6)"
         ),
     ] = None
+    workload: Annotated[
+        Literal["records", "accounts"] | None,
+        typer.Option(
+            help="Send only plain records, or account operations too. "
+            "(default: from the scenario, or records)"
+        ),
+    ] = None
     without: Annotated[
         list[SimulatedFault] | None,
         typer.Option(metavar="KIND", help="Exclude this kind of fault. Repeatable."),

@@ -56,6 +56,7 @@ def _run_of(options: SimulateOptions, seed: int) -> Scenario:
         "seconds": options.minutes and round(options.minutes * SECONDS_PER_MINUTE, DECIMALS),
         "profile": options.profile,
         "clients": options.clients,
+        "workload": options.workload,
     }
     given = {key: value for key, value in given.items() if value is not None}
     return replace(begin, without=tuple(options.without or ()), **given)
@@ -149,6 +150,8 @@ def _command(scenario: Scenario) -> str:
         words += ["--scenario", scenario.source]
     words += ["--nodes", str(scenario.nodes), "--profile", scenario.profile]
     words += ["--clients", str(scenario.clients)]
+    if scenario.workload != "records" or scenario.source:
+        words += ["--workload", scenario.workload]
     words += ["--minutes", repr(scenario.seconds / SECONDS_PER_MINUTE)]
     for kind in scenario.without:
         words += ["--without", kind]

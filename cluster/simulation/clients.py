@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.checker.check import Read, Row, Write, WriteOutcome
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
-from bitnexus.cluster.simulation.watch import Page
+from bitnexus.cluster.simulation.watch import Page, request_of
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import encode_transaction, transaction_id
+from bitnexus.consensus.decisions import OPERATION_MARK, decode_stored
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.outcomes import Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import Decided, Receipt, Refusal, RefusalReason, Wait
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -47,6 +49,8 @@ LOCAL: Final = 0.3
 
 
 class Clients:
+    think_s = THINK_S
+
     def __init__(self, world: Cluster) -> None:
         scenario = world.scenario
         self.history: list[Operation] = []
@@ -87,7 +91,7 @@ class Clients:
     # Choosing the next operation
 
     def _think(self, client: int) -> None:
-        think_s = BURST_THINK_S if self.queue.now_us < self._burst_until_us else THINK_S
+        think_s = BURST_THINK_S if self.queue.now_us < self._burst_until_us else self.think_s
         pause_us = int(self.random.expovariate(1 / think_s) * MICROS_PER_SECOND)
         self.queue.after(pause_us, partial(self._act, client))
 
@@ -133,9 +137,9 @@ class Clients:
     def _write(
         self, client: int, machine: Machine, offers: list[tuple[str, bytes]], tries: int = 1
     ) -> None:
-        _Attempt(self, client, machine, offers, tries).begin()
+        Attempt(self, client, machine, offers, tries).begin()
 
-    def written(self, attempt: _Attempt) -> None:
+    def written(self, attempt: Attempt) -> None:
         """Retry writes with an unknown outcome at a random node, or start the next operation."""
         unknown = [
             offer
@@ -157,7 +161,7 @@ class Clients:
             self._write,
             attempt.client,
             self._anyone(),
-            unknown,
+            attempt.offers if attempt.is_ordered else unknown,
             attempt.tries + 1,
         )
         self.queue.after(20_000, again)
@@ -168,6 +172,7 @@ class Clients:
 
     def classify(self, machine: Machine, raw: bytes, outcome: Outcome) -> WriteOutcome:
         """Check an outcome against the committed chain, and classify it for the history."""
+        outcome = outcome.receipt if isinstance(outcome, Decided) else outcome
         if isinstance(outcome, Receipt):
             self._say(machine, f"acknowledges {outcome.id.hex()[:8]} at {outcome.index}")
             self._watch.acknowledged(machine, raw, outcome)
@@ -236,7 +241,8 @@ class Clients:
         delay_us = self.random.randrange(1, TRAVEL_US)
         if not self._is_lost(machine):
             returned = tuple(
-                Row((place.index, place.position), transaction_id(raw), raw) for place, raw in rows
+                Row((place.index, place.position), transaction_id(raw), request_of(raw))
+                for place, raw in rows
             )
             self.queue.after(delay_us, partial(self._complete_read, read, returned, read_index))
 
@@ -295,7 +301,7 @@ class Clients:
         self._trace.faults[SimulatedFault.LOST_ANSWER] += lost
         return lost
 
-    def answer(self, attempt: _Attempt, results: list[tuple[WriteOutcome, Outcome]]) -> None:
+    def answer(self, attempt: Attempt, results: list[tuple[WriteOutcome, Outcome]]) -> None:
         """Send a response to the client, unless a fault drops it."""
         if not self._is_lost(attempt.machine):
             delay_us = self.random.randrange(1, TRAVEL_US)
@@ -336,11 +342,11 @@ class Clients:
         machine.running.read(on_index)
 
     def _probe_write(self, machine: Machine, offer: tuple[str, bytes]) -> None:
-        attempt = _Attempt(self, 0, machine, [offer], MAX_TRIES)
+        attempt = Attempt(self, 0, machine, [offer], MAX_TRIES)
         attempt.probe = True
         attempt.begin()
 
-    def probe_over(self, attempt: _Attempt) -> None:
+    def probe_over(self, attempt: Attempt) -> None:
         """Complete a probe write if it was acknowledged, and retry it otherwise."""
         if attempt.writes[0].outcome is WriteOutcome.ACKNOWLEDGED:
             self.probes_open -= 1
@@ -349,7 +355,7 @@ class Clients:
             self.queue.after(100_000, again)
 
 
-class _Attempt:
+class Attempt:
     """One submission by one client to one node, until it gets a response or times out."""
 
     def __init__(
@@ -365,6 +371,8 @@ class _Attempt:
         self.offers = offers
         self.tries = tries
         self.probe = False
+        self.has_operations = offers[0][1].startswith(OPERATION_MARK)
+        self.is_ordered = self.has_operations and len(offers) > 1
         self.writes: list[Write] = []
         self._clients = clients
         self._life = -1
@@ -381,6 +389,7 @@ class _Attempt:
                 user=user,
                 id=wanted,
                 content=raw,
+                follows=self.writes[-1].id if self.is_ordered and self.writes else None,
             )
             self.writes.append(write)
         clients.history += self.writes
@@ -406,16 +415,22 @@ class _Attempt:
         for write, (result, outcome) in zip(self.writes, results, strict=True):
             write.outcome = result
             write.complete_us = self._clients.queue.now_us
-            if isinstance(outcome, Receipt):
+            if isinstance(outcome, Decided):
+                write.verdict = decode_stored(outcome.decision).verdict
+                write.place = (outcome.receipt.index, outcome.receipt.position)
+            elif isinstance(outcome, Receipt):
                 write.place = (outcome.index, outcome.position)
         self._end()
 
     def _submit(self, machine: Machine) -> None:
+        if self.has_operations and machine.running.format_switch.applied_format < ACCOUNTS_FORMAT:
+            return  # a real node waits for the switch, and this request times out
         self._life = machine.life
         is_hasty = not self.probe and not self._clients.random.randrange(20)
         self._submission = Submission(
             [raw for _, raw in self.offers],
-            wait=Wait.ACCEPTED if is_hasty else Wait.COMMITTED,
+            wait=Wait.ACCEPTED if is_hasty and not self.is_ordered else Wait.COMMITTED,
+            is_ordered=self.is_ordered,
             on_done=self._on_done,
         )
         self._clients.note_call(machine, self._submission)

@@ -170,6 +170,8 @@ class Scenario:
     """Scheduled faults, in addition to the profile's random faults."""
     source: str = ""
     """The scenario file or built-in scenario name from which `plan` was loaded."""
+    workload: str = "records"
+    """`records` for plain records only, or `accounts` for account operations too."""
 
     def stream(self, purpose: str) -> Random:
         """Return a random stream for one purpose, independent of all other streams."""

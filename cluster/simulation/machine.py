@@ -13,12 +13,14 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.cluster.checker.bank import decode_recorded
 from bitnexus.cluster.simulation.disk import Disk, IndexProcess
 from bitnexus.cluster.simulation.disk_reads import DiskReads
 from bitnexus.cluster.simulation.events import Clock
 from bitnexus.cluster.simulation.faults import KIND_OF, Boundary
 from bitnexus.cluster.simulation.record import describe, describe_save
 from bitnexus.consensus.block import Sealer
+from bitnexus.consensus.decisions import is_decision
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.messages import AppendReply, HeartbeatReply, decode_message, encode_message
 from bitnexus.consensus.raft import Raft
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.simulation.record import Trace
     from bitnexus.cluster.simulation.watch import Watch
     from bitnexus.consensus.block import Block
+    from bitnexus.consensus.log import Log
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.consensus.ready import Save
@@ -87,6 +90,8 @@ class Cluster(Protocol):
     trace: Trace
     genesis: Block
     limits: QueueLimits
+    books_limits: tuple[int, int]
+    """The size of each node's account cache, and its budget of reads per pump."""
     machines: list[Machine]
     numbers: dict[MemberId, int]
     network: Network
@@ -211,6 +216,8 @@ class Machine:
             seeds=self.seeds,
             seeds_index=self.seeds_index,
         )
+        books = self.replica.books.applied
+        books.max_cached, books.reads_per_pump = self._world.books_limits
         self.driver = Driver(self.replica, self, Admission(wait_us=QUEUE_WAIT_US))
         self.driver.start()
         self._connect_peers()
@@ -411,7 +418,7 @@ class Machine:
             return
         replica, life = self.running, self.life
         log = replica.raft.log
-        applied_index = log.applied_index
+        applied_index, last_index = log.applied_index, log.last_index
         if log.commit_index > applied_index and self._crashes_at(Boundary.COMMITTED):
             return
         may_skip_pump = (
@@ -429,7 +436,7 @@ class Machine:
             self._output = None
         if output.effects is not None:
             self._has_other_input = output.effects.more
-            if may_skip_pump:
+            if may_skip_pump and not _has_sealed_expiry(log, last_index):
                 self._world.watch.does_nothing(self, output.effects, applied_index)
         if log.applied_index > applied_index and self._crashes_at(Boundary.APPLIED):
             return
@@ -529,3 +536,11 @@ class Machine:
     def _note(self, detail: bytes, text: str) -> None:
         self._world.trace.event(self._queue.now_us, self.name, detail)
         self._world.trace.line(self._queue.now_us, f"{self.name} {text}")
+
+
+def _has_sealed_expiry(log: Log, last_index: int) -> bool:
+    """Return whether an expiry follows block `last_index`. An expiry can wait for a heartbeat."""
+    first = log.block(log.last_index).transactions[:1] if log.last_index > last_index else ()
+    return any(
+        is_decision(raw) and decode_recorded(raw).request.action == "expire" for raw in first
+    )

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from bitnexus.consensus.block import decode_transaction
+from bitnexus.consensus.decisions import is_decision
 from bitnexus.consensus.membership.members import Member, genesis_of
 
 if TYPE_CHECKING:
@@ -144,7 +145,7 @@ class MembersWatch:
         return True
 
     def _next(self, form: MembershipState, block: Block) -> MembershipState:
-        if len(block.transactions) != 1:
+        if len(block.transactions) != 1 or is_decision(block.transactions[0]):
             return form
         transaction = decode_transaction(block.transactions[0])
         if transaction.kind != "membership":

@@ -118,7 +118,7 @@ def name_of(injection: Injection) -> SimulatedFault | FaultKind:
 def from_file(file: ScenarioFile, *, seed: int, source: str) -> Scenario:
     """Build a simulation from a scenario file. `source` is the file's name on the command line.
 
-    The file's workloads set only the number of clients. The simulator has its own workload.
+    The file's workloads set only the number of clients, and whether the clients use accounts.
     """
     clients = sum(workload.clients for workload in file.workloads)
     return Scenario(
@@ -129,4 +129,5 @@ def from_file(file: ScenarioFile, *, seed: int, source: str) -> Scenario:
         clients=min(MAX_CLIENTS, clients),
         plan=plan(msgspec.structs.replace(file, seed=seed)),
         source=source,
+        workload="accounts" if "accounts" in {one.kind for one in file.workloads} else "records",
     )

@@ -9,6 +9,7 @@ violation:
 - A leader has the votes of a majority of the membership in effect (see `members_watch`).
 - A committed block stays durable on a majority.
 - Every saved block is valid, no member rejects a block, and transaction ids are unique.
+- Every committed decision matches the reference model (see `cluster.checker.bank`).
 - Every receipt, conflict, page and lookup is correct when the node produces it.
 """
 
@@ -17,10 +18,15 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
+from bitnexus.cluster.checker.bank import ACCEPTED, Replay, decode_recorded
+from bitnexus.cluster.checker.check import Entry, Row, Tally
 from bitnexus.cluster.simulation.members_watch import MembershipState, MembersWatch
-from bitnexus.consensus.block import verify_block
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.block import decode_transaction, verify_block
+from bitnexus.consensus.decisions import SALT_BYTES, decode_stored, is_decision
 from bitnexus.consensus.invariants import Snapshot, check_cluster, check_state, check_step
 from bitnexus.consensus.leadership import NO_REPLY, RaftConfig
+from bitnexus.consensus.membership.changes import MEMBERSHIP_KIND
 from bitnexus.consensus.messages import (
     Append,
     AppendReply,
@@ -35,7 +41,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.consensus.ready import Role
-from bitnexus.storage.index.recent import Place, ids_of, user_of
+from bitnexus.storage.index.recent import Place, ids_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -71,7 +77,13 @@ class Watch:
         self.committed = [genesis]
         self.on_elected: Callable[[Watched], None] = lambda _machine: None
         self.places: dict[bytes, Place] = {}
-        self._histories: dict[bytes, list[Place]] = {}
+        self.entries: list[Entry] = []
+        """The committed transactions that clients submitted."""
+        self.has_accounts = False
+        """True once the switch to the format with accounts is committed."""
+        self.tally = Tally()
+        self.replay = Replay(self.tally)
+        self._histories: dict[str, list[Place]] = {}
         self._machines, self._trace, self._queue = machines, trace, queue
         self.members = MembersWatch(genesis=genesis, committed=self.committed, trace=trace)
         self._committed_voters = self.members.present.voters
@@ -192,8 +204,8 @@ class Watch:
                     f"id {transaction_id.hex()} is committed twice"
                 )
                 self.places[transaction_id] = place = Place(index, position)
-                user = user_of(block.transactions[position])
-                self._histories.setdefault(user, []).append(place)
+                self._record_transaction(block, place, transaction_id)
+            self.has_accounts |= block.header.version >= ACCOUNTS_FORMAT
         if known < commit_index:
             # The first node to commit a block was its leader. It counted a majority of its latest
             # membership, which it may have changed since then.
@@ -201,6 +213,25 @@ class Watch:
             voters = [form.voters for form in forms if form is not None]
             self._committed_voters = max(voters, key=self._holding)
             self._check_majority_holds()
+
+    def _record_transaction(self, block: Block, place: Place, transaction_id: bytes) -> None:
+        """Replay a committed transaction. Only accepted records belong to a user's history."""
+        raw = block.transactions[place.position]
+        if is_decision(raw):
+            decision = decode_recorded(raw)
+            self.replay.add_decision(decision, block.index, block.timestamp_us)
+            assert not self.tally.breaches, self.tally.breaches[0].detail
+            action, is_accepted = decision.request.action, decision.verdict == ACCEPTED
+            self._trace.coverage[f"decided: {action if is_accepted else decision.verdict}"] += 1
+            user = decision.request.subject if action == "condition" and is_accepted else ""
+            is_submitted = action != "expire"
+        else:
+            record = decode_transaction(raw)
+            user, is_submitted = record.user_id, record.kind != MEMBERSHIP_KIND
+            self.replay.add_record(transaction_id, user)
+        self._histories.setdefault(user, []).append(place)
+        if is_submitted:
+            self.entries.append(Entry(user, Row(place, transaction_id, request_of(raw))))
 
     def _check_majority_holds(self) -> None:
         """Check that the last committed block, and thus its predecessors, is durable on a majority.
@@ -411,7 +442,8 @@ class Watch:
         block = self.committed[receipt.index]
         assert block.hash == receipt.block_hash, "a receipt's hash differs from the committed block"
         assert receipt.position < len(block.transactions), "a receipt points beyond its block"
-        assert block.transactions[receipt.position] == raw, "a receipt points to other content"
+        recorded = request_of(block.transactions[receipt.position])
+        assert recorded == raw, "a receipt points to other content"
         applied_index = machine.running.applied_index
         assert receipt.index <= applied_index, (
             f"{machine.name} acknowledged block {receipt.index} before it applied the block"
@@ -433,7 +465,7 @@ class Watch:
         This covers content, completeness and order. The applied index is at least the read index.
         """
         self._record_commits(machine)
-        places = self._histories.get(page.user.encode(), [])
+        places = self._histories.get(page.user, [])
         places = places[: bisect_left(places, Place(machine.running.applied_index + 1, 0))]
         if page.newest_first:
             end = len(places) if page.after is None else bisect_left(places, page.after)
@@ -468,9 +500,14 @@ class Watch:
             "a conflict was reported for an id that is not committed"
         )
         index, position = self.places[transaction_id]
-        recorded = self.committed[index].transactions[position]
+        recorded = request_of(self.committed[index].transactions[position])
         assert recorded != raw, "a conflict was reported for identical content"
         self._trace.coverage["conflicts answered"] += 1
+
+
+def request_of(raw: bytes) -> bytes:
+    """Return the bytes that a client submitted for a block's transaction."""
+    return decode_stored(raw).parts[0][SALT_BYTES:] if is_decision(raw) else raw
 
 
 def _first_difference(actual: Sequence[Place], expected: Sequence[Place]) -> str:

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Final
 from nacl.signing import SigningKey
 
 from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS
-from bitnexus.cluster.checker.check import Entry, Row, check_history
+from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
+from bitnexus.cluster.simulation.bank_clients import BankClients
 from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS
@@ -25,9 +26,8 @@ from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.record import Trace
 from bitnexus.cluster.simulation.watch import Watch
-from bitnexus.consensus.block import decode_transaction, transaction_id
-from bitnexus.consensus.membership.changes import MEMBERSHIP_KIND
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
+from bitnexus.node.member.books import CACHED_ACCOUNTS, READS_PER_PUMP
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.storage.errors import StorageError
 
@@ -45,6 +45,9 @@ ADMITTED_US: Final = 50_000
 SETTLE_MEMBERS_S: Final = 20
 PROGRESS_S: Final = 5
 FLUSH_US: Final = 400_000
+LAGGING_FLUSH_US: Final = 4_000_000
+EXPIRY_S: Final = 4
+"""The time within which an idle cluster must switch its format, or expire the due holds."""
 SUPERVISED_S: Final = 0.3
 SETTLE_S: Final = 2
 SPARES: Final = 2
@@ -107,10 +110,18 @@ class World:
         # Some seeds use a queue small enough for clients to fill.
         choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE)
         self.limits = scenario.stream("world").choice(choices)
+        # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
+        random, has_accounts = scenario.stream("books"), scenario.workload == "accounts"
+        cached, reads = (
+            random.choice((CACHED_ACCOUNTS, 4, 0)),
+            random.choice((READS_PER_PUMP, 3, 1)),
+        )
+        self.books_limits = cached, reads
+        self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         sites = self._make_machines()
         self._forgeries = scenario.stream("forgeries")
         self.network.forge = self._forge
-        self.clients = Clients(self)
+        self.clients = BankClients(self) if has_accounts else Clients(self)
         self.nemesis = Nemesis(self, on_strike=self.clients.burst)
         self.administrator = Administrator(self, sites)
         self.administrator.on_change = self.nemesis.on_change
@@ -127,6 +138,8 @@ class World:
         self._flush()
         self.queue.run_until(int(self.scenario.seconds * MICROS_PER_SECOND))
         self._heal()
+        if self.scenario.workload == "accounts":
+            self._settle_accounts()
         self._check_history()
 
     def result(self, violation: str | None) -> Result:
@@ -205,7 +218,7 @@ class World:
         """Let each machine's indexer write a batch, and schedule the next round."""
         for machine in self.machines:
             machine.flush_index()
-        self.queue.after(FLUSH_US, self._flush)
+        self.queue.after(self._flush_us, self._flush)
 
     def _heal(self) -> None:
         """End all faults. Check that every node serves reads and writes, and all heads converge."""
@@ -229,6 +242,17 @@ class World:
         assert len(self._heads()) == 1, "the nodes' heads still differ after healing"
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
         assert not self._damaged(), f"blocks are still damaged after healing: {self._damaged()}"
+
+    def _settle_accounts(self) -> None:
+        """Check that the format is switched, and that the due holds expire without any client."""
+        watch, queue = self.watch, self.queue
+        due_us = max(WALL_US + queue.now_us, watch.committed[-1].timestamp_us)
+        end_us = queue.now_us + self._flush_us + EXPIRY_S * MICROS_PER_SECOND
+        self._flush_us = FLUSH_US // 4  # the indexer writes a random part of the last blocks
+        while queue.now_us < end_us and (watch.replay.overdue(due_us) or not watch.has_accounts):
+            queue.run_until(queue.now_us + FLUSH_US)
+        assert watch.has_accounts, "the chain format is not switched after healing"
+        watch.replay.check_expiries(due_us)
 
     def _settle_members(self) -> None:
         """Check that the membership converges to the administrator's desired membership."""
@@ -260,14 +284,13 @@ class World:
         return heads
 
     def _check_history(self) -> None:
-        entries = []
-        for block in self.watch.committed[1:]:
-            for position, raw in enumerate(block.transactions):
-                if decode_transaction(raw).kind == MEMBERSHIP_KIND:
-                    continue
-                row = Row((block.index, position), transaction_id(raw), raw)
-                entries.append(Entry(decode_transaction(raw).user_id, row))
-        breaches = check_history(self.clients.history, entries)
+        for call in self.clients.history if self.network.repeated else ():
+            if isinstance(call, Write) and call.outcome is WriteOutcome.REFUSED:
+                call.outcome = WriteOutcome.UNKNOWN  # a later replay may have delivered it again
+        self.watch.replay.check_calls(self.clients.history)
+        breaches = self.watch.tally.breaches + check_history(
+            self.clients.history, self.watch.entries
+        )
         assert not breaches, f"{len(breaches)} history violations, starting with {breaches[0]}"
 
     def _columns(self) -> list[str]:

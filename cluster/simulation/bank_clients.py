@@ -1,0 +1,135 @@
+"""Simulated clients of the `accounts` workload, which mix operations with plain records.
+
+They request the format switch in the middle of the run. They then send the teller's requests, hedge
+them at a second node, repeat them much later, and read balances.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from fractions import Fraction
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from bitnexus.cluster.chaos.teller import Teller
+from bitnexus.cluster.checker.bank import Balance, BalanceRead
+from bitnexus.cluster.simulation.clients import MAX_TRIES, REMEMBERED, TRAVEL_US, Clients
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.index.subjects import ACCOUNT
+
+if TYPE_CHECKING:
+    from bitnexus.cluster.chaos.teller import BankRequest
+    from bitnexus.cluster.simulation.machine import Cluster, Machine
+    from bitnexus.consensus.accounts.results import AccountState
+
+SWITCH_WITHIN: Final = 0.2
+"""The share of the run within which the clients start to request the format switch."""
+SWITCH_AGAIN_US: Final = 100_000
+HEDGED: Final = 0.25
+HEDGE_US: Final = 100_000
+"""The longest delay of a hedged copy."""
+DETACHED: Final = 1_000_000
+"""The client number of operations. No client waits for them, so they pile up during a fault."""
+
+
+class BankClients(Clients):
+    think_s = 0.1
+
+    def __init__(self, world: Cluster) -> None:
+        super().__init__(world)
+        self._teller = Teller(world.scenario.stream("teller"))
+        self._sent: deque[list[BankRequest]] = deque(maxlen=REMEMBERED)
+        switch_s = self.random.uniform(0, SWITCH_WITHIN * world.scenario.seconds)
+        self.queue.after(int(switch_s * MICROS_PER_SECOND), self._request_switch)
+
+    def _request_switch(self) -> None:
+        if not self._watch.has_accounts:
+            self.call(self._anyone(), lambda up: up.running.format_switch.request(ACCOUNTS_FORMAT))
+            self.queue.after(SWITCH_AGAIN_US, self._request_switch)
+
+    def _act(self, client: int) -> None:
+        draw = self.random.random()
+        if self._stopped or not self._watch.has_accounts or draw < 0.1:  # noqa: PLR2004 - a share
+            super()._act(client)
+        elif draw < 0.3:  # noqa: PLR2004 - the share of balance reads
+            read = partial(self._read_balance, client, self.queue.now_us)
+            self.queue.after(TRAVEL_US, partial(self.call, self._anyone(), read))
+            self._think(client)
+        else:
+            self._operate()
+            self._think(client)
+
+    def _operate(self) -> None:
+        self._learn()
+        if self._sent and not self.random.randrange(8):
+            requests = self.random.choice(self._sent)
+            self._trace.coverage["operations repeated later"] += 1
+            if len(requests) == 1 and not self.random.randrange(3):  # a conflict
+                requests = [self._teller.draw()[0]._replace(id=requests[0].id)]
+        else:
+            requests = self._teller.draw()
+            self._sent.append(requests)
+        offers = [(self._teller.any_account(), request.raw) for request in requests]
+        self._write(DETACHED, self._anyone(), offers)
+        if self.random.random() < HEDGED:
+            self._trace.coverage["operations hedged"] += 1
+            hedge = partial(self._write, DETACHED, self._anyone(), offers, MAX_TRIES)
+            self.queue.after(int(HEDGE_US * self.random.random() ** 4), hedge)
+
+    def _learn(self) -> None:
+        """Give the teller the committed state, so that many of its conditions are met."""
+        bank = self._watch.replay.bank
+        self._teller.versions = {name: one.version for name, one in bank.accounts.items()}
+        self._teller.last = {
+            user: UUID(bytes=last)
+            for user, last in bank.last_records.items()
+            if isinstance(last, bytes)
+        }
+
+    def _think(self, client: int) -> None:
+        if client != DETACHED:
+            super()._think(client)
+
+    def _read_balance(self, client: int, invoke_us: int, machine: Machine) -> None:
+        name, known = self._teller.any_account(), len(self._watch.committed) - 1
+
+        def respond(read_index: int) -> None:
+            self._watch.may_read(machine, read_index, known)
+            try:
+                account = _applied_account(machine, name)
+            except DamagedBlockError as error:
+                machine.answer(partial(machine.reads.damaged, error))
+                return
+            self._trace.coverage["balances read"] += 1
+            read = BalanceRead(
+                client=client,
+                invoke_us=invoke_us,
+                complete_us=self.queue.now_us,
+                index=machine.running.applied_index,
+                account=name,
+                found=None if account is None else _balance(account),
+            )
+            self.history.append(read)
+
+        number = machine.running.read(respond)
+        self.queue.after(MICROS_PER_SECOND, partial(self._forget, machine, machine.life, number))
+
+
+def _applied_account(machine: Machine, name: str) -> AccountState | None:
+    """Read an account from the cache, or else through the index. Raise DamagedBlockError."""
+    assert machine.lookup is not None, "a responding machine must be up"
+    if (cached := machine.running.books.applied.cached_account(name)) is not None:
+        return cached
+    for place in machine.lookup.history(ACCOUNT + name, after=None, limit=1, newest_first=True):
+        raw = machine.running.raft.log.block(place.index).transactions[place.position]
+        return next(one for one in decode_decision(raw).accounts if one.name == name)
+    return None
+
+
+def _balance(account: AccountState) -> Balance:
+    scale = 10**account.decimals
+    return Balance(account.version, Fraction(account.balance, scale), Fraction(account.held, scale))
