@@ -183,7 +183,7 @@ class _Sorter:
             if index is not None and end_us is not None:
                 case.operations.append(checker.CommitObservation(**when, index=index))
 
-    def _take_write(self, number: int, line: Write, when: dict[str, int]) -> None:
+    def _take_write(self, number: int, line: Write, when: dict[str, Any]) -> None:
         case = self.case
         waited_us = line.timeout_us or 0
         over_us = line.start_us + waited_us if line.end_us is None else line.end_us

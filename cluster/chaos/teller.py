@@ -7,6 +7,7 @@ declined, so that every decline reason occurs.
 from __future__ import annotations
 
 from collections import deque
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
@@ -82,8 +83,8 @@ class Teller:
     def _batch(self) -> list[BankRequest]:
         """Return a deposit, followed by the payments that it funds."""
         path, amount = ("bank", *self._random.sample(CUSTOMERS, 3)), self._amount()
-        steps = range(self._random.randint(2, 3))
-        return [self._transfer(_postings(*path[step : step + 2], amount)) for step in steps]
+        steps = list(pairwise(path))[: self._random.randint(2, 3)]
+        return [self._transfer(_postings(source, target, amount)) for source, target in steps]
 
     def _payment(self) -> list[BankRequest]:
         random = self._random
@@ -91,11 +92,12 @@ class Teller:
         postings, fields = _postings(source, target, self._amount()), dict[str, Any]()
         if not random.randrange(4):  # a fee, a posting that is netted, or an exchange
             fee, yen = self._amount(), str(random.randint(1, 9))
+            seller, buyer = random.sample(("mint", "purse"), 2)
             postings += random.choice(
                 (
                     _postings(source, third, fee),
                     _postings(target, source, "0.001" if self._rarely() else "0"),
-                    _postings(*random.sample(("mint", "purse"), 2), yen, "JPY"),
+                    _postings(seller, buyer, yen, "JPY"),
                 )
             )
         if random.getrandbits(1):
@@ -128,9 +130,9 @@ class Teller:
             other = {"decimals": 4} if name in self.versions and random.getrandbits(1) else {}
             return [BankRequest(self._new_id(), "open", name, ACCOUNTS[name] | other)]
         floor = random.choice(("0", "0", "-20", "15", "0.001"))
-        fields = random.choice(({"floor": floor}, {"closed": True}, *[{"closed": False}] * 3))
+        changes = {"floor": floor}, {"closed": not random.randrange(4)}
         name = random.choice((*CUSTOMERS, "purse"))
-        return [BankRequest(self._new_id(), "update", name, fields)]
+        return [BankRequest(self._new_id(), "update", name, changes[bool(random.randrange(4))])]
 
     def _odd(self) -> list[BankRequest]:
         """Return a transfer that is likely to be declined."""
