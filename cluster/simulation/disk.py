@@ -214,7 +214,7 @@ class SimulatedIndex:
                 transaction_id = id_of(raw)
                 assert transaction_id not in self._places, "an id is indexed twice"
                 self._places[transaction_id] = Place(block.index, position)
-            for position, subject, _ in listings_of(block.transactions):
+            for position, subject, _ in zip(*listings_of(block.transactions), strict=True):
                 self._histories.setdefault(subject, []).append(Place(block.index, position))
             for _, decision in decisions_in(block.transactions):
                 update_holds(self._holds, decision)
