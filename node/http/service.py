@@ -335,7 +335,8 @@ class Service:
 
 def body_limit(route: Route | None) -> int:
     """Return the maximum body size of a route, in bytes."""
-    return MAX_BODY_BYTES if is_submit(route) else MAX_CHANGE_BYTES
+    is_large = route is not None and route.records and route.method == "POST"
+    return MAX_BODY_BYTES if is_large else MAX_CHANGE_BYTES
 
 
 def _body_rejection(route: Route, fields: HeaderFields) -> Reply | None:

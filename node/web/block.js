@@ -29,6 +29,8 @@ export function BlockView({ subject, filters, clusterState }) {
       ["Signature", html`<${Code} text=${block.signature} what="the signature" isWhole />`],
       ["Term", number(block.term)],
     ]} /></details>
+    ${block.transaction_count > block.transactions.length && html`<p class="soft">
+      The block has ${count(block.transaction_count - block.transactions.length, "account operation")}, including any declines.</p>`}
     ${block.transactions.length > 0 && html`<${Transactions} block=${block} page=${Number(filters.page) || 1} />`}`}<//>`;
 }
 

@@ -1,7 +1,7 @@
 // The transaction view: a summary, the payload, the position in the chain and the proof.
 
 import { html } from "./vendor/preact.js";
-import { fetchJson, fetchText } from "./api.js";
+import { fetchJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
 import { amountOf } from "./money.js";
@@ -12,6 +12,7 @@ import { day, label, number } from "./format.js";
 
 const STATUS_MESSAGES = new Map([
   ["pending", "This transaction is pending. Reload the page in a moment."],
+  ["operation", "This id belongs to a recorded transfer or account change."],
   ["unknown", "No transaction with this id was found. It may still be in flight, or belong to a user outside your token's scope."],
 ]);
 const VERBS = new Map([
@@ -19,8 +20,8 @@ const VERBS = new Map([
   ["fee", "was charged"], ["refund", "was refunded"],
 ]);
 
-export function TransactionView({ subject: id, access, clusterState }) {
-  const found = useQuery(`transaction ${id}`, () => find(id, access));
+export function TransactionView({ subject: id, clusterState }) {
+  const found = useQuery(`transaction ${id}`, () => find(id));
   return html`<${QueryResult} of=${found}>${(data) => html`
     ${data.transaction ? html`<${Recorded} ...${data} clusterState=${clusterState} />` : html`
       <${Title} kind="Transaction"><${Code} text=${id} what="the id" isWhole /><//><p>${STATUS_MESSAGES.get(data.status)}</p>`}
@@ -58,16 +59,14 @@ function Summary({ transaction: { user_id: user, kind, payload }, at }) {
   return html`<${UserLink} user=${user} /> ${VERBS.get(kind)} ${sum}${to} ${date}`;
 }
 
-async function find(id, access) {
+async function find(id) {
   const { status, receipt, isStale, read_index } = await fetchFresh(`api/v1/ledger/receipts/${encodeURIComponent(id)}`);
   if (!receipt) return { status, isStale, read_index };
-  if (access.users.length > 0) return { transaction: await fromProof(id), receipt, isStale, read_index };
-  const block = await fetchJson(`api/v1/ledger/blocks/${receipt.index}`);
-  return { transaction: block.transactions[receipt.position], receipt, isStale, read_index };
-}
-
-/** Extract a transaction from its proof. Tokens scoped to users can read proofs but not blocks. */
-async function fromProof(id) {
-  const [{ checkProof }, proof] = await Promise.all([import("./proof.js"), fetchText(`api/v1/ledger/proofs/${encodeURIComponent(id)}`)]);
-  return (await checkProof(proof, JSON.parse(proof).cluster_id)).transaction;
+  const query = { consistency: "local", min_index: receipt.index };
+  try {
+    return { transaction: await fetchJson(`api/v1/ledger/transactions-by-id/${receipt.id}`, { query }), receipt, isStale, read_index };
+  } catch (problem) {
+    if (problem.status !== 404) throw problem;
+    return { status: "operation", isStale, read_index };
+  }
 }

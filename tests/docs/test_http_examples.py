@@ -2,18 +2,24 @@
 
 import json
 import re
+from contextlib import AsyncExitStack
 from pathlib import Path
 
+import httpx
 import pytest
 
 from bitnexus.node.api.routes import ROUTES
+from bitnexus.node.http.server import HttpServer
+from bitnexus.node.runtime.node import Node
 from tests.node.api_fixture import stage
+from tests.node.real_nodes import cluster_folders
 
 __all__ = ["stage"]
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "http.md").read_text(encoding="utf-8")
 EXAMPLES = re.findall(r"(?s)```http\n(\w+) (\S+)\n(.*?)\n(\d{3}) [\w -]+\n(.*?)```", PAGE)
 """The method, target, request body, status and response body of each example."""
+ACCOUNTS = re.compile("/api/v1/ledger/(accounts|transfers|trial-balance)")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 VARYING = re.compile(r"[0-9a-f]{4}…|[0-9a-f]{8}-…")
 """A shortened hash or id."""
@@ -56,16 +62,33 @@ def test_route_has_an_example(route):
     assert any(re.fullmatch(pattern, target) for target in targets)
 
 
+async def check_example(http, method, target, body, status, shown):
+    headers = {"content-type": "application/json"} if body else {}
+    async with http.stream(method, target, content=body, headers=headers) as response:
+        assert int(status) == response.status_code, target
+        if shown.startswith("{"):
+            expected = json.loads(shown)
+            assert expected == reduced_to(expected, json.loads(await response.aread())), target
+        else:
+            assert await contains(response, shown), target
+
+
 @pytest.mark.asyncio
 async def test_examples_show_the_actual_responses(stage):
     assert PAGE.count("```http") == len(EXAMPLES)
-    for method, target, body, status, shown in EXAMPLES:
+    for example in EXAMPLES:
         stage.node.leader = stage.node.name  # as if the client had followed the redirect
-        headers = {"content-type": "application/json"} if body else {}
-        async with stage.http.stream(method, target, content=body, headers=headers) as response:
-            assert int(status) == response.status_code, target
-            if shown.startswith("{"):
-                expected = json.loads(shown)
-                assert expected == reduced_to(expected, json.loads(await response.aread())), target
-            else:
-                assert await contains(response, shown), target
+        if not ACCOUNTS.match(example[1]):
+            await check_example(stage.http, *example)
+
+
+@pytest.mark.asyncio
+async def test_account_examples_show_the_responses_of_a_real_node(tmp_path):
+    async with Node(*cluster_folders(tmp_path, 1)) as node, AsyncExitStack() as stack:
+        server = HttpServer(node, "127.0.0.1", 0)
+        await server.start()
+        stack.push_async_callback(server.stop)
+        async with httpx.AsyncClient(base_url=server.url, trust_env=False, timeout=30) as http:
+            for example in EXAMPLES:
+                if ACCOUNTS.match(example[1]):
+                    await check_example(http, *example)

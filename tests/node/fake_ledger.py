@@ -35,6 +35,7 @@ from bitnexus.node.outcomes import (
     Wait,
 )
 from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.runtime.account_reads import AccountReader
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from tests.node.fake_administration import FakeAdministration
@@ -46,6 +47,15 @@ START_US = 1_700_000_000_000_000
 def _is_between(wanted, before, place):
     """Whether a place comes after another one in the order that is asked for."""
     return place < before if wanted.newest_first else place > before
+
+
+class _NoAccounts:
+    """The queries of a chain without accounts."""
+
+    def users(self, *_, **__):
+        return []
+
+    listed = users
 
 
 class FakeNode:
@@ -105,6 +115,9 @@ class FakeNode:
         self.metrics = {"transactions_applied_total": 7, "queue": 3}
         self.latencies = {}
         self.round_trips = {}
+        self.books = AccountReader(
+            _NoAccounts(), cached=lambda _: None, applied_index=lambda: self.applied_index
+        )
 
     @property
     def applied_index(self):

@@ -45,7 +45,7 @@ READS = [route for route in ROUTES if route.method == "GET"]
 
 def path_of(path):
     """A path of the table with something that is there in the place of each parameter."""
-    return path.format(user_id="alice", id=ID, index="0", name="none.css")
+    return path.format(user_id="alice", id=ID, index="0", name="none.css", account="ada")
 
 
 # History

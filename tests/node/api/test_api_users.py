@@ -36,7 +36,14 @@ FOR_USERS = {
     "readAccess",
     "listMembers",
     "followBlocks",
+    *("listAccounts", "readAccount", "listEntries", "readTrialBalance"),
+    *("findTransfers", "readTransfer"),
 }
+MOVE_MONEY = {
+    *("openAccount", "updateAccount", "transfer", "transferBatch"),
+    *("captureHold", "voidHold", "reverseTransfer"),
+}
+"""Open to scoped tokens that have the right `transfer`, which this token lacks."""
 OPEN = {
     "readLive",
     "readReady",
@@ -96,7 +103,7 @@ def forbidden(answer, path=None):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.operation_id)
 async def test_a_call_that_tells_of_all_users_is_refused(http, route):
-    path = route.path.format(user_id="shop-1", id=uuid4(), index="0", name="x")
+    path = route.path.format(user_id="shop-1", id=uuid4(), index="0", name="x", account="shop-1")
     methods = [route.method, "HEAD"] if route.method == "GET" else [route.method]
     for method in methods:
         async with http.stream(method, path, headers=HELD) as answer:
@@ -105,7 +112,7 @@ async def test_a_call_that_tells_of_all_users_is_refused(http, route):
         # A proof would be of a transaction, and there is none of that id. Events need a filter.
         may = (FOR_USERS | OPEN) - {"proveTransaction", "followBlocks"}
         assert is_refused != (route.operation_id in may), answer.status_code
-    assert (route.operation_id in FOR_USERS) == route.for_users
+    assert (route.operation_id in FOR_USERS | MOVE_MONEY) == route.for_users
 
 
 @pytest.mark.asyncio

@@ -203,8 +203,8 @@ async def test_batch_entry_has_the_fields_of_every_outcome(stage):
     """A generated client drops a field that the schema lacks."""
     schemas = (await document_of(stage))["components"]["schemas"]
     fields = {field for name in ("Receipt", "Pending") for field in schemas[name]["properties"]}
-    # `errors` describes a whole request, and `reason` a membership change.
-    fields |= schemas["Problem"]["properties"].keys() - {"errors", "reason"}
+    # `errors` describes a whole request, and a declined record has no account.
+    fields |= schemas["Problem"]["properties"].keys() - {"errors", "account", "available"}
     assert fields == schemas["BatchEntry"]["properties"].keys()
 
 
