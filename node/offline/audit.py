@@ -1,12 +1,13 @@
 """Verifies a whole chain from genesis, rechecking every rule for every block.
 
-No derived data is trusted. Hashes, roots, signatures and id uniqueness are recomputed from the
-blocks, and the allowed sealers follow from genesis and the membership changes. `ChainAuditor`
-checks blocks from any source. `audit_store` also checks a store's derived data.
+No derived data is trusted. Hashes, roots, signatures, decisions and id uniqueness are recomputed
+from the blocks, and the allowed sealers follow from genesis and the membership changes.
+`ChainAuditor` checks blocks from any source. `audit_store` also checks a store's derived data.
 """
 
 from __future__ import annotations
 
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from uuid import UUID
 
 import msgspec
 
+from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.block import (
     Block,
     Header,
@@ -29,19 +31,19 @@ from bitnexus.consensus.block import (
     check_transaction,
     encode_transaction,
     tip_after,
-    transaction_ids,
 )
 from bitnexus.consensus.fast_codec import are_plain
 from bitnexus.consensus.membership.changes import ChangeKind, recorded_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import GENESIS_KIND, Genesis, genesis_block
+from bitnexus.node.offline.replay import DuplicateIdError, Replay
 from bitnexus.storage.errors import (
     BlockNotFoundError,
     DamagedBlockError,
     IndexMismatchError,
     StorageError,
 )
-from bitnexus.storage.sorted_runs.temporary import TemporaryTable
+from bitnexus.storage.index.subjects import HOLD_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -56,7 +58,6 @@ SLICE_TRANSACTIONS: Final = 256
 _READ_BLOCKS: Final = 64
 _READ_BYTES: Final = 4 << 20
 """The size of one batched read. Reading small blocks one at a time is seven times slower."""
-IN_MEMORY: Final = 500_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,8 +100,9 @@ class Step:
 class ChainAuditor:
     """Verifies the blocks of one chain in order, starting at genesis."""
 
-    def __init__(self, genesis: Genesis | None = None) -> None:
-        """Require block 0 to match `genesis`, if given."""
+    def __init__(self, genesis: Genesis | None = None, *, replay: Replay | None = None) -> None:
+        """Require block 0 to match `genesis`, if given. `replay` must be unused."""
+        self.replay = replay or Replay()
         self.tip: Tip | None = None
         self.transactions = 0
         """The number of transactions in the verified blocks."""
@@ -109,12 +111,16 @@ class ChainAuditor:
         self._expected = None if genesis is None else genesis_block(genesis)
         self._cluster_id = b""
         self._roster: Roster | None = None
-        self._seen = SeenIds()
 
     @property
     def next_index(self) -> int:
         """The index of the next block to check."""
         return 0 if self.tip is None else self.tip.index + 1
+
+    @property
+    def roster_changes(self) -> list[int]:
+        """The indexes of the membership changes and format switches so far."""
+        return self._members().change_indexes
 
     def change_at(self, index: int) -> MemberChange | None:
         """Return the latest membership change if the block at `index` made it, else None."""
@@ -124,7 +130,7 @@ class ChainAuditor:
     def check(self, block: Block) -> AuditFailure | None:
         """Verify the next block. The auditor must not be used after it returns a failure.
 
-        Raises StorageError if the ids of a long chain do not fit in the temporary directory.
+        Raises StorageError if the state of a long chain does not fit in the temporary directory.
         """
         return self.check_next(
             block, _broken_rule(check_content, block) or _standalone_error(block)
@@ -142,14 +148,10 @@ class ChainAuditor:
                 return AuditFailure(index, fault)
             if self.tip is not None:
                 self._members().verify(block)
-        except InvalidBlockError as error:
+            self.replay.check(block)
+        except (InvalidBlockError, DuplicateIdError) as error:
             return AuditFailure(index, str(error))
         tip = tip_after(self.tip, block)
-        ids = transaction_ids(block.transactions)
-        known = self._seen.first_known(ids)
-        if known is not None:
-            what = f"id: {ids[known].hex()} is already in the chain"
-            return AuditFailure(index, f"transaction {known}: {what}")
         if self.tip is None or self.tip.term != tip.term:
             self.term_starts.append((index, tip.term))
         self.tip = tip
@@ -208,12 +210,13 @@ def _standalone_error(block: Block) -> str | None:
 
 
 def _transactions_fault(block: Block) -> str | None:
-    """Return the error of the first invalid transaction, or None.
+    """Return the error of the first invalid plain record, or None. `Replay` checks decisions.
 
     Checking slices with `are_plain` first makes an audit three to eight times faster.
     """
-    for start in range(0, len(block.transactions), SLICE_TRANSACTIONS):
-        part = block.transactions[start : start + SLICE_TRANSACTIONS]
+    records = block.transactions[: count_plain(block.transactions)]
+    for start in range(0, len(records), SLICE_TRANSACTIONS):
+        part = records[start : start + SLICE_TRANSACTIONS]
         if are_plain(part):
             continue
         for position, raw in enumerate(part, start):
@@ -245,15 +248,12 @@ def audit_store(
     Raises:
         StorageError: the store cannot be read at all.
     """
-    auditor = auditor or ChainAuditor(genesis)
+    auditor = auditor or ChainAuditor(genesis, replay=Replay(reread=chain.block))
     commit_index = chain.hard_state.commit_index
     last_index = chain.last_index
     for index, (read, fault) in enumerate(_read(chain, commit_index, last_index)):
         parent = auditor.tip
-        if isinstance(read, Block):
-            finding, count = auditor.check_next(read, fault), len(read.transactions)
-        else:
-            finding, count = read, 0
+        finding, count = _check_read(auditor, read, fault)
         if finding is not None and _was_replaced(chain, commit_index, parent, index):
             return
         yield Step(index, count, finding, auditor.change_at(index))
@@ -262,6 +262,18 @@ def audit_store(
     finding = _compare_derived(chain, auditor)
     if finding is not None and not _was_replaced(chain, commit_index, auditor.tip, last_index):
         yield Step(finding.index, 0, finding)
+
+
+def _check_read(
+    auditor: ChainAuditor, read: Block | AuditFailure, fault: str | None
+) -> tuple[AuditFailure | None, int]:
+    """Return the finding for the next stored block, and its number of transactions."""
+    if isinstance(read, AuditFailure):
+        return read, 0
+    try:
+        return auditor.check_next(read, fault), len(read.transactions)
+    except BlockNotFoundError:  # the replay read an earlier block again, after a truncation
+        return AuditFailure(read.index, "an earlier block is missing from the store"), 0
 
 
 def _read(chain: Chain, commit_index: int, last_index: int) -> Iterator[_Examined]:
@@ -319,13 +331,15 @@ def _read_one(chain: Chain, index: int) -> Block | AuditFailure:
 
 
 def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
-    """Compare the id and user index with the chain, stopping at the first mismatch.
+    """Compare the index's ids, subjects and open holds with the chain, up to the first mismatch.
 
     The chain is trusted, so verify it with `audit_store` first.
 
     Raises:
         StorageError: the chain or the index cannot be read.
     """
+    # Read the holds first, so that a running node cannot list a hold of a later block.
+    unexplained = set(index.open_holds(after=b"", limit=sys.maxsize))
     last_index = index.applied_index
     if last_index > chain.last_index:
         what = f"the index covers blocks up to {last_index}, beyond the end of the chain"
@@ -337,9 +351,16 @@ def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
         blocks = chain.blocks(following, max_blocks=count, max_bytes=_READ_BYTES)
         assert blocks, f"block {following} is indexed but missing from the chain"
         following += len(blocks)
-        is_valid = _index_error(index, blocks) is None
+        try:
+            unexplained.difference_update(index.check(blocks))
+            is_valid = True
+        except IndexMismatchError:
+            is_valid = False
         for block in blocks:
             error = None if is_valid else _index_error(index, (block,))
+            if is_valid and block.index == last_index and unexplained:
+                hold = UUID(bytes=HOLD_KEY.unpack(min(unexplained))[1])
+                error = f"the list of open holds contains {hold}, which is not a hold in the chain"
             finding = None if error is None else AuditFailure(block.index, error)
             yield Step(block.index, len(block.transactions), finding)
             if finding is not None:
@@ -447,8 +468,8 @@ def _compare_derived(chain: Chain, auditor: ChainAuditor) -> AuditFailure | None
 
 
 def _compare_changes(chain: Chain, auditor: ChainAuditor, last_index: int) -> AuditFailure | None:
-    """Check the store's list of membership changes, which a node trusts at startup."""
-    walked = {change.index for change in auditor.changes}
+    """Check the store's list of membership changes and format switches, which a node trusts."""
+    walked = set(auditor.roster_changes)
     stored = {index for index in chain.change_indexes() if index <= last_index}
     if walked == stored:
         return None
@@ -458,31 +479,3 @@ def _compare_changes(chain: Chain, auditor: ChainAuditor, last_index: int) -> Au
     return AuditFailure(
         index, "membership: the store wrongly lists this block as a membership change"
     )
-
-
-class SeenIds:
-    """A set of transaction ids that spills to disk beyond `in_memory` ids. Not thread-safe."""
-
-    def __init__(self, *, in_memory: int = IN_MEMORY) -> None:
-        self._in_memory = in_memory
-        self._latest: set[bytes] = set()
-        self._stored: TemporaryTable | None = None
-
-    def first_known(self, ids: Sequence[bytes]) -> int | None:
-        """Add `ids` and return the position of the first duplicate, or None.
-
-        Raises StorageError if the temporary directory cannot be used.
-        """
-        stored = self._stored.known(ids) if self._stored is not None else set()
-        fresh = set(ids)
-        if stored or len(fresh) < len(ids) or not self._latest.isdisjoint(fresh):
-            for position, one in enumerate(ids):
-                if one in self._latest or one in stored:
-                    return position
-                self._latest.add(one)
-        self._latest |= fresh
-        if len(self._latest) >= self._in_memory:
-            self._stored = self._stored or TemporaryTable(unique=True)
-            self._stored.add(tuple(self._latest), [range(len(self._latest))])
-            self._latest = set()
-        return None

@@ -4,6 +4,7 @@
     genesis.json     taken from block 0, so that `verify` and `export` work on a backup
     manifest.json    the cluster, the last block, and the size and SHA-256 of both other files
 
+A backup's format is that of its chain, so a release that cannot read the blocks refuses the backup.
 The manifest is written last. Blocks are copied and verified one by one instead of with LMDB's copy
 function. This leaves out votes and the uncommitted tail, and avoids a long read transaction that
 would keep a running node from reusing pages.
@@ -17,11 +18,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.block import FORMAT_VERSION, MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, NODE_FILE
 from bitnexus.node.files.staged import staged_directory, write_atomically
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
+from bitnexus.node.offline.replay import Replay
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError, StoreMissingError
@@ -31,9 +34,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.consensus.block import Block
+    from bitnexus.node.offline.replay import DuplicateIdError
 
 MANIFEST_FILE: Final = "manifest.json"
-FORMAT: Final = 1
 _DATA_FILE: Final = f"{CHAIN_DIRECTORY}/data.mdb"
 _LOCK_FILE: Final = "lock.mdb"
 _FILES: Final = (_DATA_FILE, GENESIS_FILE)
@@ -147,8 +150,11 @@ def make_backup(
     *,
     created: str,
     on_block: Callable[[int], None],
+    on_duplicate: Callable[[DuplicateIdError], None] = lambda _: None,
 ) -> BackupManifest:
     """Back up `chain` through `head`, calling `on_block` with each block index.
+
+    A reused id does not prevent the backup. The first reused id is passed to `on_duplicate`.
 
     Raises:
         TargetExistsError: `output` exists and is not empty.
@@ -156,8 +162,9 @@ def make_backup(
         ChainRefusedError, StorageError: a block is invalid, or cannot be read or saved.
         OSError: the directory cannot be written.
     """
+    replay = Replay(reread=chain.block, allows_duplicates=True)
     with staged_directory(output, contents=_CONTENTS, last=LAST_PART) as building:
-        with closing(ChainBuilder(building / CHAIN_DIRECTORY, head)) as builder:
+        with closing(ChainBuilder(building / CHAIN_DIRECTORY, head, replay=replay)) as builder:
             for block in _read_through(chain, 0, head.index):
                 builder.add(block)
                 on_block(block.index)
@@ -168,7 +175,7 @@ def make_backup(
             genesis, incarnation = genesis_of(made.block(0)), roster_of(made).incarnation
         write_atomically(building / GENESIS_FILE, dump_genesis(genesis))
         manifest = BackupManifest(
-            format=FORMAT,
+            format=replay.chain_format,
             cluster=genesis.name,
             cluster_id=head.cluster_id.hex(),
             incarnation=incarnation.hex(),
@@ -180,6 +187,8 @@ def make_backup(
         )
         text = msgspec.json.format(msgspec.json.encode(manifest), indent=2)
         write_atomically(building / MANIFEST_FILE, f"{text.decode()}\n")
+    if replay.duplicate is not None:
+        on_duplicate(replay.duplicate)
     return manifest
 
 
@@ -201,8 +210,8 @@ def check_backup(directory: Path) -> BackupManifest:
         raise BackupError(f"{directory} is not a backup: it has no {MANIFEST_FILE}") from error
     except ValueError as error:
         raise BackupError(f"{directory / MANIFEST_FILE}: {error}") from error
-    if manifest.format != FORMAT:
-        detail = f"backup format {manifest.format} is not supported (expected {FORMAT})"
+    if not FORMAT_VERSION <= manifest.format <= MAX_CHAIN_FORMAT:
+        detail = f"backup format {manifest.format} is not supported (at most {MAX_CHAIN_FORMAT})"
         raise BackupError(f"{directory / MANIFEST_FILE}: {detail}")
     if head.index < 0 or sorted(_FILES) != sorted(file.name for file in manifest.files):
         raise BackupError(f"{directory / MANIFEST_FILE}: invalid last block index or file list")

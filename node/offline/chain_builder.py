@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.consensus.block import Block
+    from bitnexus.node.offline.replay import Replay
     from bitnexus.storage.chain.contract import Chain
 
 _SAVE_BLOCKS: Final = 1_000
@@ -47,11 +48,11 @@ class ChainEnd:
 class ChainBuilder:
     """Verifies blocks in order from genesis and saves them in a new store at `path`."""
 
-    def __init__(self, path: Path, head: ChainEnd) -> None:
+    def __init__(self, path: Path, head: ChainEnd, *, replay: Replay | None = None) -> None:
         """The chain must end at `head`. The store is created when block 0 is added."""
         self._path = path
         self._head = head
-        self.auditor = ChainAuditor()
+        self.auditor = ChainAuditor(replay=replay)
         self._store: ChainStore | None = None
         self._waiting: list[Block] = []
         self._waiting_bytes = 0

@@ -27,7 +27,7 @@ from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.api.serializers import block_detail, time_text
 from bitnexus.node.api.shapes import BlockDetail, HistoryItem
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.offline.audit import SeenIds, rebuild_block
+from bitnexus.node.offline.audit import rebuild_block
 from bitnexus.node.offline.export_proof import (
     CHECKSUM_DIGITS,
     MAX_LINE_BYTES,
@@ -40,6 +40,7 @@ from bitnexus.node.offline.export_proof import (
     read_opening,
 )
 from bitnexus.node.offline.linked_chain import LinkedChain
+from bitnexus.node.offline.replay import SeenIds
 from bitnexus.node.proofs.signed_head import HeadError
 
 if TYPE_CHECKING:

@@ -431,7 +431,7 @@ def known_membership(
     roster = Roster(genesis)
     for block in known:
         roster.append(block)
-    if roster.latest_index != max(changes, default=0):
+    if any(index > roster.latest_index for index in {*changes} - {*roster.change_indexes}):
         commit_index = min(commit_index, roster.latest_index)
     return KnownMembership(roster, commit_index, roster.incarnations)
 

@@ -29,6 +29,7 @@ import shutil
 from itertools import islice, takewhile
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
+from uuid import UUID
 
 from bitnexus.consensus.block import HASH_BYTES, TRANSACTION_ID_BYTES, ZERO_HASH
 from bitnexus.storage.errors import (
@@ -49,6 +50,7 @@ from bitnexus.storage.index.row_offsets import row_offsets_of
 from bitnexus.storage.index.subjects import (
     ACCOUNT,
     HOLD_KEY,
+    TRANSFER,
     decode_subject,
     describe,
     encode_subject,
@@ -76,7 +78,7 @@ from bitnexus.storage.sorted_runs.runs import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
     from pathlib import Path
 
     from bitnexus.consensus.block import Block
@@ -322,15 +324,16 @@ class IndexStore:
             self._written_names.clear()
         self._written_names |= names
 
-    def check(self, blocks: Sequence[Block]) -> None:
+    def check(self, blocks: Sequence[Block]) -> Collection[bytes]:
         """Raise IndexMismatchError if an index row of these blocks is missing or wrong.
 
         Blocks that are not applied yet are skipped. Without the secret, offset tables are skipped.
+        Returns the keys of the holds that the blocks open or end.
         """
         applied_index = self.applied_index
         applied = [block for block in blocks if block.index <= applied_index]
         if not applied:
-            return
+            return ()
         own = [
             Place(block.index, position)
             for block in applied
@@ -341,16 +344,29 @@ class IndexStore:
             if place != at:
                 what = f"the entry for a transaction id in block {place.index} is missing or wrong"
                 raise IndexMismatchError(what)
-        self._check_users(applied)
-        if self._keys is None:
-            return
-        tables = self.row_offsets(block.index for block in applied)
-        for block in applied:
-            if tables.get(block.index) != row_offsets_of(block, self._keys.row_offsets):
-                raise IndexMismatchError(f"the offset table of block {block.index} is wrong")
+        read = records_of(applied)
+        self._check_users(applied, in_order(read.user_records))
+        self._lookup(self._environment.read, lambda txn: self._check_holds(txn, read.holds))
+        if self._keys is not None:
+            tables = self.row_offsets(block.index for block in applied)
+            for block in applied:
+                if tables.get(block.index) != row_offsets_of(block, self._keys.row_offsets):
+                    raise IndexMismatchError(f"the offset table of block {block.index} is wrong")
+        return read.holds.keys()
 
-    def _check_users(self, blocks: Sequence[Block]) -> None:
-        records = in_order(records_of(blocks).user_records)
+    def _check_holds(self, txn: Transaction, holds: Iterable[bytes]) -> None:
+        """Check that each hold is listed as open unless an indexed decision has ended it."""
+        for hold in holds:
+            hold_id = HOLD_KEY.unpack(hold)[1]
+            ends = self._users.scan(
+                txn, user_key(TRANSFER + hold_id.hex()), after=None, newest_first=True
+            )
+            is_listed = txn.get(_HOLD_PREFIX + hold, db=self._databases[META]) is not None
+            if is_listed == bool(list(ends)):
+                what = "wrongly contains" if is_listed else "lacks"
+                raise IndexMismatchError(f"the list of open holds {what} {UUID(bytes=hold_id)}")
+
+    def _check_users(self, blocks: Sequence[Block], records: Columns) -> None:
         missing = self._lookup(
             self._environment.read_buffers, lambda txn: self._users.find_missing(txn, records)
         )

@@ -7,7 +7,9 @@ from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import tip_after, transaction_id
 from bitnexus.consensus.decisions import SALT_BYTES, decode_stored
 from bitnexus.consensus.payload import ENCODER
+from bitnexus.consensus.ready import HardState
 from bitnexus.node.input import operations
+from bitnexus.storage.chain.store import ChainStore
 from tests.storage.builders import CREATED_US, Author, make_transaction
 
 LARGE = "99999999999999999999.000000000000000001"
@@ -139,6 +141,14 @@ class Bank(Author):
         )
         self.seal_for("alice")
         return self.chain
+
+
+def stored_chain(path, blocks):
+    """Create a store in which `blocks`, starting with genesis, are committed. Return it open."""
+    chain = ChainStore.open(path, genesis=blocks[0], reserve_bytes=0)
+    state = HardState(blocks[-1].term, None, blocks[-1].index)
+    chain.save(hard_state=state, truncate_from=None, blocks=blocks[1:])
+    return chain
 
 
 def replaced_in(decision, old, new):

@@ -27,12 +27,12 @@ from bitnexus.node.offline.audit import (
     SLICE_TRANSACTIONS,
     AuditFailure,
     ChainAuditor,
-    SeenIds,
     Step,
     audit_index,
     audit_store,
     check_served_block,
 )
+from bitnexus.node.offline.replay import SeenIds
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import (
     DamagedBlockError,
@@ -375,6 +375,10 @@ class Index:
         for block in blocks:
             if block.index in self.mistaken:
                 raise IndexMismatchError("a row is wrong")
+        return ()
+
+    def open_holds(self, **_):
+        return []
 
 
 def test_an_index_that_holds_is_walked_as_far_as_it_reaches(ledger):

@@ -168,7 +168,7 @@ def test_a_block_that_does_not_hold_is_named(tmp_path, backup, database, change)
 @pytest.mark.parametrize(
     ("key", "value", "words"),
     [
-        ("format", 2, "backup format 2 is not supported (expected 1)"),
+        ("format", 3, "backup format 3 is not supported (at most 2)"),
         ("through", BLOCKS - 1, "does not match its manifest"),
         ("hash", "00" * 32, "does not match its manifest"),
         ("cluster_id", "00" * 32, "does not match its manifest"),
