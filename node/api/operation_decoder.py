@@ -15,7 +15,6 @@ from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.api.transaction_decoder import (
-    MAX_AT_ONCE_BYTES,
     MAX_TEXT_BYTES,
     check_ordered_batch,
     count_quotes,
@@ -30,6 +29,8 @@ if TYPE_CHECKING:
 
 _Body = TypeVar("_Body", bound=Write)
 
+_SLICE_BYTES: Final = 6 << 10
+"""The JSON to decode per event-loop iteration: about 100 small transfers, or 2 ms."""
 _ENCODER: Final = msgspec.json.Encoder()
 _AMOUNT_FIELDS: Final = (".amount", ".floor")
 _AMOUNT_ADVICE: Final = (
@@ -101,7 +102,7 @@ async def read_batch(body: bytes) -> list[Requested]:
         quotes += count_quotes(text)
         size_bytes += len(batch[-1].raw)
         slice_bytes += len(text)
-        if slice_bytes > MAX_AT_ONCE_BYTES:
+        if slice_bytes > _SLICE_BYTES:
             check_ordered_batch("transfers", len(texts), size_bytes)
             slice_bytes = 0
             await asyncio.sleep(0)

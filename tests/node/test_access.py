@@ -47,7 +47,7 @@ def test_a_client_is_known_by_its_token(tmp_path):
         (
             ENTRY.replace('["record"]', "[]"),
             "shop.may",
-            "must list at least one of record, read, admin",
+            "must list at least one of record, read, transfer, admin",
         ),
         (ENTRY.replace('["record"]', '["write"]'), "shop.may[0]", "invalid enum value 'write'"),
         (ENTRY.replace("may", "can"), "shop.can", "is not a known client setting"),
@@ -271,7 +271,7 @@ def test_clients_are_listed_and_removed(tmp_path):
     add_client(file, "ops", ALL_RIGHTS)
     add_client(file, "shop", frozenset({Right.RECORD}), ["shop-*", "a\x1b[2J"])
     shown = run("token", "list", "--file", file)
-    assert ["client may users expires", "ops record, read, administer all never"] == [
+    assert ["client may users expires", "ops record, read, transfer, administer all never"] == [
         " ".join(line.split()) for line in shown.stdout.splitlines()[:2]
     ]
     assert r"'a\x1b[2J', 'shop-*'" in shown.stdout

@@ -32,6 +32,19 @@ async def books(tmp_path_factory):
         yield served
 
 
+@pytest.fixture
+def submissions(books, monkeypatch):
+    """The size of each submission to the node, and whether it is ordered."""
+    seen, begin = [], books.node.begin_submit
+
+    def spy(transactions, **options):
+        seen.append((len(transactions), options.get("is_ordered", False)))
+        return begin(transactions, **options)
+
+    monkeypatch.setattr(books.node, "begin_submit", spy)
+    return seen
+
+
 def declined(response, reason):
     assert (409, "urn:bitnexus:problem:declined") == (response.status_code, response.json()["type"])
     assert reason == response.json()["reason"]
@@ -179,12 +192,13 @@ async def test_an_invalid_transfer_is_rejected_alone_and_in_a_batch(
     assert before == await books.node.read_barrier(timeout_s=10)
 
 
-async def test_a_batch_keeps_its_order_and_reports_each_outcome(books):
+async def test_a_batch_keeps_its_order_and_reports_each_outcome(books, submissions):
     bank, ada, shop = await books.open(deposit=None)
     rounds = [(bank, ada), (ada, shop)] * 998
     batch = [pay(*parties, "1", key=f"k{number}") for number, parties in enumerate(rounds)]
     batch += [pay(ada, shop, "1", key="last"), batch[0], batch[0] | {"amount": "2"}]
     first, again = [await books.post("transfers/batch", {"transfers": batch}) for _ in range(2)]
+    assert (len(batch), True) == submissions[-1]
     results = first.json()["results"]
     assert ["posted"] * 1996 + ["declined", "posted", "failed"] == [r["status"] for r in results]
     assert ("insufficient_funds", "0.00") == (results[-3]["reason"], results[-3]["available"])
@@ -199,11 +213,12 @@ async def test_a_batch_keeps_its_order_and_reports_each_outcome(books):
         assert status == (await books.post("transfers/batch", {"transfers": transfers})).status_code
 
 
-async def test_concurrent_withdrawals_never_overdraw(books):
+async def test_concurrent_withdrawals_share_a_submission_and_never_overdraw(books, submissions):
     _, ada, shop = await books.open()
     bodies = [pay(ada, shop, "30")] * 20 + [pay(ada, shop, 30)]
     responses = await asyncio.gather(*(books.post("transfers", body) for body in bodies))
     assert [201] * 3 + [409] * 17 + [422] == sorted(one.status_code for one in responses)
+    assert max(count for count, _ in submissions) > 1
 
 
 async def test_past_balances_and_a_trial_balance_at_one_block(books):
@@ -258,7 +273,7 @@ async def test_booking_dates_reorder_entries_and_recompute_balances(books):
     problem_of(timed, 400, "invalid-request")
 
 
-async def test_conditional_records(books):
+async def test_conditional_records(books, submissions):
     user = str(uuid4())
     first = await books.post("transactions", record(user, if_last=None), token="old")
     last = first.json()["id"]
@@ -269,6 +284,7 @@ async def test_conditional_records(books):
     second = str(uuid4())
     batch = [record(user, id=second, if_last=last), record(user), record(user, if_last=second)]
     mixed = await books.post("transactions", {"transactions": batch})
+    assert (3, True) == submissions[-1]
     receipts = mixed.json()["receipts"]
     assert (207, receipts[1]["id"]) == (mixed.status_code, receipts[2]["last"])
     history = await books.pages(f"transactions/{user}", "transactions", order="asc")
