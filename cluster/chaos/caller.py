@@ -18,8 +18,9 @@ import msgspec
 from zmq import curve_keypair
 from zmq.utils import z85
 
-from bitnexus.cluster.chaos.evidence import StreamSegment, page_fields, place_of, proved
+from bitnexus.cluster.chaos.evidence import StreamSegment, content_of, page_fields, place_of, proved
 from bitnexus.cluster.chaos.history import (
+    Balance,
     Consistency,
     Head,
     Outcome,
@@ -28,6 +29,8 @@ from bitnexus.cluster.chaos.history import (
     digest,
 )
 from bitnexus.cluster.chaos.history import Receipt as ReceiptRead
+from bitnexus.cluster.checker.bank import ACCEPTED
+from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.api.problems import TYPE_PREFIX, ProblemKind
 from bitnexus.node.api.shapes import (
@@ -53,12 +56,13 @@ from bitnexus.node.zmq_port.messages import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from uuid import UUID
 
     from bitnexus.cluster.chaos.history import Transfer
     from bitnexus.cluster.chaos.journal import Journal
     from bitnexus.cluster.chaos.site import Site, SiteNode
+    from bitnexus.cluster.chaos.teller import BankRequest
 
 DEFAULT_TIMEOUT_S: Final = 3.0
 DEFAULT_GRACE_S: Final = 5.0
@@ -68,6 +72,7 @@ This is well above the run's `answer_slack_us`, so that the checker can distingu
 a node that was waiting for a CPU.
 """
 _CONNECT_S: Final = 1.0
+_LEDGER: Final = "/api/v1/ledger"
 _TRANSACTIONS: Final = "/api/v1/ledger/transactions"
 _RECEIPTS: Final = "/api/v1/ledger/receipts"
 _BLOCKS: Final = "/api/v1/ledger/blocks"
@@ -219,6 +224,54 @@ class Caller:
             min_index=min_index,
         )
         return read, [] if page is None else page.transactions
+
+    async def operate(self, node: str, requests: Sequence[BankRequest]) -> list[Write]:
+        """Send one operation, or several transfers as an ordered batch."""
+        method, path, body = requests[0].http
+        if len(requests) > 1:
+            path, body = "transfers/batch", {"transfers": [one.http[2] for one in requests]}
+        start_us = self.journal.now_us
+        response = await self._send(
+            self._site.nodes[node],
+            method,
+            f"{_LEDGER}/{path}",
+            params=self._timed(),
+            content=msgspec.json.encode(body),
+            headers=_JSON,
+        )
+        if isinstance(response, dict):
+            results = [response] * len(requests)
+        elif response.is_success:
+            document = response.json()
+            results = list(map(_decided, document.get("results", [document])))
+        else:
+            results = [_refused(response)] * len(requests)
+        writes: list[Write] = []
+        for request, result in zip(requests, results, strict=True):
+            write = Write(
+                **self._attempt(node, start_us),
+                **result,
+                user="",
+                id=str(request.id),
+                content=digest(content_of(decode_operation(request.raw))),
+                follows=writes[-1].id if writes else None,
+            )
+            writes.append(write)
+            self.journal.add(write)
+        return writes
+
+    async def balance(self, node: str, account: str) -> Balance:
+        """Read an account from one node, and record the result."""
+        start_us = self.journal.now_us
+        path = f"{_LEDGER}/accounts/{account}"
+        found, fields = await self._get(self._site.nodes[node], path, dict, self._timed())
+        if found is not None:
+            fields |= {key: found[key] for key in ("read_index", "version", "balance", "held")}
+        elif fields["problem"].startswith(f"{ProblemKind.NOT_FOUND}:"):
+            fields = {"outcome": Outcome.OK}
+        line = Balance(**self._attempt(node, start_us), **fields, account=account)
+        self.journal.add(line)
+        return line
 
     async def receipt(
         self, node: str, transaction_id: UUID, *, by_port: bool = False
@@ -414,10 +467,25 @@ def _recorded(index: int, position: int, block_hash: str) -> LineFields:
     return {"outcome": Outcome.OK, "place": (index, position), "block_hash": block_hash}
 
 
+def _decided(result: dict[str, Any]) -> LineFields:
+    """Convert an account, a receipt, a transfer or a failed transfer of a batch."""
+    if "problem" in result:
+        return _failed(msgspec.convert(result["problem"], Problem))
+    fields = {"outcome": Outcome.OK, "verdict": result.get("reason") or ACCEPTED}
+    if "index" in result:
+        return fields | _recorded(result["index"], result["position"], result["block_hash"])
+    return fields
+
+
 def _refused(response: httpx.Response) -> LineFields:
     problem, words = _problem(response)
-    if problem is None:
-        return _ended(Outcome.UNKNOWN, words)
+    return _ended(Outcome.UNKNOWN, words) if problem is None else _failed(problem)
+
+
+def _failed(problem: Problem) -> LineFields:
+    words = _summary(problem)
+    if problem.type == TYPE_PREFIX + ProblemKind.DECLINED:
+        return {"outcome": Outcome.OK, "verdict": problem.reason}
     if problem.type == TYPE_PREFIX + ProblemKind.CONFLICT:
         return _ended(Outcome.CONFLICT, words)
     if problem.status in RETRIED and failure_of(problem).may_be_recorded:
@@ -430,7 +498,11 @@ def _problem(response: httpx.Response) -> tuple[Problem | None, str]:
         problem = msgspec.json.decode(response.content, type=Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None, f"status {response.status_code} without problem details"
-    return problem, f"{problem.type.removeprefix(TYPE_PREFIX)}: {problem.detail}"
+    return problem, _summary(problem)
+
+
+def _summary(problem: Problem) -> str:
+    return f"{problem.type.removeprefix(TYPE_PREFIX)}: {problem.detail}"
 
 
 def _words(error: httpx.RequestError) -> str:

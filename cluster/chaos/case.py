@@ -9,9 +9,13 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
+from fractions import Fraction
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from bitnexus.cluster.chaos.history import (
+    Balance,
     ChainBlock,
     Consistency,
     End,
@@ -28,6 +32,7 @@ from bitnexus.cluster.chaos.history import (
     Write,
     highest_index,
 )
+from bitnexus.cluster.checker import bank
 from bitnexus.cluster.checker import check as checker
 
 if TYPE_CHECKING:
@@ -83,6 +88,8 @@ class Case:
     balances: list[Numbered[Read]] = field(default_factory=list)
     chain: list[checker.Entry] = field(default_factory=list)
     chain_transfers: dict[str, Transfer] = field(default_factory=dict)
+    decided: dict[tuple[int, int], tuple[int, Numbered[bytes]]] = field(default_factory=dict)
+    """The block time and the stored bytes of each decision in `chain`, by position."""
     end: End | None = None
     lines: int = 0
     last_us: int = 0
@@ -171,6 +178,9 @@ class _Sorter:
         elif isinstance(line, Read):
             if line.rows is not None and end_us is not None:
                 self._take_read(number, line, line.rows, when)
+        elif isinstance(line, Balance):
+            if line.outcome is Outcome.OK and end_us is not None:
+                case.operations.append(_balance_read(line, when))
         elif isinstance(line, Receipt):
             if line.status is not None and end_us is not None:
                 place = line.place if line.status == "committed" else None
@@ -196,6 +206,8 @@ class _Sorter:
                 content=line.content,
                 outcome=_WRITE_OUTCOMES[line.outcome],
                 place=line.place,
+                verdict=line.verdict,
+                follows=line.follows,
             )
         )
         if line.block_hash is not None and line.place is not None:
@@ -231,7 +243,10 @@ class _Sorter:
             case.chain.append(checker.Entry(self._user(transaction.user), row))
             if transaction.transfer is not None:
                 case.chain_transfers[transaction.id] = transaction.transfer
-        case.keep(number, ChainBlock(index=line.index, hash=line.hash, term=line.term))
+        first = len(line.transactions) - len(line.decisions)
+        for position, raw in enumerate(line.decisions, first):
+            case.decided[line.index, position] = line.timestamp_us, Numbered(number, raw)
+        case.keep(number, replace(line, transactions=(), decisions=()))
 
     def _user(self, user: str) -> str:
         return self._users.setdefault(user, user)
@@ -247,6 +262,13 @@ class _Sorter:
 
     def _note_time(self, time_us: int) -> None:
         self.case.last_us = max(self.case.last_us, time_us)
+
+
+def _balance_read(line: Balance, when: dict[str, int]) -> bank.BalanceRead:
+    if line.read_index is None:
+        return bank.BalanceRead(**when, index=-1, account=line.account, found=None)
+    found = bank.Balance(line.version, Fraction(line.balance), Fraction(line.held))
+    return bank.BalanceRead(**when, index=line.read_index, account=line.account, found=found)
 
 
 @unique

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import aclosing, closing, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
+from uuid import UUID
 
 import psycopg
 
 from bitnexus.cluster.chaos.caller import Caller
-from bitnexus.cluster.chaos.evidence import StreamSegment, raw_of
+from bitnexus.cluster.chaos.evidence import StreamSegment, content_of, raw_of
 from bitnexus.cluster.chaos.history import (
     ChainBlock,
     ChainHashes,
@@ -26,8 +27,9 @@ from bitnexus.cluster.chaos.history import (
 )
 from bitnexus.cluster.chaos.workloads import transfer_of
 from bitnexus.cluster.errors import ClusterError
+from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.block import RESERVED_KINDS
-from bitnexus.node.api.serializers import block_detail
+from bitnexus.node.api.serializers import block_detail, block_item
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
 from bitnexus.node.config import CHAIN_DIRECTORY
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.fault_context import FaultContext
     from bitnexus.cluster.chaos.journal import Journal
+    from bitnexus.consensus.block import Block
     from bitnexus.node.api.shapes import BlockDetail, BlockSummary
 
 PROVER: Final = 900_000
@@ -191,7 +194,7 @@ def dump_chains(context: FaultContext, through: int, *, is_interrupted: bool) ->
     if longest is not None:
         with closing(ChainStore.open(longest, readonly=True)) as chain:
             for block in map(chain.block, range(min(through, last_index) + 1)):
-                _add_block(context, block_detail(block))
+                context.journal.add(_stored_block(block))
     return unreadable
 
 
@@ -286,6 +289,26 @@ async def _dump_served_blocks(
     async with LedgerClient(urls) as ledger:
         async for block in _until(through, ledger.events(first), timeout_s):
             _add_block(context, block)
+
+
+def _stored_block(block: Block) -> ChainBlock:
+    """Convert a block from a disk. Of the decisions, only an accepted record has a user."""
+    count = count_plain(block.transactions)
+    detail = block_detail(block, (block_item(block, position) for position in range(count)))
+    transactions = list(_transactions(detail, ""))
+    for _, decision in decisions_in(block.transactions):
+        operation = decision.operation
+        user = "" if decision.record is None else operation.user_id
+        content = digest(content_of(operation))
+        transactions.append(ChainTransaction(str(UUID(bytes=operation.id)), user, content))
+    return ChainBlock(
+        index=block.index,
+        hash=detail.hash,
+        term=block.term,
+        transactions=tuple(transactions),
+        decisions=tuple(block.transactions[count:]),
+        timestamp_us=block.timestamp_us,
+    )
 
 
 def _add_block(context: FaultContext, block: BlockDetail) -> None:

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from bitnexus.cluster.chaos.history import Proof, Row, digest
+from bitnexus.consensus.accounts.operations import Condition
 from bitnexus.consensus.block import SIGNATURE_BYTES, block_from_parts, encode_transaction
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.consensus.merkle import leaf_hash
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.cluster.chaos.history import Head
+    from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.membership.members import Genesis
     from bitnexus.node.api.shapes import HistoryPage, ReceiptLookup, RecordedTransaction
     from bitnexus.node.client.event_stream import StreamEvent
@@ -107,6 +109,13 @@ def page_fields(page: HistoryPage, limit: int) -> dict[str, Any]:
 def place_of(found: ReceiptLookup) -> tuple[int, int] | None:
     receipt = found.receipt
     return (receipt.index, receipt.position) if isinstance(receipt, Receipt) else None
+
+
+def content_of(operation: Operation) -> bytes:
+    """Return an operation's canonical bytes. A record omits its condition, as reads do."""
+    if isinstance(operation.terms, Condition):
+        return ENCODER.encode((operation.id, operation.user_id, operation.kind, operation.payload))
+    return ENCODER.encode(operation)
 
 
 def raw_of(shown: RecordedTransaction) -> bytes:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from enum import StrEnum, unique
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Self
 
 import msgspec
 
@@ -26,6 +26,9 @@ CLIENTS: Final = "clients"
 _BUFFER_BYTES: Final = 1 << 18
 _MAX_SHOWN: Final = 60
 _DIGEST_DIGITS: Final = 32
+
+
+Amount = Annotated[str, msgspec.Meta(pattern=r"^-?[0-9]{1,38}(\.[0-9]{1,18})?$")]
 
 
 class HistoryError(Exception):
@@ -135,6 +138,10 @@ class Write(Operation, tag="write", frozen=True, kw_only=True, gc=False):
     """The block index and position from the receipt."""
     block_hash: str | None = None
     transfer: Transfer | None = None
+    verdict: str | None = None
+    """`accepted` or the reason for a decline, if the transaction is an operation."""
+    follows: str | None = None
+    """The id of the previous transaction in an ordered batch."""
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -162,6 +169,16 @@ class Read(Operation, tag="read", frozen=True, kw_only=True, gc=False):
     rows: tuple[Row, ...] | None = None
     balances: dict[str, int] | None = None
     """The account balances that the client computed from a complete history of transfers."""
+
+
+class Balance(Operation, tag="balance", frozen=True, kw_only=True, gc=False):
+    """A linearizable read of an account. If it is `ok` without a result, there is no account."""
+
+    account: str
+    read_index: int | None = None
+    version: int = 0
+    balance: Amount = "0"
+    held: Amount = "0"
 
 
 class Receipt(Operation, tag="receipt", frozen=True, kw_only=True, gc=False):
@@ -297,6 +314,9 @@ class ChainBlock(Line, tag="chain-block", frozen=True, kw_only=True, gc=False):
     hash: str
     term: int
     transactions: tuple[ChainTransaction, ...] = ()
+    decisions: tuple[bytes, ...] = ()
+    """The stored bytes of the last transactions, if those are decisions."""
+    timestamp_us: int = 0
 
 
 class ChainHashes(Line, tag="chain-hashes", frozen=True, kw_only=True, gc=False):
@@ -332,7 +352,7 @@ class End(Line, tag="end", frozen=True, kw_only=True, gc=False):
     """Clients whose calls are not in this history may have written to the cluster."""
 
 
-AnyOperation = Write | Read | Receipt | Head | BlockRead | Events | Status | Change
+AnyOperation = Write | Read | Balance | Receipt | Head | BlockRead | Events | Status | Change
 AnyLine = (
     Header
     | AnyOperation
@@ -353,6 +373,8 @@ def highest_index(line: Operation) -> int | None:
         case Write(place=(index, _)) | Events(blocks=(*_, (index, _))):
             return index
         case Read(read_index=index) | BlockRead(index=index) | Status(commit_index=index):
+            return index
+        case Balance(read_index=index):
             return index
         case Head(size=int(size)):
             return size - 1

@@ -29,7 +29,7 @@ class Journal:
         self.highest_reported = 0
         """The highest block index in any response."""
         self.acknowledged: list[str] = []
-        """A sample of acknowledged transaction ids, spread over the whole run."""
+        """A sample of the ids of acknowledged plain records, spread over the whole run."""
         self._acknowledged = 0
         self._stride = 1
         self.commits_us: deque[int] = deque(maxlen=1)
@@ -50,7 +50,8 @@ class Journal:
             self.outcomes[line.outcome] += 1
             if isinstance(line, Write) and line.outcome is Outcome.OK:
                 self.commits_us.append(self.now_us)
-                self._note_acknowledged(line.id)
+                if line.verdict is None:
+                    self._note_acknowledged(line.id)
             self.highest_reported = max(self.highest_reported, highest_index(line) or 0)
         self._writer.append(line)
 

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from bitnexus.cluster.bench.timings import no_collection
+from bitnexus.cluster.chaos.accounts import check_accounts, submitted_entries
 from bitnexus.cluster.chaos.case import Numbered, RunRule, rule_title, sort_lines
 from bitnexus.cluster.chaos.chains import check_chains, check_events, check_money
 from bitnexus.cluster.chaos.growth import Trend, check_growth
 from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, Header, HistoryReader, Operation
 from bitnexus.cluster.chaos.service import Availability, check_service
 from bitnexus.cluster.checker import check as checker
+from bitnexus.cluster.checker.bank import BankRule
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import AnyLine
     from bitnexus.cluster.checker.check import Breach
 
-_LEDGER_RULES = tuple(checker.Rule)
+_LEDGER_RULES = (*checker.Rule, *BankRule)
 _RUN_RULES = tuple(RunRule)
 MAX_EXCERPT = 12
 """The maximum number of lines shown for one violation."""
@@ -91,8 +93,12 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
     has_chain = bool(case.every(ChainBlock))
     if has_chain and case.end is not None:  # a partial chain would cause false violations
         ledger = checker.tally_history(
-            tally, case.operations, case.chain, has_all_writes=not case.end.has_unrecorded_clients
+            tally,
+            case.operations,
+            submitted_entries(case),
+            has_all_writes=not case.end.has_unrecorded_clients,
         )
+        check_accounts(tally, case)
         check_chains(tally, case)
         check_events(tally, case)
         check_money(tally, case, ledger)

@@ -54,7 +54,9 @@ _NODE: Final = re.compile(r"node([1-9])")
 _LOCATED: Final = re.compile(r"^(?P<detail>.*) - at `\$\.?(?P<key>[^`]*)`$", re.DOTALL)
 _FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`")
 
-WorkloadKind = Literal["registers", "bank", "retries", "events", "large", "hot", "bursts"]
+WorkloadKind = Literal[
+    "registers", "bank", "accounts", "retries", "events", "large", "hot", "bursts"
+]
 Via = Literal["http", "port", "both"]
 Direction = Literal["out", "in"]
 Positive = Annotated[float, Meta(gt=0)]

@@ -54,6 +54,23 @@ class BankRequest(NamedTuple):
             transaction_id=self.id.bytes, user_id=self.subject, **self.fields
         )
 
+    @property
+    def http(self) -> tuple[str, str, dict[str, Any]]:
+        """The method, the path below the API's root, and the JSON body."""
+        body = {"id": self.id, **self.fields}
+        match self.action:
+            case "open":
+                return "POST", "accounts", body | {"account": self.subject}
+            case "update":
+                return "PATCH", f"accounts/{self.subject}", body
+            case "transfer":
+                keys = "account", "amount", "currency"
+                body["postings"] = [dict(zip(keys, one, strict=True)) for one in body["postings"]]
+                return "POST", "transfers", body
+            case "record":
+                return "POST", "transactions", body | {"user_id": self.subject}
+        return "POST", f"transfers/{self.subject}/{self.action}", body
+
 
 class Teller:
     """A seeded source of requests. Clients report what they observe in `versions` and `last`."""
@@ -70,6 +87,10 @@ class Teller:
     def any_account(self) -> str:
         """Return an account to read. It may not exist."""
         return self._random.choice((*ACCOUNTS, "ghost"))
+
+    def any_user(self) -> str:
+        """Return a user who has conditional records."""
+        return self._random.choice(CUSTOMERS[:3])
 
     def draw(self) -> list[BankRequest]:
         """Return one request, or several transfers that must be sent as an ordered batch."""
@@ -119,7 +140,7 @@ class Teller:
         return [request]
 
     def _record(self) -> list[BankRequest]:
-        user = self._random.choice(CUSTOMERS[:3])
+        user = self.any_user()
         fields = {"kind": "note", "payload": self._amount(), "if_last": self.last.get(user)}
         return [BankRequest(self._new_id(), "record", user, fields)]
 

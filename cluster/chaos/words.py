@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.case import rule_title
 from bitnexus.cluster.chaos.history import (
+    Balance,
     BlockRead,
     ChainBlock,
     Change,
@@ -84,7 +85,10 @@ def _request(line: Operation) -> str:
     words = str(type(line).__struct_config__.tag)
     match line:
         case Write():
-            words = f"write {short(line.id)} of {line.user}, content {short(line.content)}"
+            user = f" of {line.user}" if line.user else ""
+            words = f"write {short(line.id)}{user}, content {short(line.content)}"
+        case Balance():
+            words = f"balance of {line.account}"
         case Read():
             newer = "" if line.min_index is None else f", min_index {line.min_index}"
             words = f"{line.consistency} read of {line.user}, newest {line.limit}{newer}"
@@ -107,6 +111,11 @@ def _response(line: Operation) -> str:
     match line:
         case Write():
             words = "ok" if line.place is None else f"ok, recorded at {place(line.place)}"
+            words += "" if line.verdict is None else f", {line.verdict}"
+        case Balance(read_index=None):
+            words = "no such account"
+        case Balance():
+            words = f"{line.balance}, {line.held} held, at block {line.read_index}"
         case Read():
             words = f"{_rows(line.rows or ())}{_as_new(line.read_index)}"
         case Receipt():

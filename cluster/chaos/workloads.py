@@ -7,6 +7,7 @@ finishes its current round, so that the history is complete.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
@@ -17,6 +18,8 @@ import msgspec
 from bitnexus.cluster.chaos.caller import Caller, Offer
 from bitnexus.cluster.chaos.history import Consistency, Events, Outcome, Transfer
 from bitnexus.cluster.chaos.scenario import BURST
+from bitnexus.cluster.chaos.teller import Teller
+from bitnexus.cluster.checker.bank import ACCEPTED
 from bitnexus.cluster.local.process import wait_for_event
 
 if TYPE_CHECKING:
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.journal import Journal
     from bitnexus.cluster.chaos.scenario import Scenario
     from bitnexus.cluster.chaos.site import Site
+    from bitnexus.cluster.chaos.teller import BankRequest
     from bitnexus.node.api.shapes import HistoryItem
 
 _ID_BYTES: Final = 16
@@ -47,6 +51,8 @@ _STREAM_S: Final = 2.0
 TRANSFER_KIND: Final = "transfer"
 FIRST_OF_BURST: Final = 1_000
 """The first client number for burst sessions, far above the other clients' numbers."""
+FIRST_HEDGER: Final = 600_000
+"""The first client number for the hedged copies of the `accounts` workload."""
 FIRST_PULSE: Final = 800_000
 _PULSES_PER_S: Final = 10.0
 _PULSE_TIMEOUT_S: Final = 1.0
@@ -230,6 +236,51 @@ class Bank(_Worker):
         self.caller.journal.add(msgspec.structs.replace(read, balances=balances))
 
 
+class Accounts(_Worker):
+    """Sends every kind of account operation, hedges and repeats them, and reads balances."""
+
+    def __init__(
+        self, caller: Caller, site: Site, random: Random, *, by_port: bool, teller: Teller
+    ) -> None:
+        super().__init__(caller, site, random, by_port=by_port)
+        self._teller = teller
+        self._hedger = caller.session(FIRST_HEDGER + caller.number)
+        self._sent: deque[list[BankRequest]] = deque(maxlen=_READ_ROWS)
+
+    async def turn(self) -> None:
+        teller = self._teller
+        match self.random.choices(("new", "repeat", "balance", "records"), (12, 2, 5, 1)):
+            case ["repeat"] if self._sent:
+                await self._operate(self.random.choice(self._sent))
+            case ["balance"]:
+                read = await self.caller.balance(self.node(), teller.any_account())
+                if read.version:
+                    teller.versions[read.account] = read.version
+            case ["records"]:
+                user = teller.any_user()
+                await self.write(self.offer(user, self.random.getrandbits(48)))
+                for newest in (await self.read(user, limit=5))[:1]:
+                    teller.last[user] = UUID(newest.id)
+            case _:
+                self._sent.append(teller.draw())
+                await self._operate(self._sent[-1])
+
+    async def _operate(self, requests: list[BankRequest]) -> None:
+        """Send a request until its outcome is known, sometimes to two nodes at once."""
+        callers = [self.caller] if self.random.randrange(4) else [self.caller, self._hedger]
+        for _ in range(_ATTEMPTS):
+            calls = [caller.operate(self.node(), requests) for caller in callers]
+            writes, *_ = await asyncio.gather(*calls)
+            if all(write.outcome is Outcome.OK for write in writes):
+                break
+            await asyncio.sleep(_PAUSE_S)
+        request = requests[0]
+        if writes[0].verdict == ACCEPTED and request.action == "open":
+            self._teller.versions.setdefault(request.subject, 1)
+        elif writes[0].verdict == ACCEPTED and request.action == "record":
+            self._teller.last[request.subject] = request.id
+
+
 class Follower(_Worker):
     """Consumes every block exactly once, from the event stream or sometimes from block pages."""
 
@@ -348,6 +399,7 @@ class ClientGroup:
 
     def _clients(self) -> Iterator[tuple[_Worker, float]]:
         kinds = _KINDS | {"bank": partial(Bank, banks=_Banks())}
+        kinds["accounts"] = partial(Accounts, teller=Teller(self._random("teller")))
         for workload in self._scenario.workloads:
             for place in range(workload.clients):
                 number = len(self._callers)

@@ -51,7 +51,10 @@ class Balance(NamedTuple):
 
 
 class BalanceRead(CommitObservation, kw_only=True, gc=False):
-    """A linearizable read of an account as of block `index`. `found` is None for "not found"."""
+    """A linearizable read of an account as of block `index`. `found` is None for "not found".
+
+    `index` is -1 if the response has no block index.
+    """
 
     account: str
     found: Balance | None
@@ -160,13 +163,14 @@ class Replay:
 
     def _check_read(self, read: BalanceRead, known_index: int) -> None:
         versions = self._versions.get(read.account, [])
-        count = bisect_right(versions, read.index, key=itemgetter(0))
+        index = known_index if read.index < 0 else read.index
+        count = bisect_right(versions, index, key=itemgetter(0))
         expected = versions[count - 1][1] if count else None
-        what = f"a read of {read.account} at block {read.index}"
+        what = f"a read of {read.account} at block {index}"
         detail = f"{what} returned {read.found}, but the model gives {expected}"
         if self._check(BankRule.BALANCE, detail, read.found == expected, read):
             detail = f"{what} is stale: block {known_index} was already committed"
-            self._check(BankRule.BALANCE, detail, read.index >= known_index, read)
+            self._check(BankRule.BALANCE, detail, index >= known_index, read)
 
     def _check_money(self, where: str, accounts: dict[str, Account]) -> None:
         sums: Counter[str] = Counter()

@@ -307,7 +307,8 @@ def check_order(tally: Tally, ledger: Ledger) -> None:
 
 
 def _check_receipt(tally: Tally, write: Write, row: Row) -> None:
-    if row.place != write.place:
+    has_no_receipt = write.place is None and write.verdict is not None
+    if row.place != write.place and not has_no_receipt:
         detail = f"{shown(write.id)} was acknowledged at {write.place}, but is at {row.place}"
         tally.breach(Rule.KEPT, detail, write)
     elif row.content != write.content:

@@ -57,6 +57,14 @@ class ChaosOptions:
         int | None,
         typer.Option(help="Random seed for the faults. (default: from the scenario)"),
     ] = None
+    workload: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KIND",
+            help="Run four clients of this workload, such as `accounts`. Repeatable. "
+            "(default: the scenario's workloads)",
+        ),
+    ] = None
     network: Annotated[
         Literal["proxies", "netns"],
         typer.Option(

@@ -12,7 +12,7 @@ import shlex
 import sys
 from itertools import chain, count
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, get_args
 
 import msgspec
 import uvloop
@@ -36,6 +36,7 @@ from bitnexus.cluster.chaos.scenario import (
     Scenario,
     ScenarioError,
     Workload,
+    WorkloadKind,
     find_scenario,
     fitting,
 )
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
 REPORT_FILE: Final = "report.html"
 _REFRESH_S: Final = 0.25
 _LINE_S: Final = 5.0
+_CHOSEN_CLIENTS: Final = 4
 _OTHER_DESCRIPTORS: Final = 256
 """The file descriptors needed for peer links, the observer and files, excluding clients."""
 
@@ -64,7 +66,12 @@ EVERYTHING: Final = Scenario(
     name="everything",
     story="All kinds of faults, chosen at random, while clients run all workloads.",
     duration_s=60.0,
-    workload=[*DEFAULT_WORKLOADS, Workload(kind="hot"), Workload(kind="large", rate_per_s=2.0)],
+    workload=[
+        *DEFAULT_WORKLOADS,
+        Workload(kind="hot"),
+        Workload(kind="large", rate_per_s=2.0),
+        Workload(kind="accounts", clients=4),
+    ],
     mix=Mix(gap_s=2.5),
 )
 """The default scenario."""
@@ -109,7 +116,7 @@ def _scenario(options: ChaosOptions) -> Scenario:
         raise CommandError("--nodes cannot be used with --join", ExitCode.USAGE)
     if options.join is not None and options.network != "proxies":
         raise CommandError("--network cannot be used with --join", ExitCode.USAGE)
-    given = {
+    given: dict[str, object] = {
         key: value
         for key, value in (
             ("nodes", options.nodes),
@@ -118,6 +125,8 @@ def _scenario(options: ChaosOptions) -> Scenario:
         )
         if value is not None
     }
+    if options.workload:
+        given["workload"] = list(map(_workload, options.workload))
     name = options.scenario or EVERYTHING.name
     try:
         scenario = EVERYTHING if options.scenario is None else find_scenario(options.scenario)
@@ -128,10 +137,22 @@ def _scenario(options: ChaosOptions) -> Scenario:
         raise CommandError(f"{name}: {error}", ExitCode.USAGE) from error
 
 
+def _workload(kind: str) -> Workload:
+    try:
+        return msgspec.convert({"kind": kind, "clients": _CHOSEN_CLIENTS}, Workload)
+    except msgspec.ValidationError as error:
+        detail = f"--workload must be one of {', '.join(get_args(WorkloadKind))}, not {kind!r}"
+        raise CommandError(detail, ExitCode.USAGE) from error
+
+
 def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
     """Adapt the scenario to --join or --network. Raise ValueError if that is impossible."""
     if options.join is not None:
-        scenario = msgspec.structs.replace(scenario, postgres=False)
+        plain = [one for one in scenario.workload if one.kind != "accounts"]
+        if plain != scenario.workload and (options.scenario or options.workload):
+            detail = "would permanently switch the chain format of a joined cluster"
+            raise ValueError(f"workload: accounts cannot be used with --join, because it {detail}")
+        scenario = msgspec.structs.replace(scenario, postgres=False, workload=plain)
         where = "to a cluster that this command did not start"
         return fitting(scenario, faults_at(options.join), where)
     if options.network == "netns":
@@ -183,6 +204,7 @@ def _replay_command(options: ChaosOptions) -> str:
         ("--seed", options.seed),
         ("--network", None if options.network == "proxies" else options.network),
         ("--join", options.join),
+        *(("--workload", kind) for kind in options.workload or ()),
     ):
         if value is not None:
             words += [option, f"{value:g}" if isinstance(value, float) else shlex.quote(str(value))]

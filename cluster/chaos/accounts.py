@@ -1,0 +1,58 @@
+"""Checks the decisions in a history's chain, and the clients' account operations."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, HistoryError
+from bitnexus.cluster.checker.bank import Replay, decode_recorded
+from bitnexus.cluster.checker.check import NEVER_US, Write, WriteOutcome, known_indexes
+
+if TYPE_CHECKING:
+    from bitnexus.cluster.chaos.case import Case
+    from bitnexus.cluster.checker.check import Entry, Tally
+
+EXPIRY_US: Final = 4_000_000
+"""The time without faults within which a due hold must expire."""
+
+
+def submitted_entries(case: Case) -> list[Entry]:
+    """Return the chain's records, and the other decisions that the history shows as submitted.
+
+    The leader creates expiries, and the clients of a fault test do not record their operations.
+    """
+    if not case.decided:
+        return case.chain
+    submitted = {one.id for one in case.operations if isinstance(one, Write) and not one.user}
+    return [entry for entry in case.chain if entry.user or entry.row.id in submitted]
+
+
+def check_accounts(tally: Tally, case: Case) -> None:
+    """Replay the chain through the model, and check the calls. Raise HistoryError."""
+    replay = Replay(tally)
+    for entry in case.chain if case.decided else ():
+        if entry.row.place not in case.decided:
+            replay.add_record(entry.row.id, entry.user)
+            continue
+        timestamp_us, (number, raw) = case.decided[entry.row.place]
+        try:
+            decision = decode_recorded(raw, lambda one: str(UUID(bytes=one)))
+            replay.add_decision(decision, entry.row.place[0], timestamp_us)
+        except (ValueError, TypeError, LookupError) as error:
+            raise HistoryError(f"line {number}: invalid decision: {error}") from error
+    replay.check_calls(case.operations)
+    if case.decided:
+        replay.check_expiries(_calm_block_time(case))
+
+
+def _calm_block_time(case: Case) -> int:
+    """Return a block's time after which the cluster ran without faults for `EXPIRY_US`, or 0."""
+    writes = [one for one in case.operations if isinstance(one, Write)]
+    acknowledged = (one.invoke_us for one in writes if one.outcome is WriteOutcome.ACKNOWLEDGED)
+    since_us = max(acknowledged, default=0) - EXPIRY_US
+    if any((fault.end_us or NEVER_US) > since_us for _, fault in case.every(FaultRecord)):
+        return 0
+    index = known_indexes(writes, (), (), ()).before(since_us)
+    blocks = (block for _, block in case.every(ChainBlock) if block.index == index)
+    return next((block.timestamp_us for block in blocks), 0)
