@@ -14,6 +14,7 @@ from uuid import UUID
 import msgspec
 
 from bitnexus.consensus.block import RESERVED_KINDS, decode_transaction
+from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.shapes import NewTransaction
@@ -32,6 +33,7 @@ BATCH_BYTES: Final = 4 << 20
 
 _ID: Final = slice(3, 19)
 """The position of the id in an encoded transaction, after two MessagePack headers."""
+_NULL: Final = msgspec.Raw(b"null")
 _NO_ID: Final = os.urandom(16)
 """The placeholder for a missing id, until the importer derives the id."""
 _QUOTES_OF_PLACE: Final = 8
@@ -176,6 +178,8 @@ class _FaultError(Exception):
 
 def _unpacked(text: bytes) -> list[bytes]:
     """Return the transactions in a JSON value, except those that the cluster itself recorded."""
+    if (records := _records_among_decisions(text)) is not None:
+        return records
     try:
         recorded = _RECORDED.decode(text)
     except DECODE_ERRORS:
@@ -200,6 +204,50 @@ def _unpacked(text: bytes) -> list[bytes]:
     return [new for one in inner for new in _unpacked(one)]
 
 
+def _records_among_decisions(text: bytes) -> list[bytes] | None:
+    """Return the record on an exported decision's line, if it was accepted, or None for other text.
+
+    Raises _FaultError for a line or a block that holds an account operation.
+    """
+    if b'"decision' not in text and b'"hash"' not in text:
+        return None
+    try:
+        found = _DECIDED.decode(text)
+    except DECODE_ERRORS:
+        return None
+    operations = {one.operation for one in (found.decision, *found.decisions) if one is not None}
+    if operations - {"condition"} or found.transfers or found.accounts:
+        raise _FaultError(
+            "the export holds account operations, which cannot be imported because their outcomes"
+            " depend on the balances of their own ledger. To copy a ledger with accounts, use"
+            " `bitnexus backup`"
+        )
+    if found.decision is None:
+        return None
+    if found.decision.verdict != ACCEPTED:
+        return []
+    return [msgspec.json.encode(_Named(found.id, found.user_id, found.kind, found.payload))]
+
+
+class _Decision(msgspec.Struct):
+    operation: str
+    verdict: str
+
+
+class _Decided(msgspec.Struct):
+    """An exported decision, or a block. Only an accepted record has a user, kind and payload."""
+
+    index: int
+    id: Any = None
+    user_id: msgspec.Raw = _NULL
+    kind: msgspec.Raw = _NULL
+    payload: msgspec.Raw = _NULL
+    decision: _Decision | None = None
+    decisions: tuple[_Decision, ...] = ()
+    transfers: tuple[msgspec.Raw, ...] = ()
+    accounts: tuple[msgspec.Raw, ...] = ()
+
+
 class _Kind(msgspec.Struct):
     kind: msgspec.Raw = msgspec.Raw(b'""')
     index: int = 0
@@ -210,6 +258,7 @@ class _Keyed(msgspec.Struct):
     key: str
 
 
+_DECIDED: Final = msgspec.json.Decoder(_Decided)
 _KEYED: Final = msgspec.json.Decoder(_Keyed)
 _RECORDED: Final = msgspec.json.Decoder(_Recorded)
 _NAMED: Final = msgspec.json.Decoder(_Named)

@@ -376,8 +376,8 @@ def _index_error(index: IndexStore, blocks: Sequence[Block]) -> str | None:
     return None
 
 
-def rebuild_block(detail: BlockDetail) -> Block:
-    """Re-encode a block from its JSON representation.
+def rebuild_block(detail: BlockDetail, decisions: Sequence[bytes] = ()) -> Block:
+    """Re-encode a block from its JSON representation and the stored bytes of its decisions.
 
     The result is untrusted. The caller must compare its hash with the hash in the JSON and verify
     it, as `check_served_block` does.
@@ -385,6 +385,8 @@ def rebuild_block(detail: BlockDetail) -> Block:
     Raises:
         InvalidBlockError: the fields do not form a block.
     """
+    # Accepted conditional records follow the plain records, but the block holds their decisions.
+    plain = detail.transaction_count - len(decisions) if decisions else None
     try:
         transactions = [
             encode_transaction(
@@ -393,7 +395,7 @@ def rebuild_block(detail: BlockDetail) -> Block:
                 kind=item.kind,
                 payload=item.payload,
             )
-            for item in detail.transactions
+            for item in detail.transactions[:plain]
         ]
         fields: dict[str, Any] = {name: getattr(detail, name) for name in Header.__struct_fields__}
         for name, value in fields.items():
@@ -403,7 +405,7 @@ def rebuild_block(detail: BlockDetail) -> Block:
         return block_from_parts(
             msgspec.msgpack.encode(Header(**fields)),
             bytes.fromhex(detail.signature),
-            msgspec.msgpack.encode(transactions),
+            msgspec.msgpack.encode([*transactions, *decisions]),
         )
     except (ValueError, OverflowError) as error:
         if isinstance(error, InvalidBlockError):

@@ -1,6 +1,6 @@
 """Exports a chain as JSON Lines, and resumes interrupted exports.
 
-Each line is one object in the format of the HTTP API, so a given chain always produces the same
+Each line is one object (`node.offline.export_lines`), and a given chain always produces the same
 bytes. A proof file (`node.offline.export_proof`) is written alongside the export. On resume, any
 lines after the last mark in the proof are compared with the chain before anything is written. Data
 lost in a power failure reads as NUL bytes, which no valid line contains, so everything from the
@@ -12,16 +12,17 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
-from enum import StrEnum, unique
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from bitnexus.consensus.block import InvalidBlockError
-from bitnexus.node.api.serializers import block_detail, history_item
+from bitnexus.consensus.block import InvalidBlockError, is_format_switch
 from bitnexus.node.offline.backup import blocks_through
 from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
+from bitnexus.node.offline.export_lines import What as What  # noqa: PLC0414 - exported here
+from bitnexus.node.offline.export_lines import lines_of
 from bitnexus.node.offline.export_proof import (
+    FORMAT,
     ExportProofError,
     Mark,
     ProofFile,
@@ -30,9 +31,8 @@ from bitnexus.node.offline.export_proof import (
     proof_path,
 )
 from bitnexus.node.offline.linked_chain import LinkedChain
-from bitnexus.node.outcomes import HistoryRow
+from bitnexus.node.offline.replay import DuplicateIdError, SeenIds
 from bitnexus.node.proofs.signed_head import HeadError, parse_head
-from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
 MARKED_BYTES: Final = 32 << 20
 """The number of bytes exported between marks, the points from which an export can be resumed."""
 _STEP_BYTES: Final = 1 << 20
-_ENCODER: Final = msgspec.json.Encoder()
 _LOST_START: Final = (
     "its first line contains NUL bytes. If a power failure caused this, delete the file and "
     "export again"
@@ -63,14 +62,6 @@ class BrokenChainError(Exception):
     def __init__(self, index: int, what: str) -> None:
         super().__init__(f"block {index}: {what}")
         self.index = index
-
-
-@unique
-class What(StrEnum):
-    """The kind of object on each line of an export."""
-
-    BLOCKS = "blocks"
-    TRANSACTIONS = "transactions"
 
 
 class Source(Protocol):
@@ -100,16 +91,6 @@ class StoredSource:
         return blocks_through(self._chain, first, self.through)
 
 
-def lines_of(block: Block, what: What) -> Iterator[bytes]:
-    """Yield the newline-terminated export lines for one block."""
-    if what is What.BLOCKS:
-        yield _ENCODER.encode(block_detail(block)) + b"\n"
-        return
-    for position, raw in enumerate(block.transactions):
-        row = HistoryRow(Place(block.index, position), raw, block.timestamp_us)
-        yield _ENCODER.encode(history_item(row)) + b"\n"
-
-
 def export(
     source: Source,
     file: Path,
@@ -119,6 +100,7 @@ def export(
     on_block: Callable[[int], None],
     secret: bytes | None = None,
     signed_head: Callable[[int], str | None] | None = None,
+    on_duplicate: Callable[[DuplicateIdError], None] = lambda _: None,
 ) -> tuple[int, int]:
     """Write all committed blocks, or their transactions, to `file`.
 
@@ -128,7 +110,8 @@ def export(
     With `may_resume`, an existing file is verified and continued after its last complete line.
     `on_block` is called with each block index. `secret` authenticates the marks, so that a later
     run with the same secret only has to hash the existing file. `signed_head` returns the signed
-    head for a given number of blocks, which is stored in the proof.
+    head for a given number of blocks, which is stored in the proof. `on_duplicate` receives the
+    first id that occurs twice in the blocks that this call reads.
 
     Raises:
         FileExistsError: the file or its proof exists and `may_resume` is False.
@@ -144,7 +127,7 @@ def export(
             fcntl.flock(stream, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise ExportError(f"{file} is being written by another process") from error
-        opening = ProofHeader("bitnexus-export/1", what.value, source.block(0).hash.hex())
+        opening = ProofHeader(FORMAT, what.value, source.block(0).hash.hex())
         proof = ProofFile(path, opening, secret=secret)
         try:
             run = _ExportRun(source, stream, file, what, proof)
@@ -155,6 +138,8 @@ def export(
             run.finish(signed_head)
         finally:
             proof.close()
+    if run.duplicate is not None:
+        on_duplicate(run.duplicate)
     return run.written, run.cluster_records
 
 
@@ -165,6 +150,8 @@ class _ExportRun:
         self, source: Source, stream: BinaryIO, file: Path, what: What, proof: ProofFile
     ) -> None:
         self.written = 0
+        self.duplicate: DuplicateIdError | None = None
+        self._seen = SeenIds()
         self._source = source
         self._stream = stream
         self._file = file
@@ -186,7 +173,7 @@ class _ExportRun:
     @property
     def cluster_records(self) -> int:
         """The number of genesis and membership transactions so far."""
-        return 0 if self._chain is None else 1 + len(self._chain.change_hashes)
+        return 0 if self._chain is None else self._chain.cluster_records
 
     @property
     def next_index(self) -> int:
@@ -221,9 +208,12 @@ class _ExportRun:
                 self._chain.follow(block)
         except InvalidBlockError as error:
             raise self._broken(block.index, error) from error
+        self.duplicate = self.duplicate or self._seen.first_duplicate(block)
         lines = list(lines_of(block, self._what))
         for line in lines:
             self._put(line, block.index)
+        if is_format_switch(block):
+            self._proof.raise_format()
         if self._what is What.TRANSACTIONS:
             self._proof.add_block(block, lines)
         if self._bytes - self._marked[1] >= MARKED_BYTES:
@@ -256,7 +246,12 @@ class _ExportRun:
                     change_hashes=[(index, bytes.fromhex(each)) for index, each in mark.changes],
                 )
             else:
-                proved = audit_export(self._file, cluster_id=cluster_id, proof_bytes=proof_bytes)
+                proved = audit_export(
+                    self._file,
+                    cluster_id=cluster_id,
+                    proof_bytes=proof_bytes,
+                    allows_duplicates=True,
+                )
                 chain = proved.chain
         except (ValueError, ExportFaultError, ExportProofError):
             return

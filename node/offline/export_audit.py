@@ -2,7 +2,8 @@
 
 A block export contains whole blocks. A transaction export is combined with the header fields in its
 proof file (`node.offline.export_proof`). Each block must link to the previous block, and a member
-must have signed the last block. Only one block is in memory at a time.
+must have signed the last block. Every decision is replayed (`node.offline.replay`). Only one
+block is in memory at a time.
 """
 
 from __future__ import annotations
@@ -14,34 +15,40 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.block import (
-    FORMAT_VERSION,
     SIGNATURE_BYTES,
     ZERO_HASH,
     Header,
+    InvalidBlockError,
     block_from_parts,
     check_content,
-    transaction_ids,
+    is_format_switch,
 )
+from bitnexus.consensus.decisions import leaves_of
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.serializers import block_detail, time_text
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.api.shapes import BlockDetail, HistoryItem
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.offline.audit import rebuild_block
+from bitnexus.node.offline.export_lines import block_line, decisions_on, transaction_line
 from bitnexus.node.offline.export_proof import (
     CHECKSUM_DIGITS,
     MAX_LINE_BYTES,
+    SWITCHED_FORMAT,
     ExportProofError,
     HeaderFields,
     Mark,
+    ProofHeader,
     checksum_of,
     proof_path,
     read_lines,
     read_opening,
 )
 from bitnexus.node.offline.linked_chain import LinkedChain
-from bitnexus.node.offline.replay import SeenIds
+from bitnexus.node.offline.replay import DuplicateIdError, Replay
+from bitnexus.node.outcomes import HistoryRow
 from bitnexus.node.proofs.signed_head import HeadError
+from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -55,6 +62,8 @@ _JSON: Final = msgspec.json.Encoder()
 _MODIFIED: Final = (
     "the export or its proof was modified at or before this line, so the block fails verification"
 )
+_MALFORMED: Final = (ValueError, OverflowError, RecursionError, TypeError)
+"""The errors for a line that cannot be decoded, or whose content cannot be encoded."""
 _BLOCK_DECODER: Final = msgspec.json.Decoder(BlockDetail)
 _ITEM_DECODER: Final = msgspec.json.Decoder(HistoryItem)
 
@@ -93,12 +102,13 @@ def audit_export(
     cluster_id: bytes | None = None,
     proof_bytes: int | None = None,
     on_bytes: Callable[[int], None] = lambda _: None,
+    allows_duplicates: bool = False,
 ) -> ProvedExport:
     """Verify an export against its proof file, line by line.
 
     Without `cluster_id`, the id stated in the proof is used. With `proof_bytes`, the offset at
     which a mark ends, verification stops at that mark. `on_bytes` is called with the number of
-    bytes verified so far.
+    bytes verified so far. With `allows_duplicates`, a reused id is not a fault.
 
     Raises:
         ExportFaultError: a line or its entry in the proof is invalid.
@@ -110,7 +120,7 @@ def audit_export(
         opening = read_opening(proof, path)
         if cluster_id is not None and opening.cluster_id != cluster_id.hex():
             raise ExportProofError(f"{path} belongs to another cluster, {opening.cluster_id}")
-        verifier = _ExportVerifier(lines, opening.cluster_id)
+        verifier = _ExportVerifier(lines, opening, Replay(allows_duplicates=allows_duplicates))
         is_marked = False
         read_bytes = proof.tell()
         try:
@@ -148,7 +158,7 @@ def audit_export(
 class _ExportVerifier:
     """Reads an export and tracks how much of it has been verified."""
 
-    def __init__(self, stream: BinaryIO, cluster_id: str) -> None:
+    def __init__(self, stream: BinaryIO, opening: ProofHeader, replay: Replay) -> None:
         self.chain: LinkedChain | None = None
         self.lines = 0
         self.size_bytes = 0
@@ -157,9 +167,10 @@ class _ExportVerifier:
         self.signer: Member | None = None
         self.head: str | None = None
         self._stream = stream
-        self._cluster_id = bytes.fromhex(cluster_id)
+        self._cluster_id = bytes.fromhex(opening.cluster_id)
+        self._format = opening.format
         self._digest = hashlib.sha256()
-        self._seen = SeenIds()
+        self._replay = replay
         self._term, self._sealer = 0, ZERO_HASH  # as of block 0
 
     @property
@@ -176,14 +187,15 @@ class _ExportVerifier:
         index = self.next_index
         line = self._read_line()
         try:
-            block = rebuild_block(_BLOCK_DECODER.decode(line))
+            block = rebuild_block(_BLOCK_DECODER.decode(line), decisions_on(line))
             check_content(block)
-            if _JSON.encode(block_detail(block)) + b"\n" != line:
+            if block_line(block) != line:
                 raise self.fault("the line does not match the block rebuilt from it", index=index)
             chain = self._follow(block)
             self.sealer = chain.check_last()
-        except (ValueError, RecursionError) as error:  # includes DecodeError and InvalidBlockError
+        except _MALFORMED as error:
             raise self.fault(str(error), index=index) from error
+        self._check_rules(block)
 
     def take_transactions(self, rest: HeaderFields) -> None:
         """Read the transaction lines of one block and rebuild the block."""
@@ -193,9 +205,11 @@ class _ExportVerifier:
             for position in range(len(rest.sums) // CHECKSUM_DIGITS)
         ]
         try:
-            self._follow(self._block_of(rest, index, transactions))
+            block = self._block_of(rest, index, transactions)
+            self._follow(block)
         except ValueError as error:
             raise self.fault(f"{_MODIFIED}: {error}", index=index) from error
+        self._check_rules(block)
 
     def check_mark(self, mark: Mark) -> None:
         """Compare a mark with the lines read so far, and verify the last block's signature."""
@@ -243,16 +257,21 @@ class _ExportVerifier:
         if checksum_of(line) != expected:
             raise self.fault(f"transaction {position} does not match its checksum", index=index)
         try:
-            item = _ITEM_DECODER.decode(line)
-            raw_id = bytes.fromhex(item.id.replace("-", ""))
-            is_exact = (item.index, item.position, item.timestamp, item.id) == (
-                index,
-                position,
-                time_text(rest.timestamp_us),
-                uuid_text(raw_id),
-            ) and _JSON.encode(item) + b"\n" == line
-            raw = ENCODER.encode((raw_id, item.user_id, item.kind, item.payload))
-        except (ValueError, OverflowError, RecursionError) as error:
+            if decisions := decisions_on(line):
+                raw = decisions[0]
+                row = HistoryRow(Place(index, position), raw, rest.timestamp_us)
+                is_exact = transaction_line(row) == line
+            else:
+                item = _ITEM_DECODER.decode(line)
+                raw_id = bytes.fromhex(item.id.replace("-", ""))
+                is_exact = (item.index, item.position, item.timestamp, item.id) == (
+                    index,
+                    position,
+                    time_text(rest.timestamp_us),
+                    uuid_text(raw_id),
+                ) and _JSON.encode(item) + b"\n" == line
+                raw = ENCODER.encode((raw_id, item.user_id, item.kind, item.payload))
+        except _MALFORMED as error:
             raise self.fault(str(error), index=index) from error
         if not is_exact:
             detail = f"transaction {position} has wrong metadata or is not in canonical form"
@@ -265,12 +284,12 @@ class _ExportVerifier:
             self._term, self._sealer = rest.term, bytes.fromhex(rest.sealer)
         chain = self.chain
         header = Header(
-            version=FORMAT_VERSION,
+            version=rest.version,
             cluster_id=ZERO_HASH if chain is None else chain.cluster_id,
             index=index,
             term=self._term,
             previous_hash=ZERO_HASH if chain is None else chain.last.hash,
-            transactions_root=transactions_root(transactions),
+            transactions_root=transactions_root(leaves_of(transactions)),
             transaction_count=len(transactions),
             history_root=EMPTY_ROOT if chain is None else chain.history.root(),
             timestamp_us=rest.timestamp_us,
@@ -281,14 +300,22 @@ class _ExportVerifier:
         return block_from_parts(ENCODER.encode(header), signature, ENCODER.encode(transactions))
 
     def _follow(self, block: Block) -> LinkedChain:
-        """Link the next block and check for duplicate ids. Raises InvalidBlockError."""
+        """Link the next block. Raises InvalidBlockError."""
         if self.chain is None:
             self.chain = LinkedChain(block, cluster_id=self._cluster_id)
         else:
             self.chain.follow(block)
-        ids = transaction_ids(block.transactions)
-        known = self._seen.first_known(ids)
-        if known is not None:
-            raise self.fault(f"duplicate transaction id {uuid_text(ids[known])}", index=block.index)
         self.transactions += len(block.transactions)
         return self.chain
+
+    def _check_rules(self, block: Block) -> None:
+        """Replay the block that was linked last. Raises ExportFaultError or StorageError."""
+        if is_format_switch(block) and self._format != SWITCHED_FORMAT:
+            raise self.fault(f"{self._format} cannot hold a format switch", index=block.index)
+        try:
+            self._replay.check(block)
+        except DuplicateIdError as error:
+            detail = f"duplicate transaction id {uuid_text(error.transaction_id)}"
+            raise self.fault(detail, index=block.index) from error
+        except InvalidBlockError as error:
+            raise self.fault(str(error), index=block.index) from error

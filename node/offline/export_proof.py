@@ -1,4 +1,4 @@
-"""Reads and writes `FILE.proof`, the proof file of an export (format `bitnexus-export/1`).
+"""Reads and writes `FILE.proof`, the proof file of an export (`bitnexus-export/1` and `/2`).
 
 The file is append-only JSON Lines, so an interrupted export can be resumed:
 
@@ -11,6 +11,10 @@ A transaction export has one array per block, with the header fields that the ex
 Together they determine the block's hash. `sums` has four hex digits per line, the low half of its
 CRC-32. These checksums prove nothing, but they locate a modified line. The term and sealer are
 omitted if they equal those of the previous block. A block export needs no arrays.
+
+The format is `/2` if the export includes the switch to chain format 2. The array of that block ends
+with the header's version. The digit in the first line is the only byte that is ever overwritten,
+because a resumed export can reach the switch.
 
 Each object is a *mark*: the line count, byte count and digest of the export so far, and the hash
 and signature of its last block. A mark is written every `export.MARKED_BYTES` and at the end. `mac`
@@ -29,8 +33,8 @@ from zlib import crc32
 
 import msgspec
 
-from bitnexus.consensus.block import HASH_BYTES, ZERO_HASH
-from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.block import FORMAT_VERSION, HASH_BYTES, ZERO_HASH, is_format_switch
+from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.merkle import CompactRange
 from bitnexus.node.files.staged import sync_directory
 
@@ -43,9 +47,12 @@ if TYPE_CHECKING:
     from bitnexus.node.offline.linked_chain import LinkedChain
 
 FORMAT: Final = "bitnexus-export/1"
+SWITCHED_FORMAT: Final = "bitnexus-export/2"
 MAX_LINE_BYTES: Final = 32 << 20
 """An upper bound for the length of a line in an export or its proof."""
 CHECKSUM_DIGITS: Final = 4
+_START: Final = f'{{"format":"{FORMAT}"'.encode()
+_SWITCHED_START: Final = f'{{"format":"{SWITCHED_FORMAT}"'.encode()
 _SPOOLED_BYTES: Final = 4 << 20
 _COPIED_BYTES: Final = 1 << 20
 _ENCODER: Final = msgspec.json.Encoder()
@@ -58,7 +65,7 @@ class ExportProofError(Exception):
 class ProofHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The first line of a proof file: the format, the kind of export and the cluster id."""
 
-    format: Literal["bitnexus-export/1"]
+    format: Literal["bitnexus-export/1", "bitnexus-export/2"]
     what: Literal["blocks", "transactions"]
     cluster_id: str
 
@@ -72,6 +79,7 @@ class HeaderFields(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     term: int | None = None
     sealer: str | None = None
     signature: str | None = None
+    version: int = FORMAT_VERSION
 
 
 class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -88,7 +96,7 @@ class Mark(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     history: list[str]
     """The peaks of the history tree over these blocks, largest first."""
     changes: list[tuple[int, str]]
-    """The index and hash of each membership change."""
+    """The index and hash of each membership change and format switch."""
     head: str | None = None
     """A signed head for these blocks, if a running node provided one."""
     mac: str | None = None
@@ -131,10 +139,10 @@ def proof_path(export: Path) -> Path:
     return export.with_name(f"{export.name}.proof")
 
 
-def digest_of(stream: BinaryIO, size_bytes: int) -> hashlib._Hash:
-    """Return the SHA-256 state after hashing the first `size_bytes` of a file."""
-    digest = hashlib.sha256()
-    stream.seek(0)
+def digest_of(stream: BinaryIO, size_bytes: int, *, start: bytes = b"") -> hashlib._Hash:
+    """Return the SHA-256 state after a file's first `size_bytes`. `start` replaces its start."""
+    digest = hashlib.sha256(start)
+    size_bytes -= stream.seek(len(start))
     while size_bytes > 0 and (step := stream.read(min(size_bytes, _COPIED_BYTES))):
         digest.update(step)
         size_bytes -= len(step)
@@ -184,6 +192,7 @@ class ProofFile:
         self._digest = hashlib.sha256()
         self._waiting: IO[bytes] = SpooledTemporaryFile(_SPOOLED_BYTES)  # noqa: SIM115 - closed by `close`
         self._parent: Header | None = None
+        self._has_switched = False
 
     def find_marks(self) -> Iterator[tuple[Mark, int, bool]]:
         """Yield each mark, the offset at which it ends, and whether its MAC is valid.
@@ -197,7 +206,7 @@ class ProofFile:
                 return
             stream.seek(0)
             opening = read_opening(stream, self.path)
-            if opening != self._opening:
+            if (opening.what, opening.cluster_id) != (self._opening.what, self._opening.cluster_id):
                 detail = f"{opening.what} of cluster {opening.cluster_id}"
                 raise ExportProofError(f"{self.path} is the proof of another export ({detail})")
             stream.seek(0)
@@ -212,22 +221,29 @@ class ProofFile:
                     mac = self._mac(digest, mark)
                     is_ours = mac is not None and hmac.compare_digest(mac, mark.mac or "")
                     yield mark, stream.tell(), is_ours
-                digest.update(line)
+                digest.update(_as_first_written(line))
 
     def resume_after(self, size_bytes: int, parent: Block) -> None:
         """Resume after the first `size_bytes` of the file, which end with the mark for `parent`."""
         self._kept_bytes = size_bytes
         self._parent = parent.header
         with self.path.open("rb") as stream:
-            self._digest = digest_of(stream, size_bytes)
+            first = stream.readline(MAX_LINE_BYTES)
+            self._digest = digest_of(stream, size_bytes, start=_as_first_written(first))
+
+    def raise_format(self) -> None:
+        """Make the next `save` change the format to `SWITCHED_FORMAT`."""
+        self._has_switched = True
 
     def add_block(self, block: Block, lines: Sequence[bytes]) -> None:
         """Add the block header fields that cannot be derived from its transaction lines."""
         header, parent = block.header, self._parent
         rest: list[object] = [header.nonce, header.timestamp_us, "".join(map(checksum_of, lines))]
         term, sealer = (0, ZERO_HASH) if parent is None else (parent.term, parent.sealer)
-        if (header.term, header.sealer) != (term, sealer) or is_membership_change(block):
+        if (header.term, header.sealer) != (term, sealer) or is_roster_change(block):
             rest += [header.term, header.sealer.hex(), block.signature.hex()]
+        if is_format_switch(block):
+            rest.append(header.version)
         self._parent = header
         self._add(_ENCODER.encode(rest))
 
@@ -244,6 +260,15 @@ class ProofFile:
         is_new = not self.path.exists()
         with self.path.open("xb" if is_new else "r+b") as stream:
             stream.truncate(self._kept_bytes)
+            if self._has_switched:
+                # Sync this first, so that the switch is never in a file of the older format.
+                stream.write(_SWITCHED_START)
+                stream.flush()
+                os.fsync(stream.fileno())
+                if not self._kept_bytes:
+                    self._waiting.write(_SWITCHED_START)
+                    self._waiting.seek(0)
+                self._has_switched = False
             stream.seek(self._kept_bytes)
             while part := self._waiting.read(_COPIED_BYTES):
                 stream.write(part)
@@ -278,6 +303,11 @@ class ProofFile:
         key = hmac.digest(self._secret, FORMAT.encode(), "sha256")
         content = _ENCODER.encode(msgspec.structs.replace(mark, mac=None))
         return hmac.digest(key, before.digest() + content, "sha256").hex()
+
+
+def _as_first_written(line: bytes) -> bytes:
+    """Undo `raise_format` in a line, so that the MACs of earlier marks stay valid."""
+    return line.replace(_SWITCHED_START, _START) if line.startswith(_SWITCHED_START) else line
 
 
 def _is_complete(line: bytes) -> bool:

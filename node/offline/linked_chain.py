@@ -1,16 +1,22 @@
 """Verifies a chain cheaply, by its hash links and the signature of its last block.
 
 Each block contains the hash of the previous block, so one signature authenticates all earlier
-blocks. Only that signature and those of membership changes are verified, starting from the cluster
-id. `node.offline.audit` checks every rule for every block instead.
+blocks. Only that signature and those of membership changes and format switches are verified,
+starting from the cluster id.
+`node.offline.audit` checks every rule for every block instead.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.consensus.block import InvalidBlockError, Rule, check_signature
-from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.block import (
+    FORMAT_VERSION,
+    InvalidBlockError,
+    Rule,
+    check_signature,
+)
+from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
@@ -37,7 +43,7 @@ class LinkedChain:
         self.history = CompactRange.EMPTY.append(leaf_hash(genesis.hash))
         """The Merkle tree over the hashes of all blocks up to `last`."""
         self.change_hashes: list[tuple[int, bytes]] = []
-        """The index and hash of each membership change."""
+        """The index and hash of each membership change and format switch."""
 
     @classmethod
     def continued(
@@ -70,6 +76,12 @@ class LinkedChain:
         return self.history.size
 
     @property
+    def cluster_records(self) -> int:
+        """The number of internal transactions: the genesis and each membership change."""
+        switches = self.roster.format_at(self.last.index) - FORMAT_VERSION
+        return 1 + len(self.change_hashes) - switches
+
+    @property
     def head(self) -> Head:
         """The unsigned head of all blocks up to `last`."""
         return Head(origin_of(self.cluster_id), self.history.size, self.history.root())
@@ -89,7 +101,7 @@ class LinkedChain:
             detail = f"{header.previous_hash.hex()}, but block {self.last.index} has hash"
             raise InvalidBlockError(Rule.PREVIOUS_HASH, f"{detail} {self.last.hash.hex()}")
         self.roster.verify(block)
-        if is_membership_change(block):
+        if is_roster_change(block):
             self._check_seal(block)
             self.roster.append(block)
             self.change_hashes.append((block.index, block.hash))

@@ -108,12 +108,9 @@ class Replay:
         except sqlite3.Error as error:
             raise StorageFailedError(Path("TMPDIR"), error) from error
         self._next_index += 1
-        if self.duplicate is None:
-            ids = transaction_ids(block.transactions)
-            if (position := self._seen.first_known(ids)) is not None:
-                self.duplicate = DuplicateIdError(block.index, position, ids[position])
-                if not self._allows_duplicates:
-                    raise self.duplicate
+        self.duplicate = self.duplicate or self._seen.first_duplicate(block)
+        if self.duplicate is not None and not self._allows_duplicates:
+            raise self.duplicate
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
@@ -214,6 +211,12 @@ class SeenIds:
         self._in_memory = in_memory
         self._latest: set[bytes] = set()
         self._stored: TemporaryTable | None = None
+
+    def first_duplicate(self, block: Block) -> DuplicateIdError | None:
+        """Add a block's ids, and return the error for the first duplicate. See `first_known`."""
+        ids = transaction_ids(block.transactions)
+        position = self.first_known(ids)
+        return None if position is None else DuplicateIdError(block.index, position, ids[position])
 
     def first_known(self, ids: Sequence[bytes]) -> int | None:
         """Add `ids` and return the position of the first duplicate, or None.
