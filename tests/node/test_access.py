@@ -277,7 +277,7 @@ def test_clients_are_listed_and_removed(tmp_path):
     assert r"'a\x1b[2J', 'shop-*'" in shown.stdout
     assert {
         "clients": [
-            {"client": "ops", "may": ["record", "read", "administer"], "users": None}
+            {"client": "ops", "may": ["record", "read", "transfer", "administer"], "users": None}
             | {"strict_ids": False, "expires": None},
             {"client": "shop", "may": ["record"], "users": ["a\x1b[2J", "shop-*"]}
             | {"strict_ids": True, "expires": None},

@@ -16,7 +16,13 @@ from bitnexus.node.account_types import DeclinedError, Transfer
 from bitnexus.node.api.account_shapes import decline_of
 from bitnexus.node.api.shapes import Problem
 from bitnexus.node.input.account_requests import NewTransfer
-from bitnexus.node.input.operations import id_of_key, simple_postings, transfer_operation
+from bitnexus.node.input.operations import (
+    conditional_record,
+    id_of_key,
+    simple_postings,
+    transfer_operation,
+)
+from bitnexus.node.runtime.calls import new_transaction
 from bitnexus.node.zmq_port.validation import transaction_problem
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.access_stage import bearer
@@ -216,8 +222,20 @@ async def test_a_batch_keeps_its_order_and_reports_each_outcome(books, submissio
 async def test_concurrent_withdrawals_share_a_submission_and_never_overdraw(books, submissions):
     _, ada, shop = await books.open()
     bodies = [pay(ada, shop, "30")] * 20 + [pay(ada, shop, 30)]
-    responses = await asyncio.gather(*(books.post("transfers", body) for body in bodies))
-    assert [201] * 3 + [409] * 17 + [422] == sorted(one.status_code for one in responses)
+    url = books.http.base_url
+    lines = [await asyncio.open_connection(url.host, url.port) for _ in bodies]
+    await books.read(f"accounts/{ada}")  # the server has accepted the earlier connections by now
+    for (_, writer), body in zip(lines, map(json.dumps, bodies), strict=True):
+        writer.write(
+            f"POST {url.path}transfers HTTP/1.1\r\nHost: localhost\r\n"
+            f"Authorization: Bearer {books.tokens['teller']}\r\nContent-Type: application/json\r\n"
+            f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
+        )
+    statuses = []
+    for reader, writer in lines:
+        statuses.append(int((await reader.readline()).split()[1]))
+        writer.close()
+    assert [201] * 3 + [409] * 17 + [422] == sorted(statuses)
     assert max(count for count, _ in submissions) > 1
 
 
@@ -374,13 +392,13 @@ async def test_a_scoped_token_never_sees_another_balance(books):
         await books.read("accounts", token="shop"),
         await books.read("trial-balance", token="shop"),
         await books.read(f"receipts/{decline['id']}", token="shop"),
-        (
-            await books.post("transfers/batch", {"transfers": [pay(shop, ada, "1")]}, token="shop")
-        ).json(),
     ]
     await books.node.update_account(shop, floor=0)
-    seen.append((await books.post("transfers", pay(shop, ada, "1"), token="shop")).json())
-    assert "posted" == seen[-1]["status"]
+    refund = pay(shop, ada, "0.50")
+    single = (await books.post("transfers", refund, token="shop")).json()
+    batch = (await books.post("transfers/batch", {"transfers": [refund]}, token="shop")).json()
+    for transfer, balance in ((single, "0.50"), (batch["results"][0], "0.00")):
+        assert [balance, None] == [posting["balance"] for posting in transfer["postings"]]
     assert not any(f"765{digit}.32" in json.dumps(seen) for digit in "234")
     assert decline["id"] not in json.dumps(seen)
     problem_of(await books.get(f"transfers/{paid.id}", token="eve"), 404, "not-found")
@@ -391,15 +409,15 @@ async def test_a_scoped_token_never_sees_another_balance(books):
 
 async def test_blocks_and_events_list_only_accepted_records_as_transactions(books):
     _, ada, shop = await books.open()
-    plain, conditional, paid, refused = await asyncio.gather(
-        books.node.record_transaction(user_id=ada, kind="note", payload=1),
-        books.node.record_transaction(user_id=shop, kind="note", payload=1, if_last=None),
-        books.node.transfer(ada, shop, "1", "EUR"),
-        books.node.record_transaction(user_id=shop, kind="note", payload=1, if_last=uuid4()),
-        return_exceptions=True,
-    )
-    assert isinstance(refused, DeclinedError)
-    assert plain.index == paid.index == conditional.index
+    note = {"kind": "note", "payload": 1}
+    mixed = [
+        transfer_operation(simple_postings(ada, shop, "1", "EUR")),
+        conditional_record(transaction_id=uuid4().bytes, user_id=shop, if_last=uuid4(), **note),
+        conditional_record(transaction_id=uuid4().bytes, user_id=shop, if_last=None, **note),
+        new_transaction(None, user_id=ada, **note),
+    ]
+    outcomes = await books.node.submit(mixed, timeout_s=30, is_ordered=True)  # into one block
+    paid = await books.node.get_transfer(outcomes[0].id)
     block = await books.read(f"blocks/{paid.index}")
     assert [ada, shop] == [one["user_id"] for one in block["transactions"]]
     assert [paid] == msgspec.convert(block["transfers"], list[Transfer])
