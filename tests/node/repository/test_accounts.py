@@ -25,8 +25,10 @@ def test_a_signed_block_that_breaks_the_rules_is_rejected(tmp_path):
     forged = bank.seal([replaced_in(decision, "shop", "bank")])
     node = make_folder(tmp_path / "node", bank.chain, committed=forged.index)
     back_up(node, location)
+    expected = run("verify", "--data-dir", node).error.partition(f"block {forged.index}: ")[2]
+    assert expected.startswith("decision"), expected
     for result in (
         run("verify", "--repository", location),
         try_restore(location, tmp_path / "new"),
     ):
-        assert (19, True) == (result.code, f"block {forged.index}: " in result.error), result
+        assert (19, True) == (result.code, result.error.endswith(expected)), result
