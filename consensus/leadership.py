@@ -48,13 +48,15 @@ _NEVER_US: Final = -(1 << 62)
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Raft's timing parameters, in microseconds."""
+    """The settings of one member. Times are in microseconds."""
 
     heartbeat_us: int = 50_000
     election_min_us: int = 300_000
     election_max_us: int = 600_000
     max_chain_format: int = MAX_CHAIN_FORMAT
     """The newest chain format that this member accepts."""
+    is_read_replica: bool = False
+    """True if this member stays a learner, and never campaigns, until an operator promotes it."""
 
     @property
     def idle_heartbeat_us(self) -> int:
@@ -265,6 +267,7 @@ class Leadership:
             progress = self.followers.get(member.public_key)
             if (
                 progress is None
+                or not progress.wants_promotion
                 or now_us - progress.last_contact_us >= self._config.election_min_us
             ):
                 continue
@@ -333,6 +336,7 @@ class Leadership:
         progress.last_contact_us = now_us
         progress.is_disk_full = reply.is_disk_full
         progress.max_chain_format = reply.max_chain_format
+        progress.wants_promotion = not reply.is_read_replica
         progress.echoed_round = max(progress.echoed_round, min(reply.round, self._round))
         is_near = reply.last_index + 1 >= self._log.window_start
         # A follower with a stalled disk would buffer all further blocks in memory.

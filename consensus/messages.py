@@ -126,7 +126,8 @@ class HeartbeatReply(Message, frozen=True):
     `last_index` and `saved_index` let the leader detect a lost append or acknowledgement, but do
     not imply that the logs match. `is_disk_full` means that the follower has no space for user
     blocks, so it cannot lead or acknowledge them. `wall_us` is its Unix time in microseconds, and
-    `max_chain_format` is the newest chain format that it accepts.
+    `max_chain_format` is the newest chain format that it accepts. `is_read_replica` asks the
+    leader not to promote the follower automatically.
     """
 
     term: Number
@@ -136,6 +137,7 @@ class HeartbeatReply(Message, frozen=True):
     is_disk_full: bool
     wall_us: Number
     max_chain_format: Number = 1
+    is_read_replica: bool = False
 
 
 class BlockRejection(Message, frozen=True):

@@ -45,6 +45,8 @@ class Progress:
     """True if the follower's disk is full, or None if the follower has not reported yet."""
     max_chain_format: int = 0
     """The newest chain format that the follower accepts, or 0 if it has not reported yet."""
+    wants_promotion: bool = False
+    """True if the follower has reported, and is not a read replica."""
     match_index: int = 0
     echoed_round: int = 0
     probing: bool = True

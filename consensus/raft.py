@@ -536,10 +536,11 @@ class Raft:
         elections" until that configuration is committed (dissertation §4.2.2). A learner also
         campaigns after a long time without a leader. It may have the longest log, while a voter
         needs its vote because of a promotion that the learner has not received. Both would
-        otherwise wait forever.
+        otherwise wait forever. A read replica does not, because it must never become the leader.
         """
         return self._may_vote() or (
-            self.member in self.log.roster.latest.keys
+            not self.config.is_read_replica
+            and self.member in self.log.roster.latest.keys
             and self._election_timer.leaderless_us(self._now_us)
             >= LEARNER_TIMEOUT_FACTOR * self.config.election_max_us
         )
@@ -819,6 +820,7 @@ class Raft:
             self.is_disk_full,
             self._wall_us,
             self.config.max_chain_format,
+            self.config.is_read_replica,
         )
 
     def _send(self, target: MemberId, message: RaftMessage, match_index: int = 0) -> None:

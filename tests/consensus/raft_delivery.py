@@ -90,7 +90,7 @@ def describe(message):
             parts.append(f"[{' '.join(f'{block.index}/{block.term}' for block in blocks)}]")
         elif name in {"wall_us", "max_chain_format"}:
             continue  # the same as the line's own
-        elif name == "is_disk_full" and not value:
+        elif name in {"is_disk_full", "is_read_replica"} and not value:
             continue  # a rare word, said where it is true
         elif not isinstance(value, bytes):
             parts.append(f"{name}={value}")

@@ -3,6 +3,8 @@
 Sections are those of the dissertation (Ongaro 2014): 4.2.1 on new servers that catch up.
 """
 
+from dataclasses import replace
+
 import pytest
 
 from bitnexus.consensus.elections import LEARNER_TIMEOUT_FACTOR
@@ -167,11 +169,11 @@ def test_learner_that_led_waits_long_again():
 
 
 def test_learner_is_promoted_once_near():
-    """By the leader itself, at its next heartbeat."""
+    """The leader promotes it at the heartbeat after its first heartbeat reply."""
     network = learning_network()
     assert voters(network, "a") == "abc"
     beat_us = network.config.idle_heartbeat_us + 10 * MILLISECOND_US
-    assert network.run(beat_us, lambda: voters(network, "a") == "abcd")
+    assert network.run(2 * beat_us, lambda: voters(network, "a") == "abcd")
     assert network.run(beat_us, lambda: voters(network, "d") == "abcd")
     assert 3 == network["a"].log.roster.latest_index
 
@@ -265,3 +267,49 @@ def test_present_round_counts_too(match_index, now_us, *, is_near):
     present = Round(target_index=9, began_us=100, was_short=True)
     assert is_near == present.is_near(match_index, now_us=now_us, within_us=100)
     assert not Round(9, 100).is_near(match_index, now_us=now_us, within_us=100)
+
+
+# Read replicas
+
+
+def replica_network():
+    """Return a cluster of three that `a` leads, with the caught-up read replica `d`."""
+    network = Network(3)
+    network.elect("a")
+    network.run(60 * MILLISECOND_US)
+    network.join("d")
+    network["d"].config = replace(network["d"].config, is_read_replica=True)
+    network.change("a", ADD, "d")
+    network.run(2 * SECOND_US)
+    return network
+
+
+def test_no_leader_promotes_a_read_replica_automatically():
+    network = replica_network()
+    network.crash("a")
+    network.run(3 * SECOND_US)
+    network.propose(network.leader, transaction(1))
+    network.run(SECOND_US)
+
+    assert network["b"].log.last_index == network["d"].log.commit_index
+    assert {member_id("d")} == network["b"].log.roster.latest.learners
+
+
+def test_a_read_replica_never_campaigns():
+    network = replica_network()
+    for name in "abc":
+        network.crash(name)
+    duration_us = 3 * LEARNER_TIMEOUT_FACTOR * network["d"].config.election_max_us
+    network.run(duration_us, until=lambda: network.role("d") is not Role.FOLLOWER)
+
+    assert Role.FOLLOWER is network.role("d")
+
+
+def test_a_promoted_read_replica_is_an_ordinary_voter():
+    network = replica_network()
+    network.change("a", PROMOTE, "d")
+    network.run(SECOND_US)
+    network.crash("a")
+    network.elect("d")
+
+    assert "d" == network.leader
