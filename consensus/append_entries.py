@@ -130,8 +130,8 @@ class AppendHandler:
         if index <= log.last_index and log.hash_at(index) == block.hash:
             return True
         parent = log.tip_at(index - 1)
-        electors = log.roster.electors(index)
-        tip = verify_block(parent, block, cluster_id=self._cluster_id, sealers=electors)
+        sealers = log.roster.sealers(block)
+        tip = verify_block(parent, block, cluster_id=self._cluster_id, sealers=sealers)
         log.roster.verify(block)
         if index <= log.last_index:
             self._check_may_differ(index, block.term)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bitnexus.consensus.log import Log
-    from bitnexus.consensus.membership.changes import Membership
+    from bitnexus.consensus.membership.changes import Membership, RecoveryKeyChange
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
 
@@ -212,7 +212,7 @@ class Leadership:
         target = self.successor(now_us)
         return None if target is None or self.followers[target].is_disk_full else target
 
-    def plan(self, change: Change, now_us: int) -> None:
+    def plan(self, change: Change | RecoveryKeyChange, now_us: int) -> None:
         """Raise ChangeError unless `change` may be sealed now.
 
         Only one change may be in progress (dissertation §4.1). The leader must first commit a block
@@ -232,10 +232,14 @@ class Leadership:
             )
             raise ChangeError(ChangeRefusal.CHANGE_UNDER_WAY, detail)
         log.roster.plan(change)
-        if change.kind is ChangeKind.RECOVER:
+        if change.kind.is_recovery:
             detail = "forced recovery is not allowed while the cluster has a leader"
             raise ChangeError(ChangeRefusal.INVALID, detail)
-        if change.kind is ChangeKind.PROMOTE and not self._is_caught_up(change.member, now_us):
+        if (
+            isinstance(change, Change)
+            and change.kind is ChangeKind.PROMOTE
+            and not self._is_caught_up(change.member, now_us)
+        ):
             detail = f"{change.member.name} is still too far behind to vote"
             raise ChangeError(ChangeRefusal.NOT_CAUGHT_UP, detail)
         after = log.roster.latest.after(change)

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block, Sealer
     from bitnexus.consensus.leadership import FollowerMessage, RaftConfig
     from bitnexus.consensus.log import ChainView
-    from bitnexus.consensus.membership.changes import Change
+    from bitnexus.consensus.membership.changes import Change, RecoveryKeyChange
     from bitnexus.consensus.messages import MemberId, RaftMessage
     from bitnexus.consensus.ready import HardState, Save
 
@@ -237,7 +237,7 @@ class Raft:
             self.propose((), version=chain_format)
         return blockers
 
-    def change_membership(self, change: Change) -> Block:
+    def change_membership(self, change: Change | RecoveryKeyChange) -> Block:
         """Seal a block with one membership change, which takes effect immediately.
 
         Raises ChangeError if this member is not the leader or the change is not allowed.

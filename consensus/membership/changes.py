@@ -5,6 +5,9 @@ lists the resulting members. One block therefore gives the full membership, and 
 the previous membership shows that nothing else changed. Changes affect one server at a time
 (Ongaro's dissertation, §4.1), so any old and new majority share a voter. Joint consensus could
 change several servers at once but would need two majorities for every decision.
+
+From chain format 2 on, such a block can also register the recovery key. That key belongs to no
+member, and can seal only a block that replaces all members with one new member.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, assert_never
+from typing import TYPE_CHECKING, ClassVar, Final, assert_never
 
 import msgspec
 from nacl.bindings import crypto_core_ed25519_is_valid_point
@@ -52,6 +55,8 @@ __all__ = [
     "ChangeRefusal",
     "Membership",
     "RecordedChange",
+    "RecoveryKeyChange",
+    "change_kind",
     "change_transaction",
     "check_change",
     "has_misplaced_change",
@@ -79,6 +84,15 @@ class ChangeKind(StrEnum):
     """Change a member's addresses."""
     RECOVER = "recover"
     """Force recovery after quorum loss: one member continues alone, without the others' consent."""
+    RECOVER_WITH_KEY = "recover-with-key"
+    """Replace all members with one new member. The recovery key seals the block."""
+    SET_RECOVERY_KEY = "set-recovery-key"
+    """Register or replace the recovery key. The members stay the same."""
+
+    @property
+    def is_recovery(self) -> bool:
+        """True if a change of this kind begins a new incarnation of the cluster."""
+        return self in {ChangeKind.RECOVER, ChangeKind.RECOVER_WITH_KEY}
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +101,14 @@ class Change:
 
     kind: ChangeKind
     member: Member
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryKeyChange:
+    """The registration of a recovery key, which replaces any earlier recovery key."""
+
+    public_key: bytes
+    kind: ClassVar[ChangeKind] = ChangeKind.SET_RECOVERY_KEY
 
 
 @dataclass(frozen=True)
@@ -118,8 +140,14 @@ class Membership:
                 return member
         raise ChangeError(ChangeRefusal.UNKNOWN_MEMBER, f"{name} is not a member")
 
-    def after(self, change: Change) -> Membership:
+    def after(self, change: Change | RecoveryKeyChange) -> Membership:
         """Return the membership that results from `change`. Raises ChangeError if it is invalid."""
+        if isinstance(change, RecoveryKeyChange):
+            _check_key(change.public_key, "recovery key")
+            return self
+        return self._changed(change)
+
+    def _changed(self, change: Change) -> Membership:
         match change.kind:
             case ChangeKind.ADD:
                 return self._with(change.member, self.learners | {change.member.public_key})
@@ -131,6 +159,10 @@ class Membership:
                 return self._moved(change.member)
             case ChangeKind.RECOVER:
                 return Membership((self._known(change.member),))
+            case ChangeKind.RECOVER_WITH_KEY:
+                return Membership(())._with(change.member, frozenset())  # noqa: SLF001 - same class
+            case ChangeKind.SET_RECOVERY_KEY:
+                raise ChangeError(ChangeRefusal.INVALID, "the change specifies no recovery key")
             case _:
                 assert_never(change.kind)
 
@@ -140,9 +172,7 @@ class Membership:
         return member
 
     def _with(self, member: Member, learners: frozenset[MemberId]) -> Membership:
-        if not crypto_core_ed25519_is_valid_point(member.public_key):
-            detail = f"{member.name}: not an Ed25519 public key"
-            raise ChangeError(ChangeRefusal.INVALID, detail)
+        _check_key(member.public_key, member.name)
         return _checked(Membership(_ordered((*self.members, member)), learners))
 
     def _promoted(self, member: Member) -> Membership:
@@ -170,7 +200,7 @@ class Membership:
 class RecordedChange:
     """The content of a `membership` block: the change and the resulting membership."""
 
-    change: Change
+    change: Change | RecoveryKeyChange
     membership: Membership
 
 
@@ -188,19 +218,25 @@ class _ChangeDocument(msgspec.Struct, forbid_unknown_fields=True):
     """The payload of a transaction of kind `membership`."""
 
     change: str
-    member: _MemberDocument
     members: list[_MemberDocument]
+    member: _MemberDocument | None = None
+    recovery_key: str = ""
 
 
-def change_transaction(change: Change, before: Membership, *, change_id: bytes) -> bytes:
+def change_transaction(
+    change: Change | RecoveryKeyChange, before: Membership, *, change_id: bytes
+) -> bytes:
     """Encode the transaction that records `change`. Raises ChangeError if it is invalid."""
     after = before.after(change)
-    described = before if change.kind is ChangeKind.REMOVE else after
-    payload = {
+    payload: dict[str, object] = {
         "change": change.kind.value,
-        "member": _to_document(change.member, described),
         "members": [_to_document(member, after) for member in after.members],
     }
+    if isinstance(change, RecoveryKeyChange):
+        payload["recovery_key"] = change.public_key.hex()
+    else:
+        described = before if change.kind is ChangeKind.REMOVE else after
+        payload["member"] = _to_document(change.member, described)
     return encode_transaction(
         transaction_id=change_id,
         user_id=CLUSTER_USER_ID,
@@ -214,6 +250,11 @@ def is_membership_change(block: Block) -> bool:
     if len(block.transactions) != 1 or block.index == 0:
         return False
     return block.transactions[0].startswith(_MARK, _MARK_OFFSET)
+
+
+def change_kind(block: Block) -> ChangeKind | None:
+    """Return the kind of a block's membership change, if any. Raises InvalidBlockError."""
+    return recorded_change(block).change.kind if is_membership_change(block) else None
 
 
 def is_roster_change(block: Block) -> bool:
@@ -242,11 +283,17 @@ def recorded_change(block: Block) -> RecordedChange:
         kind = ChangeKind(document.change)
         learners = [_from_document(member) for member in document.members if _learns(member)]
         members = tuple(_from_document(member) for member in document.members)
-        subject = _from_document(document.member)
+        change: Change | RecoveryKeyChange
+        if document.member is not None:
+            change = Change(kind, _from_document(document.member))
+        elif kind is ChangeKind.SET_RECOVERY_KEY:
+            change = RecoveryKeyChange(bytes.fromhex(document.recovery_key))
+        else:
+            raise InvalidBlockError(Rule.MEMBERSHIP, "the change specifies no member")
     except (InvalidTransactionError, msgspec.DecodeError, ValueError) as error:
         raise InvalidBlockError(Rule.MEMBERSHIP, str(error)) from None
     membership = Membership(members, frozenset(member.public_key for member in learners))
-    return RecordedChange(Change(kind, subject), membership)
+    return RecordedChange(change, membership)
 
 
 def check_change(block: Block, recorded: RecordedChange, before: Membership) -> None:
@@ -294,6 +341,11 @@ def _has_that_kind(raw: bytes) -> bool:
         return decode_transaction(raw).kind == MEMBERSHIP_KIND
     except InvalidTransactionError:
         return False
+
+
+def _check_key(public_key: bytes, owner: str) -> None:
+    if len(public_key) != HASH_BYTES or not crypto_core_ed25519_is_valid_point(public_key):
+        raise ChangeError(ChangeRefusal.INVALID, f"{owner}: not an Ed25519 public key")
 
 
 def _checked(membership: Membership) -> Membership:

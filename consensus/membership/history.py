@@ -8,7 +8,7 @@ applies again, so the history grows and shrinks with the log.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import FORMAT_VERSION, InvalidBlockError, Rule, is_format_switch
 from bitnexus.consensus.membership.changes import (
@@ -16,6 +16,8 @@ from bitnexus.consensus.membership.changes import (
     ChangeKind,
     ChangeRefusal,
     Membership,
+    RecoveryKeyChange,
+    change_kind,
     check_change,
     has_misplaced_change,
     is_membership_change,
@@ -31,6 +33,9 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
 
+RECOVERY_KEY_FORMAT: Final = 2
+"""The first chain format in which a recovery key can be registered."""
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:
@@ -41,6 +46,9 @@ class Entry:
     incarnation: bytes
     former: Mapping[MemberId, tuple[Member, int]]
     """Each removed member, with the index of the block that removed it."""
+    recovery_key: bytes | None = None
+    change: Change | RecoveryKeyChange | None = None
+    """The change that the block records, or None for genesis."""
 
 
 class Roster:
@@ -83,6 +91,20 @@ class Roster:
         """All incarnations of the cluster in this log, starting with the cluster id."""
         return tuple(dict.fromkeys(entry.incarnation for entry in self._entries))
 
+    @property
+    def recovery_key(self) -> bytes | None:
+        """The public key that can recover the cluster without a member, if one is registered."""
+        return self._entries[-1].recovery_key
+
+    @property
+    def recoveries(self) -> list[tuple[int, ChangeKind, Member]]:
+        """The block index, the kind and the remaining member of each forced recovery."""
+        return [
+            (entry.index, entry.change.kind, entry.membership.members[0])
+            for entry in self._entries
+            if entry.change is not None and entry.change.kind.is_recovery
+        ]
+
     def at(self, index: int) -> Membership:
         """Return the membership in effect after the block at `index` was appended."""
         return self._entries[self._position(index)].membership
@@ -93,14 +115,27 @@ class Roster:
         A leader that removes itself leads until the removal is committed. A member whose removal is
         uncommitted can still be elected (dissertation §4.2.2), and so can a learner (see
         `Raft._may_campaign`). Two memberships suffice, because a change waits until the previous
-        change is committed.
+        change is committed. If the history has a recovery with the recovery key at `index`, the
+        result is that key.
         """
+        own = self._entries[self._position(index)]
+        if own.index == index and own.change and own.change.kind is ChangeKind.RECOVER_WITH_KEY:
+            return _recovery_keys(own)
         position = self._position(index - 1)
         entry = self._entries[position]
         before = self._entries[max(0, position - 1)]
         if before.incarnation != entry.incarnation:
             return entry.membership.keys  # a forced recovery removes the other members immediately
         return entry.membership.keys | before.membership.keys
+
+    def sealers(self, block: Block) -> frozenset[MemberId]:
+        """Return the keys that may seal a block that is not in the history yet.
+
+        Raises InvalidBlockError for a malformed membership change.
+        """
+        if change_kind(block) is ChangeKind.RECOVER_WITH_KEY:
+            return _recovery_keys(self._entries[self._position(block.index - 1)])
+        return self.electors(max(1, block.index))
 
     def former(self, through: int) -> Mapping[MemberId, tuple[Member, int]]:
         """Return the members removed up to block `through`, each with its removal index."""
@@ -114,16 +149,17 @@ class Roster:
         """Return each member's current and former HTTP addresses, newest first."""
         return self._addresses(lambda member: member.http)
 
-    def plan(self, change: Change) -> None:
+    def plan(self, change: Change | RecoveryKeyChange) -> None:
         """Raise ChangeError if `change` is invalid for the latest membership or reuses a key."""
         self.latest.after(change)
-        if change.kind is ChangeKind.ADD:
-            _refuse_former(change.member, self._entries[-1])
+        _refuse_used_key(change, self._entries[-1])
+        _check_format(change, self._formats[-1][1])
 
-    def verify(self, block: Block) -> None:
+    def verify(self, block: Block, *, has_switches: bool = True) -> None:
         """Raise InvalidBlockError if `block` is an invalid membership change or format switch.
 
         Only earlier blocks are considered, because `block` may replace the block at its index.
+        `has_switches` is False for a history that omits the format switches, as a proof does.
         """
         if is_format_switch(block) and block.header.version <= self.format_at(block.index - 1):
             detail = f"the chain already has format {self.format_at(block.index - 1)}"
@@ -136,14 +172,19 @@ class Roster:
         recorded = recorded_change(block)
         change = recorded.change
         check_change(block, recorded, self.at(block.index - 1))
-        if change.kind is ChangeKind.RECOVER and block.header.sealer != change.member.public_key:
+        before, sealer = self._entries[self._position(block.index - 1)], block.header.sealer
+        if change.kind is ChangeKind.RECOVER and sealer not in recorded.membership.keys:
             detail = "a forced recovery must be sealed by the surviving member"
             raise InvalidBlockError(Rule.MEMBERSHIP, detail)
-        if change.kind is ChangeKind.ADD:
-            try:
-                _refuse_former(change.member, self._entries[self._position(block.index - 1)])
-            except ChangeError as error:
-                raise InvalidBlockError(Rule.MEMBERSHIP, error.detail) from None
+        if change.kind is ChangeKind.RECOVER_WITH_KEY and sealer != before.recovery_key:
+            detail = "the recovery is not sealed by the registered recovery key"
+            raise InvalidBlockError(Rule.MEMBERSHIP, detail)
+        try:
+            _refuse_used_key(change, before)
+            if has_switches:
+                _check_format(change, self.format_at(block.index - 1))
+        except ChangeError as error:
+            raise InvalidBlockError(Rule.MEMBERSHIP, error.detail) from None
 
     def append(self, block: Block) -> bool:
         """Process a sealed or verified block. Return True if it changed the membership."""
@@ -153,15 +194,16 @@ class Roster:
             return False
         assert block.index > self.latest_index, "changes come in the order of their blocks"
         recorded = recorded_change(block)
-        recovers = recorded.change.kind is ChangeKind.RECOVER
-        incarnation = block.hash if recovers else self.incarnation
+        change = recorded.change
+        incarnation = block.hash if change.kind.is_recovery else self.incarnation
+        key = change.public_key if isinstance(change, RecoveryKeyChange) else self.recovery_key
         gone = {
             member.public_key: (member, block.index)
             for member in self.latest.members
             if member.public_key not in recorded.membership.keys
         }
         former = {**self._entries[-1].former, **gone}
-        self._add(Entry(block.index, recorded.membership, incarnation, former))
+        self._add(Entry(block.index, recorded.membership, incarnation, former, key, change))
         return True
 
     def truncate_from(self, index: int) -> None:
@@ -192,9 +234,29 @@ class Roster:
         return position
 
 
-def _refuse_former(member: Member, entry: Entry) -> None:
-    """Reject a previously used key, because a new node has no record of that key's votes."""
-    key = without_sign(member.public_key)
-    if any(key == without_sign(other) for other in (*entry.former, *entry.membership.keys)):
-        detail = f"the key of {member.name} belongs to a current or former member; use a new key"
+def _recovery_keys(entry: Entry) -> frozenset[bytes]:
+    return frozenset(() if entry.recovery_key is None else (entry.recovery_key,))
+
+
+def _check_format(change: Change | RecoveryKeyChange, chain_format: int) -> None:
+    if isinstance(change, RecoveryKeyChange) and chain_format < RECOVERY_KEY_FORMAT:
+        detail = f"a recovery key needs chain format {RECOVERY_KEY_FORMAT}, not {chain_format}"
+        raise ChangeError(ChangeRefusal.INVALID, detail)
+
+
+def _refuse_used_key(change: Change | RecoveryKeyChange, entry: Entry) -> None:
+    """Reject a previously used key, because a new node has no record of that key's votes.
+
+    The recovery key must not be a member's key either, because it is kept offline.
+    """
+    if isinstance(change, RecoveryKeyChange):
+        key, owner = change.public_key, "the recovery key"
+    elif change.kind in {ChangeKind.ADD, ChangeKind.RECOVER_WITH_KEY}:
+        key, owner = change.member.public_key, f"the key of {change.member.name}"
+        if key == entry.recovery_key:
+            raise ChangeError(ChangeRefusal.INVALID, f"{owner} is the recovery key; use a new key")
+    else:
+        return
+    if without_sign(key) in map(without_sign, (*entry.former, *entry.membership.keys)):
+        detail = f"{owner} belongs to a current or former member; use a new key"
         raise ChangeError(ChangeRefusal.FORMER_MEMBER, detail)

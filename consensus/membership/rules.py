@@ -23,6 +23,7 @@ class ChangeRefusal(StrEnum):
     FORMER_MEMBER = "former-member"
     NOT_CAUGHT_UP = "not-caught-up"
     NO_QUORUM = "no-quorum"
+    FORMAT_NOT_ACCEPTED = "format-not-accepted"
 
 
 class ChangeError(PicklableError, ValueError):

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.leadership import Leadership
-    from bitnexus.consensus.membership.changes import Change
+    from bitnexus.consensus.membership.changes import Change, RecoveryKeyChange
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import AnyMessage, MemberId, RaftMessage
     from bitnexus.consensus.raft import Raft
@@ -406,7 +406,9 @@ class Replica:
         self.raft.unreachable(peer)
         self.fetching.unreachable(peer)
 
-    def change_membership(self, change: Change, on_settled: Callable[[bool], None]) -> Block:
+    def change_membership(
+        self, change: Change | RecoveryKeyChange, on_settled: Callable[[bool], None]
+    ) -> Block:
         """Seal a membership change. `on_settled` later receives True if it was committed.
 
         Raises:

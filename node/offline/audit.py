@@ -33,7 +33,7 @@ from bitnexus.consensus.block import (
     tip_after,
 )
 from bitnexus.consensus.fast_codec import are_plain
-from bitnexus.consensus.membership.changes import ChangeKind, recorded_change
+from bitnexus.consensus.membership.changes import Change, ChangeKind, recorded_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import GENESIS_KIND, Genesis, genesis_block
 from bitnexus.node.offline.replay import DuplicateIdError, Replay
@@ -82,6 +82,7 @@ class MemberChange:
     index: int
     kind: ChangeKind
     member: str
+    """The name of the member that the change affects, or the new recovery key in hex."""
     members: tuple[str, ...]
     """The member names after the change. Learners have the suffix "(learner)"."""
     timestamp_us: int
@@ -168,7 +169,7 @@ class ChainAuditor:
         self._roster = roster
 
     def _check_links(self, tip: Tip, block: Block) -> None:
-        sealers = self._members().electors(tip.index + 1)
+        sealers = self._members().sealers(block)
         check_links(tip, block, cluster_id=self._cluster_id, sealers=sealers)
 
     def _members(self) -> Roster:
@@ -184,7 +185,9 @@ class ChainAuditor:
             MemberChange(
                 index=block.index,
                 kind=change.kind,
-                member=change.member.name,
+                member=change.member.name
+                if isinstance(change, Change)
+                else change.public_key.hex(),
                 members=tuple(
                     f"{one.name} (learner)" if one.public_key in latest.learners else one.name
                     for one in latest.members

@@ -152,8 +152,7 @@ def verify_committed(
     """
     tip = parent
     for block in blocks:
-        electors = roster.electors(tip.index + 1)
-        tip = verify_block(tip, block, cluster_id=cluster_id, sealers=electors)
+        tip = verify_block(tip, block, cluster_id=cluster_id, sealers=roster.sealers(block))
         roster.verify(block)
         roster.append(block)
 

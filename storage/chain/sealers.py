@@ -60,10 +60,10 @@ def roster_of_signed(genesis: Block, changes: Iterable[Block]) -> Roster:
     """
     roster = Roster(genesis)
     for block in changes:
-        check_sealed(block, roster)
         try:
             roster.verify(block)
         except InvalidBlockError as error:
             raise DamagedBlockError(block.index, str(error)) from error
         roster.append(block)
+        check_sealed(block, roster)
     return roster
