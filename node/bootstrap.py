@@ -287,3 +287,13 @@ def check_name(config: NodeConfig, own: Member) -> None:
     if own.name != config.name:
         detail = f"is {config.name}, but this node's name in the cluster is {own.name}"
         raise ConfigError(file=None, key="name", detail=detail)
+
+
+def check_chain_format(config: NodeConfig, chain_format: int) -> None:
+    """Raise ConfigError if the node's chain has a newer format than the node accepts."""
+    if chain_format > config.max_chain_format:
+        detail = (
+            f"is {config.max_chain_format}, but this node's chain already has format "
+            f"{chain_format}. A switch cannot be undone, so remove the setting"
+        )
+        raise ConfigError(file=None, key="max_chain_format", detail=detail)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.transaction import MAX_TRANSACTION_BYTES
 from bitnexus.node.client_keys import parse_key
@@ -37,6 +38,7 @@ _MAX_PORT: Final = 65_535
 _MIN_HEARTBEAT_MS: Final = 5
 _MAX_ELECTION_MS: Final = 600_000
 _NAME: Final = re.compile(r"[a-z0-9-]{1,63}")
+_PUBLIC_KEY: Final = re.compile(r"[0-9a-f]{64}")
 _ORIGIN: Final = re.compile(
     r"(?!http://.*:80$|https://.*:443$)[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?"
 )
@@ -107,6 +109,12 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """The directory or `s3://BUCKET/PREFIX` for continuous backups. None disables them."""
     backup_interval_s: int = 60
     """The time between two backup runs."""
+    max_chain_format: int = MAX_CHAIN_FORMAT
+    """The newest chain format that this node accepts. A lower value prevents a format switch."""
+    read_replica: bool = False
+    """Keeps a joining node a learner until an operator promotes it."""
+    initial_recovery_key: str | None = None
+    """A public key in hex, which this node registers as leader if the chain has no recovery key."""
     queue_transactions: int = 100_000
     """The maximum number of transactions waiting to be sealed. Further ones are rejected."""
     queue_bytes: int = 64 * _MIB
@@ -310,6 +318,7 @@ def _check(config: NodeConfig) -> None:
         raise _refusal("postgres_dsn", "is empty: omit the key to disable checkpoints")
     _check_backups(config)
     _check_limits(config)
+    _check_chain(config)
     if config.map_bytes < _MIB:
         raise _refusal("map_bytes", f"must be at least {_MIB}")
     if config.reserve_bytes < _MIB:
@@ -331,6 +340,14 @@ def _check_backups(config: NodeConfig) -> None:
             split_bucket(config.backup_repository)
         except ValueError as error:
             raise _refusal("backup_repository", str(error)) from error
+
+
+def _check_chain(config: NodeConfig) -> None:
+    if not 1 <= config.max_chain_format <= MAX_CHAIN_FORMAT:
+        raise _refusal("max_chain_format", f"must be 1 to {MAX_CHAIN_FORMAT}")
+    key = config.initial_recovery_key
+    if key is not None and not _PUBLIC_KEY.fullmatch(key):
+        raise _refusal("initial_recovery_key", "must be a public key of 64 lower-case hex digits")
 
 
 def _check_limits(config: NodeConfig) -> None:

@@ -65,6 +65,13 @@ def create_identity(path: Path) -> Identity:
     Raises IdentityError if the file cannot be written or already exists. An existing key is never
     overwritten, because the cluster would lose that member.
     """
+    identity = create_key(path)
+    _mark_unused(path, identity.public_key)
+    return identity
+
+
+def create_key(path: Path) -> Identity:
+    """Generate a key and save it durably in a new file. Raises IdentityError."""
     signing_key = SigningKey.generate()
     try:
         _save_new(path, bytes(signing_key).hex().encode() + b"\n")
@@ -72,9 +79,7 @@ def create_identity(path: Path) -> Identity:
         raise IdentityError(f"{path}: an identity already exists") from error
     except OSError as error:
         raise IdentityError(f"{path}: cannot write the identity: {error.strerror}") from error
-    identity = Identity.of(signing_key)
-    _mark_unused(path, identity.public_key)
-    return identity
+    return Identity.of(signing_key)
 
 
 def is_unused(path: Path) -> bool:

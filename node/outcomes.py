@@ -155,6 +155,8 @@ class MemberHealth:
     disk_total_bytes: int | None = None
     alarms: tuple[str, ...] | None = None
     version: str | None = None
+    max_chain_format: int | None = None
+    read_replica: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +245,9 @@ class ClusterStatus:
     verdict: HealthSummary | None = None
     transactions_per_second: tuple[float, ...] = ()
     """The rate of applied transactions, as 10-second averages over the last ten minutes."""
+    chain_format: int = 1
+    """The chain's format as of the last applied block."""
+    recovery_key: bytes | None = None
     backup: BackupStatus | None = None
     """The state of the continuous backup, or None if no repository is configured."""
 

@@ -24,7 +24,14 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reply import json_reply
 from bitnexus.node.api.serializers import change_shape
-from bitnexus.node.api.shapes import Handover, NewAddresses, NewLeader, NewMember
+from bitnexus.node.api.shapes import (
+    ChainFormat,
+    Handover,
+    NewAddresses,
+    NewLeader,
+    NewMember,
+    NewRecoveryKey,
+)
 from bitnexus.node.api.submit import TIMEOUT
 from bitnexus.node.api.transaction_decoder import explain, locate
 from bitnexus.node.config import is_loopback, join_address, split_address
@@ -86,6 +93,19 @@ async def move_member(api: ApiContext, request: ApiRequest) -> Reply:
     name = request.path["name"]
     change = api.node.administration.move(name, peer=peer, http=http, **_options(request))
     return await _commit_reply(api, request, change)
+
+
+async def set_recovery_key(api: ApiContext, request: ApiRequest) -> Reply:
+    """Register or replace the recovery key."""
+    public_key = bytes.fromhex(_decode(request.body, NewRecoveryKey).public_key)
+    change = api.node.administration.set_recovery_key(public_key, **_options(request))
+    return await _commit_reply(api, request, change)
+
+
+async def upgrade_chain(api: ApiContext, request: ApiRequest) -> Reply:
+    """Switch the chain to the newest format. A follower forwards this request itself."""
+    chain_format = await api.node.administration.upgrade(**_options(request))
+    return json_reply(_OK, ChainFormat(chain_format=chain_format))
 
 
 async def transfer_leadership(api: ApiContext, request: ApiRequest) -> Reply:

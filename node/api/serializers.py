@@ -187,6 +187,7 @@ def cluster_shape(status: ClusterStatus) -> shapes.Cluster:
         "incarnation": status.incarnation.hex(),
         "members": [_member(member) for member in status.members],
         "alarms": list(status.alarms),
+        "recovery_key": None if status.recovery_key is None else status.recovery_key.hex(),
         "checkpoint": _checkpoint(status.checkpoint),
         "backup": status.backup and shapes.Backup(**dataclasses.asdict(status.backup)),
         "verdict": _verdict(status.verdict),
@@ -256,6 +257,8 @@ def _header_members(block: Block) -> dict[str, Any]:
 
 def _member(status: MemberStatus) -> shapes.MemberState:
     health = {} if status.health is None else dataclasses.asdict(status.health)
+    if status.role != "learner":
+        health.pop("read_replica", None)  # the setting has no effect after a promotion
     return shapes.MemberState(
         name=status.member.name,
         public_key=status.member.public_key.hex(),

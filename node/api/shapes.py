@@ -301,6 +301,13 @@ class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
         None
     )
     version: str | None = None
+    max_chain_format: (
+        Annotated[int, Meta(ge=0, description="The newest chain format that the member accepts")]
+        | None
+    ) = None
+    read_replica: Annotated[
+        bool, Meta(description="True for a learner that is not promoted automatically")
+    ] = False
 
 
 class MemberList(Shape, frozen=True, kw_only=True):
@@ -341,6 +348,18 @@ class Handover(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omi
     """A request to transfer leadership to `to`, which defaults to the most up-to-date voter."""
 
     to: MemberName | UnsetType = UNSET
+
+
+class NewRecoveryKey(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The Ed25519 public key that can recover the cluster from a backup."""
+
+    public_key: Hash
+
+
+class ChainFormat(Shape, frozen=True, kw_only=True):
+    """The chain's format after an upgrade."""
+
+    chain_format: Annotated[int, Meta(ge=1)]
 
 
 class NewLeader(Shape, frozen=True, kw_only=True):
@@ -402,6 +421,8 @@ class Cluster(Shape, frozen=True, kw_only=True):
     backup: Backup | None = None
     version: Annotated[str, Meta(description="The node's version; null on 0.1 nodes")] | None = None
     verdict: Verdict | None = None
+    chain_format: Annotated[int, Meta(ge=1, description="Accounts need format 2")] = 1
+    recovery_key: Hash | None = None
     transactions_per_second: Annotated[
         list[Annotated[float, Meta(extra_json_schema={"format": "double"})]],
         Meta(

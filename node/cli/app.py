@@ -57,6 +57,13 @@ InsistOption = Annotated[
         help="Recover even if other members respond. This can cause split brain.",
     ),
 ]
+IgnorePostgresOption = Annotated[
+    bool,
+    typer.Option(
+        "--ignore-postgres",
+        help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
+    ),
+]
 _LEDGER = "Ledger"
 _OPERATION = "Operations"
 
@@ -281,6 +288,33 @@ def export(
     export_chain(where, output, what=what, may_resume=resume, timeout_s=timeout, as_json=as_json)
 
 
+@node_app.command("wait")
+def node_wait(
+    *,
+    data_dir: Annotated[Path, typer.Option(help="The node's data directory.")] = Path(),
+    live: Annotated[
+        bool, typer.Option("--live", help="Wait only until the node responds (/livez).")
+    ] = False,
+    stall_timeout: Annotated[
+        float,
+        typer.Option(metavar="SECONDS", min=0.001, help="Fail after this time without progress."),
+    ] = 120.0,
+    as_json: JsonOption = False,
+) -> None:
+    """Wait until a node on this machine is ready, for as long as it makes progress.
+
+    Rebuilding the index or catching up can take hours. Every write to the chain or the index counts
+    as progress.
+    """
+    from bitnexus.node.cli.output import print_result
+    from bitnexus.node.cli.wait import wait_for_node
+    from bitnexus.node.config import load_config
+
+    config, state = load_config(data_dir), "live" if live else "ready"
+    wait_for_node(config, f"/{state}z", stall_s=stall_timeout)
+    print_result({"node": config.name, state: True}, f"{config.name} is {state}", as_json=as_json)
+
+
 @node_app.command("init")
 @with_options()
 def node_init(
@@ -306,6 +340,8 @@ def node_init(
         raise CommandError("--cluster-id requires --join or --from-backup", ExitCode.USAGE)
     if until is not None and from_backup is None:
         raise CommandError("--until requires --from-backup", ExitCode.USAGE)
+    if options.read_replica and join is None:
+        raise CommandError("--read-replica requires --join", ExitCode.USAGE)
     if options.client_bind is None and (options.client_keys or options.insecure_clients):
         detail = "--client-key and --insecure-clients require --clients"
         raise CommandError(detail, ExitCode.USAGE)
@@ -409,14 +445,12 @@ def node_recover(
         typer.Option(metavar=LOCATION, help="Replace the node's lost chain with this backup."),
     ] = None,
     until: UntilOption = None,
+    recovery_key: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Recover as a new node, with the recovery key."),
+    ] = None,
     insist: InsistOption = False,
-    ignore_postgres: Annotated[
-        bool,
-        typer.Option(
-            "--ignore-postgres",
-            help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
-        ),
-    ] = False,
+    ignore_postgres: IgnorePostgresOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Force a single-node cluster from a stopped node after permanent quorum loss.
@@ -431,14 +465,14 @@ def node_recover(
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
     if until is not None and from_backup is None:
         raise CommandError("--until requires --from-backup", ExitCode.USAGE)
-    from bitnexus.node.cli.recover import recover_node
+    from bitnexus.node.cli.recover import RecoveryRequest, recover_node
 
-    recover_node(
-        data_dir,
+    request = RecoveryRequest(
         is_confirmed=yes,
         ignores_responding=insist,
         backup=from_backup,
-        as_json=as_json,
         ignores_postgres=ignore_postgres,
         until=until,
+        recovery_key=recovery_key,
     )
+    recover_node(data_dir, request, as_json=as_json)

@@ -27,6 +27,7 @@ from bitnexus.node.bootstrap import load_bootstrap, lost_chain
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.local_node import NoResponseError, certifies, get
 from bitnexus.node.cli.output import counted, print_result
+from bitnexus.node.cli.status import format_advice
 from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
 from bitnexus.node.client.retrying import check_token
 from bitnexus.node.config import (
@@ -42,6 +43,7 @@ from bitnexus.node.http.tls import tls_context
 from bitnexus.node.identity import IdentityError, is_unused
 from bitnexus.node.offline.backup import open_to_read
 from bitnexus.node.offline.chain_builder import roster_of
+from bitnexus.node.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.node.peers.disk_ids import saved_refusal
 from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.rights import Right
@@ -237,7 +239,12 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
         other = "a program that is not a ledger node"
     else:
         if cluster.node == config.name:
-            return [*_answer(cluster), _versions(cluster), *_address(config, cluster)]
+            return [
+                *_answer(cluster),
+                _versions(cluster),
+                *_chain(cluster),
+                *_address(config, cluster),
+            ]
         other = f"the node {cluster.node}"
     text = f"HTTP port {config.http_port} is used by {other}: set another http_port in {NODE_FILE}"
     return [CheckResult("node", Severity.TROUBLE, text)]
@@ -293,6 +300,20 @@ def _versions(cluster: Cluster) -> CheckResult:
     )
     text = f"{VERSION} is installed here, but {listed}: restart or upgrade the outdated nodes"
     return CheckResult("versions", Severity.ADVICE, text)
+
+
+def _chain(cluster: Cluster) -> Iterator[CheckResult]:
+    """Report the chain's format and its recovery key."""
+    if (advice := format_advice(cluster)) is not None:
+        yield CheckResult("chain format", Severity.ADVICE, advice)
+    else:
+        yield CheckResult(
+            "chain format", Severity.WELL, f"the chain has format {cluster.chain_format}"
+        )
+    if cluster.recovery_key is None:
+        yield CheckResult("recovery key", Severity.ADVICE, NO_RECOVERY_KEY)
+    else:
+        yield CheckResult("recovery key", Severity.WELL, f"{cluster.recovery_key} is registered")
 
 
 def _address(config: NodeConfig, cluster: Cluster) -> Iterator[CheckResult]:

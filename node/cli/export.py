@@ -28,9 +28,10 @@ from bitnexus.node.offline.backup import (
     make_backup,
     open_to_read,
 )
-from bitnexus.node.offline.chain_builder import ChainRefusedError
+from bitnexus.node.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.node.offline.export import ExportError, StoredSource, What, export
 from bitnexus.node.offline.export_proof import proof_path
+from bitnexus.node.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.node.offline.freshness import wait_until_current
 from bitnexus.node.printable import printable
 from bitnexus.storage.errors import StoreMissingError
@@ -190,6 +191,14 @@ def _encoded(detail: BlockDetail) -> Block:
     return block
 
 
+def check_recovery_key(chain: ChainStore) -> str | None:
+    """Return the chain's recovery key in hex, or print a warning if it has none."""
+    key = roster_of(chain).recovery_key
+    if key is None:
+        warn(NO_RECOVERY_KEY)
+    return None if key is None else key.hex()
+
+
 @cleaning_up()
 def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
     """Create a backup and print a summary. A failure never leaves a valid-looking backup."""
@@ -204,6 +213,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
                 manifest = make_backup(
                     chain, head, output, created=created, on_block=lambda index: move(index + 1)
                 )
+            recovery_key = check_recovery_key(chain)
     except ChainRefusedError as error:
         raise CommandError(f"the chain failed verification: {error}", ExitCode.CORRUPT) from error
     size_bytes = sum(file.bytes for file in manifest.files)
@@ -213,7 +223,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
         warn(warning)
     document = {"folder": str(output.absolute()), "manifest": manifest}
     print_result(
-        document | {"last_block_time": sealed, "warning": warning},
+        document | {"last_block_time": sealed, "warning": warning, "recovery_key": recovery_key},
         f"{output} contains the cluster {manifest.cluster!r} through block {manifest.through}, "
         f"{manifest.hash}",
         f"      {held}; every block was verified",

@@ -83,7 +83,7 @@ _CONTENTS: Final = frozenset(
 """The entries that a partly created data directory may contain."""
 _OPTIONAL: Final = (
     *("access_file", "tls_certificate", "tls_key", "insecure_http", "postgres_dsn"),
-    *("client_bind", "client_keys", "insecure_clients"),
+    *("client_bind", "client_keys", "insecure_clients", "read_replica"),
 )
 """The keys that are written to `node.toml` only if they were specified."""
 ASK_S: Final = 10.0

@@ -30,7 +30,7 @@ MemberFileOption = Annotated[
     Path, typer.Option("--file", metavar="FILE", help="The member.json that `node init` wrote.")
 ]
 WaitOption = Annotated[
-    bool, typer.Option("--wait", help="Show progress until the new member is promoted to voter.")
+    bool, typer.Option("--wait", help="Show progress until the new member has caught up.")
 ]
 WaitTimeoutOption = Annotated[
     float | None,
@@ -83,6 +83,7 @@ def member_add(
 ) -> None:
     """Add a member as a learner. It is promoted to voter automatically once it has caught up.
 
+    A node with `read_replica = true` stays a learner until `member promote`.
     You can start the new node before or after this command. With --wait, --json prints the change
     first, and the member after its promotion.
     """
@@ -98,7 +99,7 @@ def member_add(
 @member_app.command("promote")
 @with_options(timeout=30.0)
 def member_promote(name: NameArgument, *, nodes: ClientOptions) -> None:
-    """Promote a caught-up learner to voter, without waiting for the automatic promotion."""
+    """Promote a caught-up read replica or other learner to voter."""
     from bitnexus.node.cli.member_changes import change
 
     change(nodes, lambda ledger: ledger.promote_member(name), f"promoted {name} to voter")

@@ -96,7 +96,12 @@ def wait_promoted(
     except TimeoutError as error:
         message = f"{name} is still a learner after {wait_timeout_s:g} s and continues to catch up"
         raise CommandError(message, ExitCode.NOT_PROMOTED) from error
-    print_result(member, f"{name} has caught up and is now a voter", as_json=as_json)
+    role = "a read replica" if member.read_replica else "a voter"
+    print_result(member, f"{name} has caught up and is now {role}", as_json=as_json)
+
+
+def _is_ready_replica(member: MemberState) -> bool:
+    return member.read_replica and member.state == "in step"
 
 
 async def _until_promoted(ledger: LedgerClient, name: str, *, url: str) -> MemberState:
@@ -105,7 +110,7 @@ async def _until_promoted(ledger: LedgerClient, name: str, *, url: str) -> Membe
         while True:
             view = await _leaders_view(ledger, url)
             member = next((one for one in view.members if one.name == name), None)
-            if member is not None and member.role != _LEARNER:
+            if member is not None and (member.role != _LEARNER or _is_ready_replica(member)):
                 return member
             # A lagging follower may not have the new member yet.
             if member is None and view.leader == view.node:
@@ -197,7 +202,7 @@ def _print_members(members: Sequence[MemberState]) -> None:
     rows = [
         (
             one.name,
-            one.role,
+            "read replica" if one.read_replica else one.role,
             one.peer,
             one.http,
             "-" if one.match_index is UNSET else str(one.match_index),

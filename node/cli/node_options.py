@@ -51,6 +51,12 @@ NodeOption = Annotated[
         show_default=False,
     ),
 ]
+ReadReplicaOption = Annotated[
+    bool,
+    typer.Option(
+        "--read-replica", help="Join as a member that does not vote until `member promote`."
+    ),
+]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print only JSON on stdout.")]
 TimeoutOption = Annotated[
     float,
@@ -171,6 +177,7 @@ class NodeOptions(DataDirOptions):
             help="With --clients: allow the client with this CURVE public key. May be repeated.",
         ),
     ] = None
+    read_replica: ReadReplicaOption = False
     insecure_clients: Annotated[
         bool,
         typer.Option(

@@ -15,6 +15,7 @@ from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.bootstrap import load_bootstrap, remembers
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
+from bitnexus.node.cli.files import naming
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.restore import (
     BackupSource,
@@ -26,7 +27,7 @@ from bitnexus.node.cli.restore import (
 from bitnexus.node.config import LOCK_FILE, load_config
 from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.files.staged import require_empty_directory, staged_directory
-from bitnexus.node.identity import mark_used
+from bitnexus.node.identity import load_identity, mark_used
 from bitnexus.node.offline.audit import ChainAuditor, audit_store
 from bitnexus.node.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.node.offline.force_recovery import (
@@ -42,6 +43,7 @@ from bitnexus.node.offline.postgres_tail import (
     read_tail,
 )
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
+from bitnexus.storage.chain.salvage import KnownMembership
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StoreMissingError
 
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
     from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.cli.restore import Source
     from bitnexus.node.config import NodeConfig
+    from bitnexus.node.identity import Identity
     from bitnexus.node.offline.force_recovery import RecoveryPlan
 
 
@@ -68,54 +71,72 @@ class RecoveryResult:
     """The newer blocks in PostgreSQL; None if no database was compared."""
 
 
-@cleaning_up()
-def recover_node(
-    data_dir: Path,
-    *,
-    is_confirmed: bool,
-    ignores_responding: bool,
-    backup: str | None,
-    as_json: bool,
-    ignores_postgres: bool = False,
-    until: str | None = None,
-) -> None:
-    """Print the recovery plan for a stopped node, and execute it if `is_confirmed` is set.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryRequest:
+    """The operator's choices for a forced recovery."""
 
-    The recovery is refused while another member responds, unless `ignores_responding` is set. A
-    `backup` replaces the node's lost chain. Newer blocks in the configured PostgreSQL are appended
-    first, unless `ignores_postgres` is set. `until` ends the restore of a repository early.
-    """
-    config = load_config(data_dir)
-    if until is not None and config.postgres_dsn is not None and not ignores_postgres:
+    is_confirmed: bool
+    """False to plan the recovery without changing anything."""
+    ignores_responding: bool
+    """True to recover although another member responds."""
+    backup: str | None
+    """The location of a backup that replaces the node's lost chain."""
+    until: str | None = None
+    """The block or time at which the restore of a repository ends."""
+    ignores_postgres: bool = False
+    """True to skip the newer blocks in the configured PostgreSQL."""
+    recovery_key: Path | None = None
+    """The file with the recovery key, for a node that is not a member."""
+
+
+@cleaning_up()
+def recover_node(data_dir: Path, request: RecoveryRequest, *, as_json: bool) -> None:
+    """Print the recovery plan for a stopped node, and execute it if the request is confirmed."""
+    source = None if request.backup is None else open_source(request.backup, request.until)
+    result = run_recovery(data_dir, request, source)
+    if as_json:
+        write_json(recovery_document(result))
+    else:
+        print_plan(result, request)
+        _print_next_step(result, data_dir, request)
+
+
+def run_recovery(data_dir: Path, request: RecoveryRequest, source: Source | None) -> RecoveryResult:
+    """Plan a recovery from the node's chain or from `source`, and execute it if it is confirmed."""
+    config, is_confirmed = load_config(data_dir), request.is_confirmed
+    dsn = None if request.ignores_postgres else config.postgres_dsn
+    if request.until is not None and dsn is not None:
         detail = "--until requires --ignore-postgres, or PostgreSQL would restore the later blocks"
         raise CommandError(detail, ExitCode.USAGE)
+    key = None if request.recovery_key is None else load_recovery_key(request.recovery_key)
     with DirectoryLock(config.data_dir / LOCK_FILE):
         bootstrap = load_bootstrap(config)
-        source = None if backup is None else open_source(backup, until)
         if source is None:
             opened = _own_chain(config, bootstrap.genesis, is_confirmed=is_confirmed)
         else:
             opened = _restored_chain(source, config, bootstrap.genesis, is_confirmed=is_confirmed)
-        dsn = None if ignores_postgres else config.postgres_dsn
         with opened as chain, tempfile.TemporaryFile(dir=config.data_dir) as spool:
             # Only the plan for a full backup skips the restore, which audits every block.
             is_restored = is_confirmed if isinstance(source, BackupSource) else source is not None
             tail = _verify(chain, bootstrap.genesis, dsn, spool, is_audited=is_restored)
-            alive, recovery = _plan(chain, bootstrap, tail)
+            alive, recovery = _plan(chain, config, bootstrap, tail, key)
             block = None
             if is_confirmed:
-                _refuse_if_answering(() if ignores_responding else alive)
+                _refuse_if_answering(() if request.ignores_responding else alive)
                 append_tail(chain, spool)
-                block = _begin_incarnation(chain, bootstrap, recovery)
+                block = _begin_incarnation(chain, key or bootstrap.identity, recovery)
         if is_confirmed:
             mark_used(config.identity_file)
             # Disk ids recorded in the old incarnation no longer apply.
             (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
-    result = RecoveryResult(recovery, alive, block, tail)
-    if as_json:
-        write_json(_document(result))
-    else:
-        _print_plan(result, data_dir, backup, until=until, ignores_postgres=ignores_postgres)
+    return RecoveryResult(recovery, alive, block, tail)
+
+
+def load_recovery_key(file: Path) -> Identity:
+    """Load a recovery key, which has the format of a node's key. Raises CommandError."""
+    with naming(file):
+        file.stat()
+    return load_identity(file)
 
 
 @contextmanager
@@ -192,7 +213,11 @@ def _postgres_refusals() -> Iterator[None]:
 
 
 def _plan(
-    chain: ChainStore, bootstrap: Bootstrap, tail: PostgresTail | None
+    chain: ChainStore,
+    config: NodeConfig,
+    bootstrap: Bootstrap,
+    tail: PostgresTail | None,
+    recovery_key: Identity | None,
 ) -> tuple[tuple[Member, ...], RecoveryPlan]:
     """Return the members that still respond, and the plan of the recovery.
 
@@ -202,13 +227,21 @@ def _plan(
     newer = () if tail is None else tail.landmarks
     own = bootstrap.identity.public_key
     is_own = remembers(chain, own)
-    recovery = plan_recovery(chain, bootstrap.identity, is_own=is_own, newer=newer)
-    asked = {member.public_key: member for member in recovery.before.members} | bootstrap.seeds
-    if is_own:
-        del asked[own]
     roster = roster_of(chain)
     for block in newer:
         roster.append(block)
+    known = KnownMembership(roster, chain.hard_state.commit_index, roster.incarnations)
+    recovery = plan_recovery(
+        chain,
+        recovery_key or bootstrap.identity,
+        is_own=is_own,
+        newer=newer,
+        newcomer=None if recovery_key is None else bootstrap.member(known),
+        is_read_replica=config.read_replica,
+    )
+    asked = {member.public_key: member for member in recovery.before.members} | bootstrap.seeds
+    if is_own:
+        asked.pop(own, None)
     places = roster.http_places()
     for key, seed in bootstrap.seeds.items():  # seeds may be newer than this chain
         places.setdefault(key, []).append(seed.http)
@@ -223,10 +256,10 @@ def _refuse_if_answering(alive: Sequence[Member]) -> None:
         )
 
 
-def _begin_incarnation(chain: ChainStore, bootstrap: Bootstrap, recovery: RecoveryPlan) -> Block:
+def _begin_incarnation(chain: ChainStore, sealer: Identity, recovery: RecoveryPlan) -> Block:
     """Append the recovery block, then make this node the owner of the chain."""
-    own = bootstrap.identity.public_key
-    block = recover(chain, bootstrap.identity, recovery)
+    own = recovery.member.public_key
+    block = recover(chain, sealer, recovery)
     if not remembers(chain, own):
         chain.set_owner(own)
     return block
@@ -249,7 +282,8 @@ def _names(members: Sequence[Member]) -> str:
     return ", ".join(member.name for member in members)
 
 
-def _document(result: RecoveryResult) -> dict[str, object]:
+def recovery_document(result: RecoveryResult) -> dict[str, object]:
+    """Return the plan and the result of a recovery as a JSON document."""
     recovery, block = result.recovery, result.block
     return {
         "done": block is not None,
@@ -285,16 +319,9 @@ def _postgres_summary(tail: PostgresTail | None, *, is_ignored: bool) -> str:
     return f"adds {newer}, verified and included below"
 
 
-def _print_plan(
-    result: RecoveryResult,
-    data_dir: Path,
-    backup: str | None,
-    *,
-    until: str | None,
-    ignores_postgres: bool,
-) -> None:
-    """Print the recovery plan, its consequences and the next step."""
-    recovery, block = result.recovery, result.block
+def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
+    """Print the recovery plan and its consequences."""
+    recovery, backup, ignores_postgres = result.recovery, request.backup, request.ignores_postgres
     name, last = recovery.member.name, recovery.last_index
     given_up = _names(recovery.given_up)
     tail = last - recovery.commit_index
@@ -326,19 +353,19 @@ def _print_plan(
     print_line("                  If a majority of them runs again, the result is split brain")
     if result.alive:
         print_line(f"  RESPONDING      {_names(result.alive)}")
-    if until is not None:
+    if request.until is not None:
         print_line(f"  backups         if {backup} has later blocks, it rejects the new branch.")
         print_line("                  Keep it, and set backup_repository to a new location")
+
+
+def _print_next_step(result: RecoveryResult, data_dir: Path, request: RecoveryRequest) -> None:
+    block, backup, key = result.block, request.backup, request.recovery_key
     source = "" if backup is None else f" --from-backup {shlex.quote(backup)}"
-    source += "" if until is None else f" --until {last}"
-    source += " --ignore-postgres" if ignores_postgres else ""
-    _print_next(block, data_dir, source, has_backup=backup is not None)
-
-
-def _print_next(block: Block | None, data_dir: Path, source: str, *, has_backup: bool) -> None:
-    """Print the next command. `source` has the options that select the blocks."""
+    source += "" if request.until is None else f" --until {result.recovery.last_index}"
+    source += " --ignore-postgres" if request.ignores_postgres else ""
+    source += "" if key is None else f" --recovery-key {shlex.quote(str(key))}"
     if block is None:
-        if not has_backup:
+        if backup is None:
             print_line("Compare this plan on all surviving nodes that list the newest incarnation.")
             print_line(
                 "Choose the node whose last block has the highest term, and break a tie by the"

@@ -74,7 +74,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
     """Append the new committed blocks of a data directory to a repository, and print a summary."""
     from bitnexus.node.api.serializers import time_text
     from bitnexus.node.cli.errors import cleaning_up
-    from bitnexus.node.cli.export import chain_in, warn
+    from bitnexus.node.cli.export import chain_in, check_recovery_key, warn
     from bitnexus.node.cli.output import counted, print_result, progress_bar
     from bitnexus.node.offline.backup import committed_index, is_backup
     from bitnexus.node.offline.freshness import wait_until_current
@@ -95,6 +95,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
                 segments += bool(written.blocks)
                 size_bytes += written.size_bytes
                 move(min(last.index, through) + 1 - first)
+        recovery_key = check_recovery_key(chain)
     assert last is not None, "every chain has block 0"
     sealed = time_text(last.timestamp_us)
     warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
@@ -104,7 +105,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
     head = {"through": last.index, "hash": last.hash.hex(), "last_block_time": sealed}
     added = {"new_blocks": blocks, "new_segments": segments, "new_bytes": size_bytes}
     print_result(
-        document | head | added | {"warning": warning},
+        document | head | added | {"warning": warning, "recovery_key": recovery_key},
         f"{location} contains the chain through block {last.index}, {last.hash.hex()}",
         f"      this run added {counted(blocks, 'block')} in {counted(segments, 'segment')}, "
         f"{counted(size_bytes, 'byte')}",

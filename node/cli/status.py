@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import (
     CommandError,
@@ -75,6 +76,8 @@ class StatusSnapshot:
             "term": self.best.term,
             "commit_index": self.best.commit_index,
             "verdict": self.best.verdict,
+            "chain_format": self.best.chain_format,
+            "recovery_key": self.best.recovery_key,
             "nodes": [self._node_document(member) for member in self.best.members],
         }
 
@@ -113,7 +116,8 @@ class StatusSnapshot:
         if view is None:
             error = str(self._error(member.http))
             return {"name": name, "reachable": False, "http": member.http, "error": error}
-        document = {"name": name, "reachable": True, "http": member.http}
+        document: dict[str, object] = {"name": name, "reachable": True, "http": member.http}
+        document |= {key: getattr(member, key) for key in ("max_chain_format", "read_replica")}
         fields = {one: getattr(view, one) for one in _NODE_FIELDS}
         return document | {"role": _role(member, view)} | fields
 
@@ -131,11 +135,28 @@ class StatusSnapshot:
         if checkpoint is not None and checkpoint.last_error not in {None, *view.alarms}:
             troubles.append(f"PostgreSQL: {checkpoint.last_error}")
         alarms = "; ".join(troubles) or "none"
-        return (name, _role(member, view), *numbers, _lag_text(checkpoint), http, alarms)
+        role = "read replica" if member.read_replica else _role(member, view)
+        return (name, role, *numbers, _lag_text(checkpoint), http, alarms)
 
     def _error(self, http: str) -> LedgerClientError | str:
         """Return the error for the member with this HTTP address, or an empty string."""
         return self.errors.get(url_of(http).partition("://")[2], "")
+
+
+def format_advice(cluster: Cluster) -> str | None:
+    """Describe the chain's format and the members' formats, unless they are all the newest."""
+    accepted = {one.name: one.max_chain_format for one in cluster.members if one.max_chain_format}
+    if {cluster.chain_format, *accepted.values()} == {MAX_CHAIN_FORMAT}:
+        return None
+    older = [
+        f"{name} accepts only format {newest}"
+        for name, newest in accepted.items()
+        if newest < MAX_CHAIN_FORMAT
+    ]
+    advice = (
+        f"`bitnexus cluster upgrade` switches to format {MAX_CHAIN_FORMAT}, which accounts need"
+    )
+    return f"the chain has format {cluster.chain_format}; {', '.join(older) or advice}"
 
 
 def _role(member: MemberState, view: Cluster) -> str:
@@ -317,5 +338,7 @@ def _show_below(seen: StatusSnapshot | CommandError, *, as_json: bool) -> None:
     else:
         print_line(seen.headline())
         print_table(_HEADERS, seen.rows(), right=_NUMBERS)
+        if (advice := format_advice(seen.best)) is not None:
+            print_line(advice)
         for line in seen.backup_lines():
             print_line(line)

@@ -137,10 +137,11 @@ def _print_changes(verdict: VerifyResult) -> None:
     noun = "block" if len(verdict.changes) == 1 else "blocks"
     print_line(f"members: {members}; changed in {noun} {blocks} of {verdict.where}")
     for one in verdict.changes:
-        if one.kind is ChangeKind.RECOVER:
+        if one.kind.is_recovery:
+            means = " with the recovery key," if one.kind is ChangeKind.RECOVER_WITH_KEY else ""
             print_line(
                 f"BREAK AT BLOCK {one.index} of {verdict.where}: at "
-                f"{time_text(one.timestamp_us)} {one.member} forced a recovery without the "
+                f"{time_text(one.timestamp_us)} {one.member} forced a recovery{means} without the "
                 "other members; any transactions stored only on those members are not in this chain"
             )
 

@@ -289,3 +289,5 @@ class Ledger:
     promote_member = _blocking(LedgerClient.promote_member)
     move_member = _blocking(LedgerClient.move_member)
     transfer_leadership = _blocking(LedgerClient.transfer_leadership)
+    upgrade_chain = _blocking(LedgerClient.upgrade_chain)
+    set_recovery_key = _blocking(LedgerClient.set_recovery_key)

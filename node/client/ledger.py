@@ -20,6 +20,7 @@ from bitnexus.node.api.shapes import (
     BlockDetail,
     BlockPage,
     BlockSummary,
+    ChainFormat,
     Cluster,
     FilteredBlock,
     Handover,
@@ -31,6 +32,7 @@ from bitnexus.node.api.shapes import (
     NewBatch,
     NewLeader,
     NewMember,
+    NewRecoveryKey,
     NewTransaction,
     Problem,
     Receipt,
@@ -765,6 +767,19 @@ class LedgerClient(HttpCalls):
         """Transfer leadership to `to`, or to the most up-to-date voter. Return the new leader."""
         path, wanted = f"{_CLUSTER}/transfer-leadership", Handover(to=UNSET if to is None else to)
         return (await self._change("POST", path, NewLeader, wanted, timeout_s)).leader
+
+    async def upgrade_chain(self, *, timeout_s: float | None = None) -> int:
+        """Switch the chain to the newest format, and return that format. This cannot be undone."""
+        made = await self._change("POST", f"{_CLUSTER}/upgrade", ChainFormat, None, timeout_s)
+        return made.chain_format
+
+    async def set_recovery_key(
+        self, public_key: HashLike, *, timeout_s: float | None = None
+    ) -> MembersChanged:
+        """Register or replace the recovery key. This switches the chain to format 2."""
+        key = public_key.hex() if isinstance(public_key, bytes) else public_key
+        path, new = f"{_CLUSTER}/recovery-key", NewRecoveryKey(public_key=key)
+        return await self._change("POST", path, MembersChanged, new, timeout_s)
 
     async def _change(
         self,

@@ -5,6 +5,9 @@ the cluster. Members of the old incarnation cannot connect to it, because their 
 diverged. Every block on this node becomes committed, and blocks that exist only on other members
 are lost. Only the operator can confirm that those members are gone for good. The caller must hold
 the data directory's lock and must have audited the chain.
+
+With the registered recovery key, the node does not need to be a member. The recovery key then seals
+a RECOVER_WITH_KEY block that makes the node the only member.
 """
 
 from __future__ import annotations
@@ -19,7 +22,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES, Sealer
-from bitnexus.consensus.membership.changes import Change, ChangeKind, change_transaction
+from bitnexus.consensus.membership.changes import (
+    Change,
+    ChangeError,
+    ChangeKind,
+    change_transaction,
+)
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.shapes import Cluster
@@ -38,6 +46,10 @@ if TYPE_CHECKING:
 NANOS_PER_MICRO: Final = 1_000
 PROBE_TIMEOUT_S: Final = 2.0
 MAX_PROBES: Final = 32
+NO_RECOVERY_KEY: Final = (
+    "no recovery key is registered, so continuing the ledger from a backup needs a member's "
+    "identity.key. Run `bitnexus cluster recovery-key FILE`"
+)
 
 
 class RecoveryRefusedError(Exception):
@@ -49,6 +61,7 @@ class RecoveryPlan:
     """The state of a chain before a forced recovery, and the term that the recovery will use."""
 
     member: Member
+    kind: ChangeKind
     before: Membership
     last_index: int
     last_term: int
@@ -76,7 +89,13 @@ class RecoveryPlan:
 
 
 def plan_recovery(
-    chain: Chain, identity: Identity, *, is_own: bool = True, newer: Sequence[Block] = ()
+    chain: Chain,
+    identity: Identity,
+    *,
+    is_own: bool = True,
+    newer: Sequence[Block] = (),
+    newcomer: Member | None = None,
+    is_read_replica: bool = False,
 ) -> RecoveryPlan:
     """Check that a forced recovery is allowed and return its plan, without changing anything.
 
@@ -86,19 +105,22 @@ def plan_recovery(
     `newer` describes committed blocks that the caller will append before `recover`. It contains the
     membership changes among them and the last block.
 
+    `identity` seals the block. It is the recovery key if `newcomer` is set, and `newcomer` then
+    becomes the only member. A learner may recover only if it is a read replica.
+
     Raises:
-        RecoveryRefusedError: this node is not a voter, or is already the only voter.
+        RecoveryRefusedError: the key may not recover this chain, or its node is the only voter.
         StorageError: the chain cannot be read.
     """
     roster = Roster(chain.block(0), map(chain.block, chain.change_indexes()))
     for block in newer:
         roster.append(block)
     membership = roster.latest
-    member = next((m for m in membership.members if m.public_key == identity.public_key), None)
-    if member is None:
-        raise RecoveryRefusedError("this node is not a member of the cluster at the last block")
-    if member.public_key in membership.learners:
-        raise RecoveryRefusedError(f"{member.name} is a learner and may lack committed blocks")
+    if newcomer is None:
+        member = _survivor(membership, identity, is_read_replica=is_read_replica)
+    else:
+        member = newcomer
+        _check_recovery_key(roster, identity, newcomer)
     if membership.voters == {member.public_key} and is_own and not newer:
         raise RecoveryRefusedError(f"{member.name} is already the only voter; start it normally")
     last = newer[-1] if newer else chain.block(chain.last_index)
@@ -107,6 +129,7 @@ def plan_recovery(
     changes += [(block.index, block.hash) for block in newer]
     return RecoveryPlan(
         member=member,
+        kind=ChangeKind.RECOVER if newcomer is None else ChangeKind.RECOVER_WITH_KEY,
         before=membership,
         last_index=last.index,
         last_term=last.term,
@@ -118,6 +141,30 @@ def plan_recovery(
     )
 
 
+def _survivor(membership: Membership, identity: Identity, *, is_read_replica: bool) -> Member:
+    member = next((m for m in membership.members if m.public_key == identity.public_key), None)
+    if member is None:
+        raise RecoveryRefusedError("this node is not a member of the cluster at the last block")
+    if member.public_key in membership.learners and not is_read_replica:
+        raise RecoveryRefusedError(f"{member.name} is a learner and may lack committed blocks")
+    return member
+
+
+def _check_recovery_key(roster: Roster, key: Identity, newcomer: Member) -> None:
+    registered = roster.recovery_key
+    if registered is None:
+        raise RecoveryRefusedError("the chain has no recovery key as of its last block")
+    if registered != key.public_key:
+        raise RecoveryRefusedError(
+            f"the chain's recovery key is {registered.hex()}, but the given key is "
+            f"{key.public_key.hex()}"
+        )
+    try:
+        roster.plan(Change(ChangeKind.RECOVER_WITH_KEY, newcomer))
+    except ChangeError as error:
+        raise RecoveryRefusedError(error.detail) from error
+
+
 def recover(chain: Chain, identity: Identity, recovery: RecoveryPlan) -> Block:
     """Append and commit the RECOVER block in one durable save, and return the block.
 
@@ -126,7 +173,7 @@ def recover(chain: Chain, identity: Identity, recovery: RecoveryPlan) -> Block:
     """
     assert chain.last_index == recovery.last_index, "the chain must not change after planning"
     raw = change_transaction(
-        Change(ChangeKind.RECOVER, recovery.member),
+        Change(recovery.kind, recovery.member),
         recovery.before,
         change_id=secrets.token_bytes(TRANSACTION_ID_BYTES),
     )
@@ -138,7 +185,7 @@ def recover(chain: Chain, identity: Identity, recovery: RecoveryPlan) -> Block:
         wall_us=time.time_ns() // NANOS_PER_MICRO,
     )
     # The sole voter elects itself in the new term and forms a majority, so the block is committed.
-    hard_state = HardState(recovery.new_term, identity.public_key, block.index)
+    hard_state = HardState(recovery.new_term, recovery.member.public_key, block.index)
     chain.save(hard_state=hard_state, truncate_from=None, blocks=[block])
     return block
 

@@ -1,7 +1,8 @@
 """The health report that members send each other every second: progress, disk space and alarms.
 
 Raft does not depend on it, and older versions drop it as an unknown message. As with Raft messages,
-new fields must be added at the end and have a default.
+new fields must be added at the end and have a default. Version 0.2 ignores a report with more than
+14 fields.
 """
 
 from __future__ import annotations
@@ -40,9 +41,14 @@ class Report(Message, frozen=True):
     """The receiver's last `sent_us` plus the time for which the sender has held it, or 0."""
     access_digest: bytes = b""
     """The digest of the sender's access file, or empty if it has none."""
+    max_chain_format: Count = 1
+    """The newest chain format that the sender accepts."""
+    is_read_replica: bool = False
+    """True if the sender is configured as a read replica."""
 
 
-_KIND: Final = slice(1, 8)
+_KIND_OFFSETS: Final = (1, 3)
+"""The size of a msgpack array's header, for up to 15 elements and for more."""
 _REPORT: Final = b"\xa6Report"
 """The msgpack-encoded report tag. Checking it first avoids decoding other messages twice."""
 _decoder: Final = msgspec.msgpack.Decoder(Report)
@@ -56,7 +62,7 @@ def encode_report(report: Report) -> bytes:
 
 def decode_report(raw: bytes) -> Report | None:
     """Decode a report. Return None if `raw` is not a valid report."""
-    if raw[_KIND] != _REPORT:
+    if not any(raw.startswith(_REPORT, offset) for offset in _KIND_OFFSETS):
         return None
     try:
         return _decoder.decode(raw)

@@ -7,20 +7,28 @@ retries at the leader.
 from __future__ import annotations
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from bitnexus.consensus.membership.changes import Change, ChangeError, ChangeKind, ChangeRefusal
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT
+from bitnexus.consensus.membership.changes import (
+    Change,
+    ChangeError,
+    ChangeKind,
+    ChangeRefusal,
+    RecoveryKeyChange,
+)
+from bitnexus.consensus.membership.history import RECOVERY_KEY_FORMAT
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.outcomes import LedgerError, NoLeaderError, UnknownChangeError
+from bitnexus.node.outcomes import ChainFormatError, LedgerError, NoLeaderError, UnknownChangeError
 from bitnexus.node.peers.http_place import share_http
 from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Awaitable, Callable, Iterator
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.changes import Membership
@@ -29,6 +37,9 @@ if TYPE_CHECKING:
 
 _IN_PROCESS: Final = "(this process)"
 """The client name that is logged for in-process calls. No real client can have this name."""
+
+_REGISTER_RETRY_S: Final = 1.0
+_REGISTER_TIMEOUT_S: Final = 10.0
 
 _log = structlog.get_logger("node")
 
@@ -50,7 +61,15 @@ class Administration:
     the log.
     """
 
-    def __init__(self, loop: MemberLoop, replica: Replica) -> None:
+    def __init__(
+        self,
+        loop: MemberLoop,
+        replica: Replica,
+        *,
+        switch_format: Callable[[int, float], Awaitable[None]],
+    ) -> None:
+        """`switch_format` takes a chain format and a timeout; see `Node.require_format`."""
+        self._switch_format = switch_format
         self._loop = loop
         self._replica = replica
 
@@ -98,6 +117,45 @@ class Administration:
             after = Member(name, before.public_key, peer or before.peer, http or before.http)
             self._refuse_taken(after, but=name)
             return await self._make(Change(ChangeKind.MOVE, after), timeout_s, result)
+
+    async def upgrade(self, *, timeout_s: float, client: str = _IN_PROCESS) -> int:
+        """Switch the chain to the newest format, and return that format. Any node accepts this."""
+        with _logged("upgrade", client) as result:
+            await self._require_format(MAX_CHAIN_FORMAT, timeout_s)
+            result["chain_format"] = MAX_CHAIN_FORMAT
+            return MAX_CHAIN_FORMAT
+
+    async def set_recovery_key(
+        self, public_key: bytes, *, timeout_s: float, client: str = _IN_PROCESS
+    ) -> CommittedChange:
+        """Register or replace the recovery key. This switches the chain's format if necessary."""
+        self._refuse_follower()
+        with _logged(ChangeKind.SET_RECOVERY_KEY, client, public_key=public_key.hex()) as result:
+            change = RecoveryKeyChange(public_key)
+            self.membership.after(change)  # an invalid key must not cause the switch
+            await self._require_format(RECOVERY_KEY_FORMAT, timeout_s)
+            return await self._make(change, timeout_s, result)
+
+    async def register_initial_key(self, public_key: bytes) -> None:
+        """Register a recovery key when this node leads, and return once the chain has any key."""
+        raft = self._replica.raft
+        while (roster := raft.log.roster).recovery_key is None or (
+            roster.latest_index > raft.log.commit_index
+        ):
+            if raft.leadership is not None and roster.recovery_key is None:
+                with suppress(ChangeError, LedgerError):  # the switch waits for all members
+                    await self._require_format(RECOVERY_KEY_FORMAT, _REGISTER_TIMEOUT_S)
+                    if roster.recovery_key is None:
+                        await self.set_recovery_key(public_key, timeout_s=_REGISTER_TIMEOUT_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_REGISTER_RETRY_S):
+                    await self._loop.wait_leader_change()
+
+    async def _require_format(self, chain_format: int, timeout_s: float) -> None:
+        try:
+            await self._switch_format(chain_format, timeout_s)
+        except ChainFormatError as error:
+            raise ChangeError(ChangeRefusal.FORMAT_NOT_ACCEPTED, str(error)) from error
 
     async def transfer_leadership(
         self, to: str | None = None, *, timeout_s: float, client: str = _IN_PROCESS
@@ -164,7 +222,7 @@ class Administration:
                 raise _taken("http", one)
 
     async def _make(
-        self, change: Change, timeout_s: float, result: dict[str, object]
+        self, change: Change | RecoveryKeyChange, timeout_s: float, result: dict[str, object]
     ) -> CommittedChange:
         settled: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 

@@ -1,4 +1,4 @@
-"""Logs elections and changes of leader. The consensus core has no logger."""
+"""Logs elections, rejected blocks and format switches. The consensus core has no logger."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING
 import structlog
 
 from bitnexus.consensus.ready import Role
+from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
-    from bitnexus.consensus.messages import MemberId
+    from bitnexus.consensus.append_entries import RejectedBlock
+    from bitnexus.consensus.messages import BlockRejection, MemberId
     from bitnexus.consensus.raft import Raft
 
 _log = structlog.get_logger("raft")
@@ -23,6 +25,25 @@ class ElectionLog:
         self._term = raft.term
         self._leader: MemberId | None = None
         self._quorum_losses = 0
+        self._rejected: RejectedBlock | None = None
+        self._rejections: dict[MemberId, BlockRejection] = {}
+        self._chain_format = raft.log.roster.format_at(raft.log.commit_index)
+
+    def update_blocks(self) -> None:
+        """Log the rejections and the format switch since the last call."""
+        raft = self._raft
+        if (rejected := raft.rejections.unresolved) != self._rejected:
+            self._rejected = rejected
+            if rejected is not None:
+                _log.error("block_rejected", index=rejected.block_index, reason=rejected.detail)
+        if raft.rejections.received != self._rejections:
+            for key, one in raft.rejections.received.items() - self._rejections.items():
+                name, reason = self._name(key), printable(one.detail)
+                _log.error("block_rejected_by_member", index=one.index, member=name, reason=reason)
+            self._rejections = dict(raft.rejections.received)
+        if (current := raft.log.roster.format_at(raft.log.commit_index)) != self._chain_format:
+            self._chain_format = current
+            _log.info("chain_format_switched", chain_format=current)
 
     def update(self) -> None:
         """Log what has changed since the last call."""

@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.node.outcomes import ChainFormatError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from bitnexus.consensus.membership.members import Member
     from bitnexus.node.member.replica import Replica
     from bitnexus.node.runtime.loop import MemberLoop
 
@@ -18,9 +21,19 @@ PATIENCE_S: Final = 2.0
 
 
 async def switch_format(
-    loop: MemberLoop, replica: Replica, wanted: int, *, may_switch: bool, timeout_s: float
+    loop: MemberLoop,
+    replica: Replica,
+    wanted: int,
+    *,
+    reported: Callable[[], Mapping[Member, int]],
+    may_switch: bool,
+    timeout_s: float,
 ) -> None:
-    """Request a switch until it is applied here. Raises ChainFormatError."""
+    """Request a switch until it is applied here. Raises ChainFormatError.
+
+    `reported` returns the formats in the members' status reports. They explain the failure if the
+    leader runs a version that ignores the request.
+    """
     switch, clock = replica.format_switch, asyncio.get_running_loop().time
     started_s = clock()
     while (current := switch.applied_format) < wanted:
@@ -29,8 +42,9 @@ async def switch_format(
             advice = "An administrator must first run `bitnexus cluster upgrade`"
             raise ChainFormatError(f"{problem}. {advice}")
         waited_s = clock() - started_s
-        if waited_s >= timeout_s or (waited_s >= PATIENCE_S and switch.refusal is not None):
-            raise ChainFormatError(f"{problem}. {_obstacles(replica)}")
+        blockers = _blockers(replica, wanted, reported())
+        if waited_s >= timeout_s or (waited_s >= PATIENCE_S and blockers):
+            raise ChainFormatError(f"{problem}. {_obstacles(blockers)}")
         loop.request_format(wanted)
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_S):
@@ -38,14 +52,20 @@ async def switch_format(
                     await loop.wait_applied(replica.applied_index)
 
 
-def _obstacles(replica: Replica) -> str:
+def _blockers(replica: Replica, wanted: int, reported: Mapping[Member, int]) -> dict[str, int]:
+    """Return the members that prevent the switch, each with its newest format or 0 if silent."""
     refusal = replica.format_switch.refusal
     if refusal is None:
-        return "The leader did not confirm the switch. It may run an older version"
+        return {member.name: newest for member, newest in reported.items() if 0 < newest < wanted}
     names = {member.public_key: member.name for member in replica.raft.log.roster.latest.members}
+    return {names.get(member, member.hex()): newest for member, newest in refusal.blockers}
+
+
+def _obstacles(blockers: Mapping[str, int]) -> str:
+    if not blockers:
+        return "The leader did not confirm the switch. It may run an older version"
     reasons = [
-        f"{names.get(member, member.hex())} "
-        + (f"accepts only format {newest}" if newest else "is not responding")
-        for member, newest in refusal.blockers
+        f"{name} accepts only format {newest}" if newest else f"{name} is not responding"
+        for name, newest in sorted(blockers.items())
     ]
-    return f"Every member must accept the new format, but {', '.join(sorted(reasons))}"
+    return f"Every member must accept the new format, but {', '.join(reasons)}"

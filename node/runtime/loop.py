@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.changes import Change
+    from bitnexus.consensus.membership.changes import Change, RecoveryKeyChange
     from bitnexus.consensus.messages import AnyMessage, MemberId
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.admission import Admission
@@ -142,7 +142,9 @@ class MemberLoop:
         await asyncio.to_thread(self._reads.close)
         await self._saver.close()
 
-    def change_membership(self, change: Change, on_settled: Callable[[bool], None]) -> Block:
+    def change_membership(
+        self, change: Change | RecoveryKeyChange, on_settled: Callable[[bool], None]
+    ) -> Block:
         """Seal a membership change; see `Replica.change_membership`. Raises ChangeError."""
         return self._call(lambda: self._replica.change_membership(change, on_settled))
 
@@ -269,6 +271,7 @@ class MemberLoop:
         if has_applied:
             self._on_applied(replica.applied_index)
             self._applied_waiters.release()
+        self._elections.update_blocks()
         if (leader := (replica.raft.term, replica.raft.leader)) != self._leader_seen:
             self._leader_seen = leader
             self._elections.update()

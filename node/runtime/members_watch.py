@@ -212,7 +212,7 @@ class MemberMonitor:
 
     @property
     def alarms(self) -> tuple[str, ...]:
-        """The cluster-wide alarms: silent members and a missing leader."""
+        """The cluster-wide alarms: silent members, outdated members and a missing leader."""
         if self._replica.halt_reason is not None:
             return ()  # this node has left the cluster, so a missing leader is expected
         if self._is_joining:
@@ -225,12 +225,30 @@ class MemberMonitor:
             and peer.silent_s >= ALARM_S
             and self._is_silent(member.public_key, peer)
         ]
+        chain_format = self._replica.format_switch.applied_format
+        found += [
+            f"FORMAT: {member.name} accepts only chain format {newest}, so it cannot follow the "
+            f"chain, which has format {chain_format}. Upgrade that node, or raise its "
+            "max_chain_format"
+            for member, newest in self.accepted_formats().items()
+            if 0 < newest < chain_format
+        ]
         if self._raft.leader is None and self._leaderless_s >= ALARM_S:
             found.append(
                 f"LEADERLESS: there has been no leader for {self.leaderless_s} s. Start a majority "
                 "of the members, and check the network between them"
             )
         return tuple(found)
+
+    def accepted_formats(self) -> dict[Member, int]:
+        """Return the newest chain format that each other member reports, or 0 if it is silent."""
+        return {
+            member: 0
+            if peer.report is None or self._is_silent(member.public_key, peer)
+            else peer.report.max_chain_format
+            for member in self._members
+            if (peer := self._peers.get(member.public_key)) is not None
+        }
 
     @property
     def access_alarm(self) -> str | None:
@@ -414,6 +432,8 @@ def _health(
         disk_total_bytes=report.disk_total_bytes,
         alarms=report.alarms,
         version=report.version,
+        max_chain_format=report.max_chain_format,
+        read_replica=report.is_read_replica,
     )
 
 

@@ -20,7 +20,7 @@ from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.raft import Raft
 from bitnexus.node import VERSION
 from bitnexus.node.aio.futures import cancelled, resolver
-from bitnexus.node.bootstrap import check_name, load_bootstrap
+from bitnexus.node.bootstrap import check_chain_format, check_name, load_bootstrap
 from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.index.process_handle import Indexer
@@ -296,8 +296,16 @@ class Node(AccountMethods):
         if self.chain_format < wanted:
             await self.read_barrier(timeout_s=timeout_s)
             await switch_format(
-                self._loop, self._replica, wanted, may_switch=may_switch, timeout_s=timeout_s
+                self._loop,
+                self._replica,
+                wanted,
+                reported=self._watch.accepted_formats,
+                may_switch=may_switch,
+                timeout_s=timeout_s,
             )
+
+    async def _switch_format(self, wanted: int, timeout_s: float) -> None:
+        await self.require_format(wanted, may_switch=True, timeout_s=timeout_s)
 
     def abandon(self, call: Submission, slot: int | None = None) -> None:
         """Stop resending a submission, or one of its slots, and set the outcome to unknown."""
@@ -585,6 +593,7 @@ class Node(AccountMethods):
         seed = secrets.randbits(256)
         self._random = random.Random(seed)  # noqa: S311 - timeouts and nonces are not secret
         self._raft = self._make_raft()
+        check_chain_format(config, self._raft.log.roster.format_at(self._raft.log.last_index))
         self._bootstrap = self._bootstrap.without_old_invitation(self._raft.log.roster.incarnations)
         self._indexer.block_in_memory = self._raft.log.recent_block
         self._replica = Replica(
@@ -614,13 +623,23 @@ class Node(AccountMethods):
         self._calls = SubmissionTracker(offer=self._loop.submit, expire=self._expire)
         self._repairs.attach(self._loop, self._replica.fetching)
         self._open_reads(lookup)
-        self._administration = Administration(self._loop, self._replica)
+        self._administration = Administration(
+            self._loop, self._replica, switch_format=self._switch_format
+        )
         await self._open_transport(opened)
         if self.failed is not None or self._stop_asked.is_set():
             raise NodeFailedError("the node was stopped during startup") from self.failed
         self._running = True
         self._loop.start(self._transport.send)
         opened.callback(self._leave)
+        self._start_tasks(opened)
+
+    def _start_tasks(self, opened: AsyncExitStack) -> None:
+        """Start the background work of a running node."""
+        config = self.config
+        if config.initial_recovery_key is not None:
+            key = bytes.fromhex(config.initial_recovery_key)
+            self._run_task(opened, self._administration.register_initial_key(key))
         self._start_copies(opened)
         self._alarm_monitor = AlarmMonitor(
             self._raft,
@@ -640,6 +659,8 @@ class Node(AccountMethods):
                 heartbeat_us=config.heartbeat_ms * MICROS_PER_MILLI,
                 election_min_us=config.election_timeout_min_ms * MICROS_PER_MILLI,
                 election_max_us=config.election_timeout_max_ms * MICROS_PER_MILLI,
+                max_chain_format=config.max_chain_format,
+                is_read_replica=config.read_replica,
             ),
             member=identity.public_key,
             cluster_id=chain.cluster_id,
@@ -797,6 +818,8 @@ class Node(AccountMethods):
             disk_id=self._key_guard.disk_id,
             stalls=tuple(self._stalls.stalls),
             access_digest=self.access_digest,
+            max_chain_format=self.config.max_chain_format,
+            is_read_replica=self.config.read_replica,
         )
 
     def _leave(self) -> None:

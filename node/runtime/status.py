@@ -67,6 +67,8 @@ def cluster_status(
         alarms=alarms,
         checkpoint=None if checkpointer is None else _checkpoint_status(checkpointer),
         verdict=watch.verdict(),
+        chain_format=raft.log.roster.format_at(raft.log.applied_index),
+        recovery_key=raft.log.roster.recovery_key,
         transactions_per_second=watch.transactions_per_second,
         backup=backup,
     )
@@ -107,12 +109,18 @@ def alarms_of(
 
 
 def _rejection_alarms(raft: Raft) -> list[str]:
-    """Return the alarms about blocks on whose validity the members disagree."""
+    """Return the alarms about blocks on whose validity the members disagree.
+
+    If the majority has committed a block of this node, only the member that rejected it is at odds
+    with the cluster, so only that member keeps its alarm.
+    """
+    log = raft.log
     names = {member.public_key: member.name for member in raft.log.roster.latest.members}
     alarms = [
         f"REJECTED: {names.get(member, 'a former member')} rejected block {rejection.index} "
         f"of this node: {rejection.detail}"
         for member, rejection in raft.rejections.received.items()
+        if rejection.index > log.commit_index or log.term_at(rejection.index) > rejection.term
     ]
     if (own := raft.rejections.unresolved) is not None:
         alarms.append(f"REJECTED: this node rejected block {own.block_index}: {own.detail}")
@@ -141,6 +149,8 @@ def node_metrics(
         "term": raft.term,
         "is_leader": int(raft.leadership is not None),
         "quorum_losses_total": raft.quorum_losses,
+        "chain_format": replica.format_switch.applied_format,
+        "blocks_rejected": len(_rejection_alarms(raft)),
         "last_index": raft.log.last_index,
         "commit_index": raft.log.commit_index,
         "applied_index": replica.applied_index,

@@ -15,6 +15,7 @@ import pytest
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.index.stored import open_index
+from bitnexus.node.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import (
     BLOCKS,
@@ -224,7 +225,8 @@ def test_a_write_protected_backup_is_as_good(tmp_path, backup):
         check=True,
         text=True,
     )
-    assert [[0, ""]] * len(commands) == json.loads(done.stdout)
+    warning = f"warning: {NO_RECOVERY_KEY}\n"
+    assert [[0, ""], [0, ""], [0, warning], [0, ""]] == json.loads(done.stdout)
 
 
 def spoil_unused_byte(backup):

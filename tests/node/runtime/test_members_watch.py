@@ -29,6 +29,7 @@ class Stage:
         self.replica = SimpleNamespace(
             raft=self.raft, halt_reason=None, no_space_reason="", transactions_applied=0
         )
+        self.replica.format_switch = SimpleNamespace(applied_format=1)
         self.own = REPORT
         self.connected = {B, C}
         self.sent = []
@@ -178,6 +179,10 @@ def test_the_core_and_older_members_drop_a_report():
     """`decode_message` is what a member of 0.2 has for everything that comes in."""
     with pytest.raises(InvalidMessageError):
         decode_message(encode_report(REPORT))
+
+
+def test_a_report_has_its_tag_where_version_0_2_expects_it():
+    assert b"\xa6Report" == encode_report(REPORT)[1:8]
 
 
 def test_message_that_is_no_report_is_left_to_the_core():
