@@ -79,6 +79,8 @@ class ExitCode(IntEnum):
     """The token is invalid or lacks the required right."""
     REPOSITORY_UNAVAILABLE = 30
     """The directory or the bucket of a backup repository cannot be read or written."""
+    NOT_A_PAYMENT = 31
+    """The proof is authentic, but proves a decline, a hold or another outcome not allowed."""
     HUNG_UP = 129
     """Stopped cleanly by SIGHUP, for example because the terminal was closed."""
     INTERRUPTED = 130

@@ -5,6 +5,7 @@ The membership is verified starting from the cluster id, so no node has to be tr
 
 from __future__ import annotations
 
+from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 from uuid import UUID
@@ -16,6 +17,13 @@ from bitnexus.node.cli.files import naming, read_genesis, reading, write_new
 from bitnexus.node.cli.group import OneLineGroup
 from bitnexus.node.cli.node_options import ClientOptions, JsonOption, with_options
 from bitnexus.node.cli.output import counted, one_line, print_fields, print_line, write_json
+from bitnexus.node.cli.proof_report import (
+    AllowOption,
+    allowed_outcomes,
+    conclude,
+    report_decision,
+    report_statement,
+)
 from bitnexus.node.files.text import decode_text
 
 if TYPE_CHECKING:
@@ -85,31 +93,48 @@ def get(
 
 @proof_app.command()
 def verify(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A proof saved with --out.")],
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="A proof saved with --out or --proof.")
+    ],
     *,
+    allow: AllowOption = None,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Verify a proof offline. Exits with code 19 if it is invalid.
+    """Verify the proof of a record, a transfer, a balance or a statement offline.
 
-    Without --genesis or --cluster-id, compare the printed cluster id with the expected id yourself.
+    Exits with code 19 if it is invalid, and with code 31 if it proves a decline or a hold. Without
+    --genesis or --cluster-id, compare the printed cluster id with the expected id yourself.
     """
-    from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, verify_proof
+    from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
+    from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
+    from bitnexus.node.proofs.statements import verify_statement
+    from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
 
-    known = known_cluster(genesis, cluster_id)
+    known, allowed = known_cluster(genesis, cluster_id), allowed_outcomes(allow)
+    is_known = known is not None
     with reading(file), file.open("rb") as opened:
-        raw = decode_text(opened.read(MAX_PROOF_BYTES + 1)).encode()
+        raw = opened.read(MAX_PROOF_BYTES + 1)
+        is_whole = len(raw) <= MAX_PROOF_BYTES
+        raw = decode_text(raw).encode() if is_whole else raw
+    stated = format_of(raw)
     try:
-        proved = verify_proof(raw, cluster_id=known)
+        if stated == STATEMENT_FORMAT:
+            with naming(file), BytesIO(raw) if is_whole else file.open("rb") as pages:
+                statement = verify_statement(pages, cluster_id=known)
+            report_statement(statement, is_known=is_known, as_json=as_json)
+        elif stated == DECISION_FORMAT:
+            decision = verify_decision(raw, cluster_id=known, allow=OUTCOMES)
+            report_decision(decision, allowed, is_known=is_known, as_json=as_json)
+        elif as_json:
+            write_json(dict(_facts(verify_proof(raw, cluster_id=known))))
+        else:
+            _show(verify_proof(raw, cluster_id=known), is_known=is_known)
     except ProofError as error:
         raise CommandError(
             f"{file} is not a valid proof: {error}", ExitCode.VERIFY_FAILED
         ) from error
-    if as_json:
-        write_json(dict(_facts(proved)))
-    else:
-        _show(proved, is_known=known is not None)
 
 
 @proof_app.command()
@@ -197,12 +222,7 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
         for name, value in _facts(proved)
     ]
     print_fields(rows)
-    print_line("")
-    print_line("The proof is valid: the transaction is in this cluster's chain.")
-    if not is_known:
-        print_line(
-            "Check that the cluster id is the expected one, or pass --cluster-id or --genesis."
-        )
+    conclude("The proof is valid: the transaction is in this cluster's chain.", is_known=is_known)
 
 
 @head_app.command("get")

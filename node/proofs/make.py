@@ -1,4 +1,4 @@
-"""Builds signed heads, inclusion proofs and consistency proofs from the applied chain.
+"""Builds signed heads, inclusion, statement and consistency proofs from the applied chain.
 
 The store verifies each Merkle path before returning it, so a damaged tree cannot produce a wrong
 proof. Each part of a proof costs O(log n) reads, so the work runs in threads with limited
@@ -10,33 +10,50 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
 
-from bitnexus.consensus.decisions import leaves_of
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.block import MAX_TIMESTAMP_US
+from bitnexus.consensus.decisions import decode_stored, is_decision
 from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.consensus.merkle import inclusion_proof, leaf_hash
 from bitnexus.node.outcomes import LedgerError
-from bitnexus.node.proofs.shapes import Consistency, MembersBlock, Proof, SealedHeader
-from bitnexus.node.proofs.signed_head import Head, origin_of
+from bitnexus.node.proofs.disclosure import BlockTree
+from bitnexus.node.proofs.shapes import (
+    DECISION_FORMAT,
+    STATEMENT_FORMAT,
+    Consistency,
+    DecisionProof,
+    EntriesBlock,
+    MembersBlock,
+    Proof,
+    SealedHeader,
+    StatementPage,
+)
+from bitnexus.node.proofs.signed_head import Head, newest_text, origin_of, sign_note
 from bitnexus.node.proofs.verify import FORMAT, signers_of
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container, Sequence
 
     from nacl.signing import SigningKey
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.outcomes import Receipt
     from bitnexus.storage.chain.contract import Chain
+    from bitnexus.storage.index.recent import Place
 
 _AT_ONCE: Final = 2
 """The limit on concurrent proof requests, which share a thread pool with other reads."""
 _KEPT_HEADS: Final = 64
+PAGE_READ_BYTES: Final = 16 << 20
+PAGE_DISCLOSED_BYTES: Final = 1 << 20
+"""A statement page ends when the blocks read, or the decisions disclosed, reach these sizes."""
 
 _Made = TypeVar("_Made")
 
@@ -46,6 +63,27 @@ class UnprovenError(LedgerError):
 
     Either the data is damaged on this node's disk, or the node was not yet a member at that size.
     """
+
+
+class StatementQuery(NamedTuple):
+    """The subject of a statement proof. `scope` holds the reader's accounts, or is None for all."""
+
+    account: str
+    size: int
+    from_us: int | None = None
+    to_us: int | None = None
+    balance_only: bool = False
+    scope: Container[str] | None = None
+
+    @property
+    def end_us(self) -> int:
+        """The last microsecond of the period."""
+        return MAX_TIMESTAMP_US if self.to_us is None else self.to_us
+
+    @property
+    def start_us(self) -> int:
+        """The first microsecond of the period. The period of a balance proof is empty."""
+        return self.end_us + 1 if self.balance_only else self.from_us or 0
 
 
 class ProofBuilder:
@@ -85,6 +123,25 @@ class ProofBuilder:
         assert receipt.index < size, "the head must cover the transaction's block"
         return await self._in_thread(partial(self._prove, receipt, size))
 
+    async def decision(
+        self, receipt: Receipt, size: int, account: str | None, *, scope: Container[str] | None
+    ) -> DecisionProof:
+        """Return the proof of a decision (see `BlockTree.disclose`). Raises like `transaction`."""
+        assert receipt.index < size, "the head must cover the decision's block"
+        return await self._in_thread(partial(self._prove_decision, receipt, size, account, scope))
+
+    async def statement(
+        self, query: StatementQuery, places: Sequence[Place], *, has_more: bool
+    ) -> tuple[StatementPage, Place | None]:
+        """Return a page of a statement proof, and its last place if another page follows.
+
+        `places` are consecutive entries of the account, of which the page may use only a prefix.
+        `has_more` is False only if no later entry precedes `query.size`. Raises like `transaction`.
+        """
+        assert places, "a page has at least one entry"
+        assert places[-1].index < query.size, "the head must cover every entry"
+        return await self._in_thread(partial(self._prove_page, query, places, has_more=has_more))
+
     async def consistency(self, old_size: int, new_size: int) -> Consistency:
         """Return a consistency proof between two chain sizes. Raises the same errors as `head`."""
         assert 0 < old_size <= new_size, "the sizes must be positive and in order"
@@ -112,19 +169,96 @@ class ProofBuilder:
     def _prove(self, receipt: Receipt, size: int) -> Proof:
         changes = self._changes(size)
         block = self._chain.block(receipt.index)
-        leaves = [leaf_hash(one) for one in leaves_of(block.transactions)]
         return Proof(
             format=FORMAT,
             cluster_id=self._cluster_id.hex(),
             id=str(UUID(bytes=receipt.id)),
             transaction=block.transactions[receipt.position].hex(),
             position=receipt.position,
-            transaction_path=_texts(inclusion_proof(leaves, receipt.position)),
+            transaction_path=BlockTree(block).path(receipt.position),
             block=self._sealed(block, size),
             size=size,
             head=self._head(size),
             members=[self._members_block(change, size) for change in changes],
         )
+
+    def _prove_decision(
+        self, receipt: Receipt, size: int, account: str | None, scope: Container[str] | None
+    ) -> DecisionProof:
+        changes = self._changes(size)
+        block = self._chain.block(receipt.index)
+        return DecisionProof(
+            format=DECISION_FORMAT,
+            cluster_id=self._cluster_id.hex(),
+            id=str(UUID(bytes=receipt.id)),
+            verdict=decode_stored(block.transactions[receipt.position]).verdict,
+            decision=BlockTree(block).disclose(receipt.position, account, scope=scope),
+            block=self._sealed(block, size),
+            size=size,
+            head=self._head(size),
+            members=[self._members_block(change, size) for change in changes],
+        )
+
+    def _prove_page(
+        self, query: StatementQuery, places: Sequence[Place], *, has_more: bool
+    ) -> tuple[StatementPage, Place | None]:
+        changes = self._changes(query.size)
+        blocks, version, is_closed = self._entries(query, places)
+        count = sum(len(block.entries) for block in blocks)
+        is_last = is_closed or (count == len(places) and not has_more)
+        page = StatementPage(
+            format=STATEMENT_FORMAT,
+            cluster_id=self._cluster_id.hex(),
+            account=query.account,
+            balance_only=query.balance_only,
+            from_us=query.from_us,
+            to_us=query.to_us,
+            blocks=blocks,
+            newest=self._newest(query, version) if is_last and not is_closed else None,
+            next=None,
+            size=query.size,
+            head=self._head(query.size),
+            members=[self._members_block(change, query.size) for change in changes],
+        )
+        return page, None if is_last else places[count - 1]
+
+    def _entries(
+        self, query: StatementQuery, places: Sequence[Place]
+    ) -> tuple[list[EntriesBlock], int, bool]:
+        """Return a page's blocks, its last version, and True if that entry follows the period."""
+        blocks: list[EntriesBlock] = []
+        read_bytes = disclosed_bytes = version = 0
+        for index, group in groupby(places, key=lambda place: place.index):
+            block = self._chain.block(index)
+            tree, entries = BlockTree(block), []
+            is_later = block.timestamp_us > query.end_us
+            is_within = query.start_us <= block.timestamp_us and not is_later
+            for place in group:
+                version = _version_at(block, place, query.account)
+                entry = tree.disclose(
+                    place.position, query.account, scope=query.scope, with_operation=is_within
+                )
+                entries.append(entry)
+                disclosed_bytes += len(block.transactions[place.position])
+                if is_later or disclosed_bytes >= PAGE_DISCLOSED_BYTES:
+                    break
+            sealed = msgspec.structs.asdict(self._sealed(block, query.size))
+            blocks.append(EntriesBlock(**sealed, entries=entries))
+            read_bytes += block.size_bytes
+            if is_later or disclosed_bytes >= PAGE_DISCLOSED_BYTES or read_bytes >= PAGE_READ_BYTES:
+                return blocks, version, is_later
+        return blocks, version, False
+
+    def _newest(self, query: StatementQuery, version: int) -> str:
+        tip = self._chain.tip(query.size - 1)
+        text = newest_text(
+            self._cluster_id,
+            Head(origin_of(self._cluster_id), query.size, tip.history.root()),
+            account=query.account,
+            version=version,
+            timestamp_us=tip.timestamp_us,
+        )
+        return sign_note(text, self._signing_key)
 
     def _changes(self, size: int) -> list[Block]:
         """Return block 0 and the membership changes, which must include this node's key."""
@@ -161,6 +295,15 @@ class ProofBuilder:
         (raw,) = block.transactions
         sealed = msgspec.structs.asdict(self._sealed(block, size))
         return MembersBlock(**sealed, transaction=raw.hex())
+
+
+def _version_at(block: Block, place: Place, account: str) -> int:
+    """Return the account's version after the entry at `place`. Raises UnprovenError."""
+    for raw in filter(is_decision, block.transactions[place.position : place.position + 1]):
+        for state in decode_decision(raw).accounts:
+            if state.name == account:
+                return state.version
+    raise UnprovenError(f"the index lists {place} for the wrong account; try another node")
 
 
 def _texts(path: tuple[bytes, ...]) -> list[str]:

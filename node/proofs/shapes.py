@@ -1,4 +1,4 @@
-"""The JSON schemas of proofs, used in proof files and by `GET /proofs/{id}` and `/consistency`.
+"""The JSON schemas of proofs, which proof files and HTTP responses share.
 
 Hashed and signed data is included as its exact bytes, in hex, so that a verifier decodes only the
 bytes that it has hashed.
@@ -6,11 +6,15 @@ bytes that it has hashed.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
+from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
+
+DECISION_FORMAT: Final = "bitnexus-decision/1"
+STATEMENT_FORMAT: Final = "bitnexus-statement/1"
 
 Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$", description="Bytes in hex")]
 Size = Annotated[
@@ -21,6 +25,10 @@ Note = Annotated[
 ]
 Path = Annotated[
     list[Hash], Meta(description="A Merkle path: the sibling hashes from leaf to root")
+]
+Micros = Annotated[
+    int,
+    Meta(ge=0, le=MAX_TIMESTAMP_US, description="An inclusive end of the period, in Unix µs"),
 ]
 
 
@@ -43,6 +51,16 @@ class MembersBlock(SealedHeader, frozen=True, kw_only=True, forbid_unknown_field
     transaction: Hex
 
 
+Members = Annotated[
+    list[MembersBlock],
+    Meta(
+        min_length=1,
+        description="Block 0 and every membership change in the first `size` blocks."
+        " They link the cluster id to the keys that signed the block and the head",
+    ),
+]
+
+
 class Proof(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An inclusion proof: the data needed to verify offline that a transaction is in the chain."""
 
@@ -57,14 +75,66 @@ class Proof(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
     block: SealedHeader
     size: Size
     head: Note
-    members: Annotated[
-        list[MembersBlock],
-        Meta(
-            min_length=1,
-            description="Block 0 and every membership change in the first `size` blocks."
-            " They link the cluster id to the keys that signed the block and the head",
-        ),
-    ]
+    members: Members
+
+
+class Disclosure(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A decision's leaf, the leaf's place in its block, and the parts that the proof discloses."""
+
+    position: Position
+    path: Annotated[Path, Meta(description="The Merkle path from the leaf to `transactions_root`")]
+    leaf: Annotated[Hex, Meta(description="The id, the verdict and the hash of every part")]
+    operation: Annotated[Hex, Meta(description="The salted operation. Null if withheld")] | None
+    results: Annotated[list[Hex], Meta(description="The salted results that are not withheld")]
+
+
+class DecisionProof(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A proof of an operation's verdict, which may be a decline, and of one account's new state."""
+
+    format: Literal["bitnexus-decision/1"]
+    cluster_id: Hash
+    id: TransactionId
+    verdict: Annotated[str, Meta(description="`accepted`, or the reason for the decline")]
+    decision: Disclosure
+    block: SealedHeader
+    size: Size
+    head: Note
+    members: Members
+
+
+class EntriesBlock(SealedHeader, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A block, with the decisions in it that change the statement's account."""
+
+    entries: Annotated[list[Disclosure], Meta(min_length=1)]
+
+
+class StatementPage(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """One page of a statement proof. A proof file holds every page, each on its own line."""
+
+    format: Literal["bitnexus-statement/1"]
+    cluster_id: Hash
+    account: str
+    balance_only: Annotated[bool, Meta(description="True if only the closing balance is proved")]
+    from_us: Micros | None
+    to_us: Micros | None
+    blocks: Annotated[list[EntriesBlock], Meta(min_length=1)]
+    newest: (
+        Annotated[
+            str,
+            Meta(
+                description="A member's signed note that the last entry is the account's newest."
+                " Null if another page follows, or if the last entry is later than the period"
+            ),
+        ]
+        | None
+    )
+    next: Annotated[str, Meta(description="Pass as `after`, with `size`, for the next page")] | None
+    size: Size
+    head: Note
+    members: Members
+
+
+AnyProof = Proof | DecisionProof | StatementPage
 
 
 class Consistency(Shape, frozen=True, kw_only=True):

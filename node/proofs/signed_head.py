@@ -36,6 +36,7 @@ MAX_NOTE_BYTES: Final = 64 << 10
 """The size limit for a signed note, which allows for 16 signatures of the largest type."""
 
 _ORIGIN: Final = "bitnexus-ledger/"
+_NEWEST_ORIGIN: Final = "bitnexus-newest/"
 _ED25519: Final = b"\x01"
 """The signed-note signature type for plain Ed25519."""
 _KEY_ID_BYTES: Final = 4
@@ -64,8 +65,7 @@ class Head:
 
     def signed(self, key: SigningKey) -> str:
         """Return the signed note: `text` followed by a signature line for `key`."""
-        raw = key_id(self.origin, bytes(key.verify_key)) + key.sign(self.text.encode()).signature
-        return f"{self.text}\n{_DASH}{self.origin} {b64encode(raw).decode()}\n"
+        return sign_note(self.text, key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +105,25 @@ class SignedHead:
 def origin_of(cluster_id: bytes) -> str:
     """Return the origin line of a cluster's heads, which is also the name of its signing keys."""
     return _ORIGIN + cluster_id.hex()
+
+
+def newest_text(
+    cluster_id: bytes, head: Head, *, account: str, version: int, timestamp_us: int
+) -> str:
+    """Return the text of the note "`version` is the account's newest version at this head".
+
+    `timestamp_us` is the time of the head's last block. The note has the layout of a head but
+    another origin, so neither can pass for the other.
+    """
+    start = Head(_NEWEST_ORIGIN + cluster_id.hex(), head.size, head.root).text
+    return f"{start}{account.encode().hex()}\n{version}\n{timestamp_us}\n"
+
+
+def sign_note(text: str, key: SigningKey) -> str:
+    """Return `text` followed by a signature line. The first line of `text` is the key name."""
+    name = text.partition("\n")[0]
+    raw = key_id(name, bytes(key.verify_key)) + key.sign(text.encode()).signature
+    return f"{text}\n{_DASH}{name} {b64encode(raw).decode()}\n"
 
 
 def key_id(name: str, public_key: bytes) -> bytes:

@@ -37,7 +37,7 @@ const fail = (field, detail) => {
  * Resolves to `{ ok, steps, transaction, block, members, head }`. Each step is `{ title, detail, ok }`. Verification
  * stops at the first failed step, which also names the invalid `field`. On failure, only `ok` and `steps` are set.
  */
-export async function checkProof(proof, clusterId) {
+async function checkProof(proof, clusterId) {
   return inSteps((step) => verifyProof(step, proof, clusterId));
 }
 
@@ -48,7 +48,7 @@ export async function checkProof(proof, clusterId) {
  * supplies the current head. `consistency` is `/ledger/consistency?from=SAVED_SIZE&to=CURRENT_SIZE`, or null if the
  * current chain is shorter. Resolves to `{ ok, steps, saved, latest }`, where the last two are heads.
  */
-export async function checkHead(saved, latest, clusterId) {
+async function checkHead(saved, latest, clusterId) {
   return inSteps(async (step) => {
     const old = await step("The file is a signed head of this cluster", () => {
       const head = parseHead(decodeText(saved).replace(/\r\n?/g, "\n"));
@@ -87,8 +87,8 @@ async function inSteps(work) {
   }
 }
 
-async function verifyProof(step, given, clusterId) {
-  const proof = await step("The file is a proof", () => [`Its format is ${FORMAT}.`, readProof(given)]);
+/** Verify the link from the cluster id to the head and the members, which every proof format contains. */
+async function verifyAnchor(step, proof, clusterId) {
   await step("The proof matches the cluster id", () => {
     if (toHex(proof.cluster_id) !== clusterId) {
       fail("cluster_id", `The proof belongs to a different cluster, with id ${toHex(proof.cluster_id)}.`);
@@ -97,28 +97,40 @@ async function verifyProof(step, given, clusterId) {
   });
   const head = await step("The proof contains a signed head of that cluster", () => readHead(proof, clusterId));
   const roster = await step("The membership history is valid from block 0", () => readMembers(proof, head));
-  const block = await step("The block is in the chain, and a member sealed it", () => readBlock(proof, head, roster));
-  const transaction = await step("The transaction is in that block, unchanged", () => readTransaction(proof, block));
-  const signer = await step("A member signed the chain head", async () => {
+  return { head, roster };
+}
+
+/** Verify the signature of the head, and return the signer's name. */
+function verifySigner(step, head, roster) {
+  return step("A member signed the chain head", async () => {
     const key = await signerOf(head, roster.allMembers.keys());
     const { name } = roster.allMembers.get(key);
     return [`${name} signed the head, which covers ${blocks(head.size)}.`, name];
   });
+}
+
+async function verifyProof(step, given, clusterId) {
+  const proof = await step("The file is a proof", () => [`Its format is ${FORMAT}.`, readProof(given, PROOF)]);
+  const { head, roster } = await verifyAnchor(step, proof, clusterId);
+  const block = await step("The block is in the chain, and a member sealed it", () => readBlock("block", proof.block, proof, head, roster));
+  const transaction = await step("The transaction is in that block, unchanged", () => readTransaction(proof, block));
+  const signer = await verifySigner(step, head, roster);
   return {
     transaction,
-    block: {
-      index: Number(block.index),
-      position: Number(proof.position),
-      transactions: Number(block.count),
-      hash: toHex(block.hash),
-      time: isoOf(block.timestamp),
-      sealer: block.sealerName,
-    },
+    block: describeBlock(block, proof.position),
     members: [...roster.allMembers.values()],
     head: { ...describeHead(head), signer },
   };
 }
 
+const describeBlock = (block, position) => ({
+  index: Number(block.index),
+  position: Number(position),
+  transactions: Number(block.count),
+  hash: toHex(block.hash),
+  time: isoOf(block.timestamp),
+  sealer: block.sealerName,
+});
 const describeHead = ({ size, root, note }) => ({ size: Number(size), root: toHex(root), note });
 
 // The parts of a proof
@@ -164,22 +176,22 @@ const CHANGE_VERBS = {
   recover: "is a forced recovery that kept only",
 };
 
-async function readBlock(proof, head, roster) {
-  const block = await openBlock("block", proof.block);
-  await checkInclusion("block", proof.block, block, head);
+async function readBlock(field, part, proof, head, roster) {
+  const block = await openBlock(field, part);
+  await checkInclusion(field, part, block, head);
   if (block.index === 0n) {
-    if (!isEqual(block.hash, proof.cluster_id)) fail("block", "The hash of block 0 does not match the cluster id.");
-    if (!isZero(proof.block.signature)) fail("block.signature", "Block 0 must not have a signature.");
+    if (!isEqual(block.hash, proof.cluster_id)) fail(field, "The hash of block 0 does not match the cluster id.");
+    if (!isZero(part.signature)) fail(`${field}.signature`, "Block 0 must not have a signature.");
     return [`It is the genesis block, created on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName: null }];
   }
-  await checkSeal("block", block, proof.cluster_id, roster);
+  await checkSeal(field, block, proof.cluster_id, roster);
   const sealerName = roster.allMembers.get(toHex(block.sealer)).name;
   return [`It is block ${block.index}, which ${sealerName} sealed on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName }];
 }
 
 async function readTransaction(proof, block) {
   const { id, user, kind, payload } = decodeTransaction("transaction", proof.transaction);
-  const uuid = toHex(id).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+  const uuid = toUuid(id);
   if (proof.id !== uuid) fail("id", `The transaction's id, ${uuid}, differs from the id stated in the proof.`);
   const leaf = await leafOf(proof.transaction);
   if (!(await isIncluded(leaf, proof.position, block.count, proof.transaction_path, block.root))) {
@@ -369,8 +381,8 @@ function microsOf(text) {
 // Signed heads: C2SP tlog-checkpoint
 
 /** Parse a signed head into `{ origin, size, root, text, note, signatures }` without verifying its signatures. */
-export function parseHead(note) {
-  const other = (why) => fail("head", `Invalid signed head: ${why}.`);
+function parseHead(note, field = "head") {
+  const other = (why) => fail(field, `Invalid signed head: ${why}.`);
   if (encode(note).length > MAX_NOTE_BYTES) other("it is too long");
   if (/[\x00-\x09\x0b-\x1f]/.test(note)) other("it contains a control character");
   const end = note.lastIndexOf("\n\n");
@@ -391,7 +403,7 @@ export function parseHead(note) {
 }
 
 /** Return the key among `keys` that signed a head. An invalid signature by any of them rejects the head. */
-async function signerOf({ origin, text, signatures }, keys) {
+async function signerOf({ origin, text, signatures }, keys, field = "head") {
   const known = new Map();
   for (const key of keys) {
     const hash = await sha256(encode(`${origin}\n\x01`), fromHex(key));
@@ -402,11 +414,11 @@ async function signerOf({ origin, text, signatures }, keys) {
     const key = name === origin ? known.get(toHex(keyId)) : undefined;
     if (key === undefined) continue;
     if (!(await isSigned(fromHex(key), encode(text), signature))) {
-      fail("head", "The signature of the head does not match its contents.");
+      fail(field, "The signature of the head does not match its contents.");
     }
     signer ??= key;
   }
-  return signer ?? fail("head", "The head is not signed by any current or former member.");
+  return signer ?? fail(field, "The head is not signed by any current or former member.");
 }
 
 /** Verify that the chain of an old head is a prefix of the current chain (RFC 9162, section 2.1.4.2). */
@@ -495,6 +507,7 @@ const toNumber = (bytes) => BigInt(`0x${toHex(Uint8Array.from(bytes).reverse())}
 // Encoding and formatting
 
 const toHex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+const toUuid = (id) => toHex(id).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 const fromHex = (text) => Uint8Array.from({ length: text.length / 2 }, (_, at) => parseInt(text.slice(2 * at, 2 * at + 2), 16));
 const isEqual = (one, other) => one.length === other.length && one.every((byte, at) => byte === other[at]);
 const isZero = (bytes) => bytes.every((byte) => byte === 0);
@@ -530,7 +543,7 @@ const list = (names) => names.join(", ").replace(/, ([^,]*)$/, " and $1");
 const isoOf = (micros) => new Date(Number(micros / 1000n)).toISOString().replace("Z", `${micros % 1000n}`.padStart(3, "0") + "Z");
 
 /** Format an ISO 8601 timestamp for display, in UTC. */
-export function showTime(iso) {
+function showTime(iso) {
   const text = new Date(iso).toLocaleString("en-GB", { dateStyle: "long", timeStyle: "medium", timeZone: "UTC" });
   return `${text} UTC`;
 }
@@ -557,7 +570,7 @@ function readJson(text) {
   const next = () => token.exec(text) ?? stop();
   const items = (close, depth, item) => {
     const found = [];
-    if (depth > 4) stop();
+    if (depth > 5) stop();
     let one = next();
     if (one[1] === close) return found;
     for (;;) {
@@ -605,7 +618,7 @@ function readShape(entries, shape, place) {
   const read = {};
   for (const [name, value] of entries) {
     const known = Object.hasOwn(shape, name) ? shape[name](value, `${place}.${name}`) : undefined;
-    read[name] = known ?? fail("$", `Invalid proof: ${place}.${name} does not conform to the format ${FORMAT}.`);
+    read[name] = known === undefined ? fail("$", `Invalid proof: ${place}.${name} does not conform to the format.`) : known;
   }
   const missing = Object.keys(shape).find((name) => !Object.hasOwn(read, name));
   return missing === undefined ? read : fail("$", `Invalid proof: ${place}.${missing} is missing.`);
@@ -623,24 +636,23 @@ const asList = (read) => (value, place) => {
 };
 const SEALED = { index: asUnsigned, header: asHex, signature: asHex, history_path: asList(asHash) };
 const MEMBERS = { ...SEALED, transaction: asHex };
+const asObjects = (shape) => (value, place) => (value?.length > 0 ? asList((one, at) => readShape(one, shape, at))(value, place) : undefined);
+const ANCHOR = { cluster_id: asHash, size: asSize, head: asText, members: asObjects(MEMBERS) };
 const PROOF = {
   format: (value) => (value === FORMAT ? value : undefined),
-  cluster_id: asHash,
+  ...ANCHOR,
   id: asText,
   transaction: asHex,
   position: asUnsigned,
   transaction_path: asList(asHash),
   block: (value, place) => readShape(value, SEALED, place),
-  size: asSize,
-  head: asText,
-  members: (value, place) => (value?.length > 0 ? asList((one, at) => readShape(one, MEMBERS, at))(value, place) : undefined),
 };
 const CONSISTENCY = { old_size: asSize, old_root: asHash, new_size: asSize, new_root: asHash, path: asList(asHash), head: asText };
 
-function readProof(given) {
+function readProof(given, shape) {
   const length = typeof given === "string" ? given.length : given.byteLength;
   if (length > MAX_PROOF_BYTES) fail("$", "The file is too large to be a proof.");
-  return readShape(readJson(decodeText(given)), PROOF, "proof");
+  return readShape(readJson(decodeText(given)), shape, "proof");
 }
 
 // Transactions and headers: canonical msgpack, in which each value has exactly one encoding
@@ -710,14 +722,14 @@ class Reader {
     return value < most ? value : this.stop();
   }
 
-  /** Read the next value. Binary values are allowed only at depth 0 (record fields). A payload starts at depth 1. */
+  /** Read the next value. A payload starts at depth 1 and has no binary values. NUL characters are allowed only below depth 0. */
   value(depth) {
     const mark = this.take(1)[0];
     if (mark < 0x80) return BigInt(mark);
     if (mark >= 0xe0) return BigInt(mark - 0x100);
     if (mark < 0x90) return this.map(mark - 0x80, depth);
     if (mark < 0xa0) return this.array(mark - 0x90, depth);
-    if (mark < 0xc0) return this.text(mark - 0xa0);
+    if (mark < 0xc0) return this.text(mark - 0xa0, depth);
     if (mark >= 0xc4 && mark <= 0xc6 && depth > 0) this.stop();
     switch (mark) {
       case 0xc0: return null;
@@ -735,9 +747,9 @@ class Reader {
       case 0xd1: return this.negative(2, -0x80n);
       case 0xd2: return this.negative(4, -0x8000n);
       case 0xd3: return this.negative(8, -0x80000000n);
-      case 0xd9: return this.text(this.whole(1, 0x20n));
-      case 0xda: return this.text(this.whole(2, 0x100n));
-      case 0xdb: return this.text(this.whole(4, 0x10000n));
+      case 0xd9: return this.text(this.whole(1, 0x20n), depth);
+      case 0xda: return this.text(this.whole(2, 0x100n), depth);
+      case 0xdb: return this.text(this.whole(4, 0x10000n), depth);
       case 0xdc: return this.array(this.whole(2, 0x10n), depth);
       case 0xdd: return this.array(this.whole(4, 0x10000n), depth);
       case 0xde: return this.map(this.whole(2, 0x10n), depth);
@@ -752,10 +764,10 @@ class Reader {
     return Number.isFinite(value) ? value : this.stop();
   }
 
-  text(length) {
+  text(length, depth) {
     try {
       const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(this.take(length));
-      return text.includes("\0") ? this.stop() : text;
+      return depth >= 0 && text.includes("\0") ? this.stop() : text;
     } catch {
       return this.stop();
     }
@@ -812,3 +824,6 @@ function toFields(payload) {
   const show = (value) => (typeof value === "string" ? value : toJson(value));
   return payload instanceof Map ? Array.from(payload, ([name, value]) => [name, show(value)]) : [["payload", show(payload)]];
 }
+
+// The public functions are checkProof, checkHead, parseHead and showTime. The other names serve account_proof.js.
+export { checkProof, checkHead, parseHead, showTime, ANCHOR, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, readBlock, readProof, readShape, signerOf, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };

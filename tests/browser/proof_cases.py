@@ -236,25 +236,27 @@ def places(document, path=()):
             yield from places(each, (*path, key))
 
 
-def changed_cases():
+def changed_cases(golden=GOLDEN):
     """The golden proof, and the same with one place changed, in every way that may pass."""
-    golden_id = GOLDEN["cluster_id"]
-    yield Case("golden", json.dumps(GOLDEN), golden_id)
-    yield Case("another ledger", json.dumps(GOLDEN), "00" * 32)
-    for path in places(GOLDEN):
+    golden_id = golden["cluster_id"]
+    yield Case("golden", json.dumps(golden), golden_id)
+    yield Case("another ledger", json.dumps(golden), "00" * 32)
+    for path in places(golden):
         *above, last = path
-        value = GOLDEN
+        value = golden
         for key in path:
             value = value[key]
         if isinstance(value, str):
             flipped = value[:-1] + ("0" if value[-1] != "0" else "1")
             others = [flipped, value[:-2], value + "00", value.upper(), "", None, 7]
+        elif value is None:
+            others = ["", 0, []]
         elif isinstance(value, int):
             others = [value + 1, -1, float(value), str(value), True, 1 << 70]
         else:
             others = [value[1:], value[:-1], [*value, *value[-1:]], {}, None]
         for number, other in enumerate(others):
-            document = json.loads(json.dumps(GOLDEN))
+            document = json.loads(json.dumps(golden))
             place = document
             for key in above:
                 place = place[key]

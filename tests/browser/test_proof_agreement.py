@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.browser.account_cases import account_cases, javascript_verdict, python_verdict
 from tests.browser.proof_cases import Chain, all_cases, encode
+from tests.node.proofs.tampering import BANK
 
 WEB = Path(__file__).parents[2] / "node" / "web"
 ORIGIN = "http://localhost/"
@@ -25,6 +27,10 @@ async ([module, method, cases]) => {
 """
 
 
+def module_of(method):
+    return "proof.js" if method in {"checkProof", "checkHead"} else "account_proof.js"
+
+
 def in_chromium(page, method, cases):
     def answer(route):
         file = WEB / route.request.url.removeprefix(ORIGIN)
@@ -35,7 +41,7 @@ def in_chromium(page, method, cases):
 
     page.route("**", answer)
     page.goto(ORIGIN)
-    return json.loads(page.evaluate(CHECK_ALL, ["/proof.js", method, cases]))
+    return json.loads(page.evaluate(CHECK_ALL, [f"/{module_of(method)}", method, cases]))
 
 
 def in_node(folder, method, cases):
@@ -44,7 +50,7 @@ def in_node(folder, method, cases):
         pytest.skip("there is no `node` (Node.js) on PATH")
     shutil.copytree(WEB, folder / "web", dirs_exist_ok=True)
     (folder / "web" / "package.json").write_text('{"type": "module"}')
-    (folder / "cases.json").write_text(json.dumps(["./web/proof.js", method, cases]))
+    (folder / "cases.json").write_text(json.dumps([f"./web/{module_of(method)}", method, cases]))
     program = "import { readFileSync } from 'node:fs';"
     program += f"console.log(await ({CHECK_ALL})(JSON.parse(readFileSync('cases.json'))))"
     (folder / "check.mjs").write_text(program)
@@ -124,3 +130,18 @@ def test_a_chain_has_only_grown_since_a_head_was_kept(check):
     for field, cases in refused.items():
         results = check("checkHead", cases)
         assert [field] * len(cases) == [result["steps"][-1]["field"] for result in results]
+
+
+def test_decisions_and_statements_get_the_same_verdicts_as_in_python(check):
+    cases = account_cases()
+    results = check("checkFile", [[text, BANK.cluster_id.hex()] for text in cases.values()])
+    expected = {name: python_verdict(text) for name, text in cases.items()}
+    assert expected == dict(zip(cases, map(javascript_verdict, results), strict=True))
+
+
+def test_a_decline_passes_only_with_an_opt_in(check):
+    given = [json.dumps(BANK.decision("decline", "ada")), BANK.cluster_id.hex()]
+    options = [{}, {"allow": ["held"]}, {"allow": ["declined"]}]
+    results = check("checkDecision", [[*given, option] for option in options])
+    assert [False, False, True] == [result["ok"] for result in results]
+    assert [False] == [result["ok"] for result in check("checkProof", [given])]

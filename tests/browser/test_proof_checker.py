@@ -8,6 +8,8 @@ from playwright.sync_api import expect
 from bitnexus import Ledger
 from bitnexus.node.api.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
+from tests.node.proofs.bank import lines
+from tests.node.proofs.tampering import BANK, tampered_statements
 
 CHAIN = Chain().seal(encode({"amount": "1250.00", "memo": "<b>Rent</b>", "rate": 1.0, "n": 2**63}))
 PROOF = json.dumps(CHAIN.prove())
@@ -60,6 +62,27 @@ def test_a_proof_of_another_ledger_is_refused(checker):
     expect(checker.get_by_role("listitem").last).to_contain_text(CHAIN.cluster_id)
     checker.get_by_label("Cluster id").fill(f" {CHAIN.cluster_id.upper()}\n")
     expect(heading(checker, "The proof is valid")).to_be_visible()
+
+
+def test_only_a_posted_transfer_looks_like_a_payment(checker):
+    for name, title, tone in [
+        ("payment", "The proof is valid: this transfer was posted", "good"),
+        ("decline", "Not a payment: this request was declined", "bad"),
+        ("hold", "Not a payment: this hold only reserved money", "warn"),
+    ]:
+        give(checker, json.dumps(BANK.decision(name, "ada")), BANK.cluster_id.hex())
+        expect(checker.locator(f".verdict.{tone}").get_by_role("heading")).to_have_text(title)
+    expect(checker.get_by_text("50.00 EUR", exact=True)).to_be_visible()
+
+
+def test_a_statement_is_shown_only_if_it_is_complete(checker):
+    give(checker, lines(BANK.statement("ada", limit=4)), BANK.cluster_id.hex())
+    expect(heading(checker, "this statement is complete")).to_be_visible()
+    expect(checker.get_by_role("row")).to_have_count(12)
+    expect(checker.get_by_role("cell", name="<b>Tea</b>")).to_be_visible()
+    give(checker, tampered_statements()["dropped entry"][0], BANK.cluster_id.hex())
+    expect(heading(checker, "The proof is invalid")).to_be_visible()
+    expect(checker.get_by_role("row")).to_have_count(0)
 
 
 def test_a_proof_may_be_dropped(checker):

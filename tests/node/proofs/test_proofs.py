@@ -376,7 +376,7 @@ async def test_a_time_that_no_block_may_have_is_refused():
 async def test_a_block_of_an_unknown_version_is_refused(version, monkeypatch):
     """Sealed by a member, with the fields of version 1: they may mean something else there."""
     node = await make_node()
-    monkeypatch.setattr(block_module, "FORMAT_VERSION", version)
+    monkeypatch.setitem(block_module.Sealer.seal.__kwdefaults__, "version", version)
     node.seal([raw_of(20)])
     proof = await prove(node, 20, 7)
     assert f"block.header: block format {version} is not supported (expected 1)" == refusal_of(

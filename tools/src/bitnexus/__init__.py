@@ -145,9 +145,16 @@ if TYPE_CHECKING:
         UnknownChangeError as UnknownChangeError,
     )
     from bitnexus.node.peers.transport import TransportError as TransportError
+    from bitnexus.node.proofs.decisions import OutcomeError as OutcomeError
+    from bitnexus.node.proofs.decisions import ProvedBalance as ProvedBalance
+    from bitnexus.node.proofs.decisions import ProvedDecision as ProvedDecision
+    from bitnexus.node.proofs.decisions import verify_decision as verify_decision
     from bitnexus.node.proofs.signed_head import Head as Head
     from bitnexus.node.proofs.signed_head import HeadError as HeadError
     from bitnexus.node.proofs.signed_head import SignedHead as SignedHead
+    from bitnexus.node.proofs.statements import ProvedEntry as ProvedEntry
+    from bitnexus.node.proofs.statements import ProvedStatement as ProvedStatement
+    from bitnexus.node.proofs.statements import verify_statement as verify_statement
     from bitnexus.node.proofs.verify import ProofError as ProofError
     from bitnexus.node.proofs.verify import ProvedTransaction as ProvedTransaction
     from bitnexus.node.proofs.verify import verify_proof as verify_proof
@@ -216,7 +223,9 @@ _NAMES: Final = {
     "node.identity": "IdentityError",
     "node.outcomes": "BehindError LedgerError LostChainError NoLeaderError NodeFailedError "
     "RefusedError UnknownChangeError",
+    "node.proofs.decisions": "OutcomeError ProvedBalance ProvedDecision verify_decision",
     "node.proofs.signed_head": "Head HeadError SignedHead",
+    "node.proofs.statements": "ProvedEntry ProvedStatement verify_statement",
     "node.proofs.verify": "ProofError ProvedTransaction verify_proof",
     "node.runtime.node": "Node",
     "node.peers.transport": "TransportError",

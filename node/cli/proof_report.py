@@ -1,0 +1,192 @@
+"""Prints verified decisions, balances and statements for `proof`, `balance` and `statement`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.output import (
+    counted,
+    one_line,
+    print_fields,
+    print_line,
+    print_table,
+    write_json,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from bitnexus.node.proofs.decisions import ProvedBalance, ProvedDecision
+    from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
+
+AllowOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="OUTCOME",
+        help="Also exit with 0 for this outcome: declined, held, voided, expired or undisclosed.",
+    ),
+]
+_CONCLUSIONS: Final = {
+    "posted": "The proof is valid: this transfer was posted.",
+    "recorded": "The proof is valid: this record is in the cluster's chain.",
+    "applied": "The proof is valid: this account operation was accepted. It moved no money.",
+    "declined": "NOT A PAYMENT: this request was declined.",
+    "held": "NOT A PAYMENT: this hold only reserved money.",
+    "voided": "NOT A PAYMENT: a hold was voided.",
+    "expired": "NOT A PAYMENT: a hold expired.",
+    "undisclosed": "NOT A PAYMENT: the proof withholds the operation.",
+}
+_ENTRY_COLUMNS: Final = ("VERSION", "RECORDED", "OUTCOME", "AMOUNT", "BALANCE", "HELD", "MEMO")
+
+
+def allowed_outcomes(given: list[str] | None) -> set[str]:
+    """Return the outcomes for which a command exits with 0. Raises CommandError."""
+    from bitnexus.node.proofs.decisions import FINAL_OUTCOMES
+
+    for outcome in given or ():
+        if outcome not in _CONCLUSIONS:
+            detail = f"--allow: {outcome!r} is not one of {', '.join(_CONCLUSIONS)}"
+            raise CommandError(detail, ExitCode.USAGE)
+    return {*FINAL_OUTCOMES, *(given or ())}
+
+
+def report_decision(
+    proved: ProvedDecision, allowed: Collection[str], *, is_known: bool, as_json: bool
+) -> None:
+    """Print a decision, and then raise CommandError if its outcome is not in `allowed`."""
+    summary = {"outcome": proved.outcome, "reason": proved.reason, "id": str(proved.id)}
+    state = _state_fields(proved.state)
+    place = {
+        "index": proved.index,
+        "position": proved.position,
+        "block_hash": proved.block_hash.hex(),
+        "timestamp": _time_text(proved.timestamp_us),
+        **_head_fields(proved),
+    }
+    if as_json:
+        parts = {"facts": proved.facts, "operation": proved.operation, "state": state}
+        write_json({**summary, **parts, "withheld_results": proved.withheld_results, **place})
+    else:
+        operation = dict(proved.operation or {})
+        if "postings" in operation:
+            operation["postings"] = ", ".join(
+                " ".join(posting.values()) for posting in operation["postings"]
+            )
+        withheld = ["the operation"] * (proved.operation is None)
+        withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
+        hidden = {"withheld": " and ".join(withheld) or None}
+        _print_rows(summary, proved.facts, operation, state or {}, hidden, place)
+        conclude(_CONCLUSIONS[proved.outcome], is_known=is_known)
+    require_outcome(proved, allowed)
+
+
+def require_outcome(proved: ProvedDecision, allowed: Collection[str]) -> None:
+    """Raise CommandError if a decision's outcome is not in `allowed`."""
+    if proved.outcome not in allowed:
+        detail = f"the proof is authentic, but its outcome is {proved.outcome}, not a payment"
+        advice = f"Pass --allow {proved.outcome} if you expect this outcome"
+        raise CommandError(f"{detail}. {advice}", ExitCode.NOT_A_PAYMENT)
+
+
+def report_statement(proved: ProvedStatement, *, is_known: bool, as_json: bool) -> None:
+    """Print a statement or a balance, and the time up to which it is proved."""
+    summary = {
+        "account": proved.account,
+        "currency": proved.currency,
+        "from": _time_text(proved.from_us),
+        "to": _time_text(proved.to_us),
+        "through": _time_text(proved.through_us),
+        "opening_balance": None if proved.balance_only else f"{proved.opening_balance:f}",
+        "closing_balance": f"{proved.closing_balance:f}",
+        "held": proved.closing and f"{proved.closing.held:f}",
+        "version": proved.closing and proved.closing.version,
+        **_head_fields(proved),
+        "attested_by": proved.attested_by and proved.attested_by.name,
+    }
+    if as_json:
+        entries = [_entry_fields(entry) for entry in proved.entries]
+        write_json({**summary, "balance_only": proved.balance_only, "entries": entries})
+        return
+    if proved.entries:
+        rows = map(_entry_row, proved.entries)
+        print_table(_ENTRY_COLUMNS, rows, right="VERSION AMOUNT BALANCE HELD")
+        print_line("")
+    _print_rows(summary)
+    claim = "the statement is complete through"
+    if proved.balance_only:
+        claim = f"the balance was {summary['closing_balance']} {proved.currency} at"
+    if proved.closing is None:
+        claim = "the account did not exist at"
+    end = (
+        ""
+        if proved.attested_by is None
+        else f" Blocks after {proved.head.size - 1} are not covered."
+    )
+    conclude(f"The proof is valid: {claim} {summary['through']}.{end}", is_known=is_known)
+
+
+def conclude(sentence: str, *, is_known: bool) -> None:
+    """Print the result of a verification, with a warning if no cluster id was specified."""
+    print_line("")
+    print_line(sentence)
+    if not is_known:
+        print_line(
+            "Check that the cluster id is the expected one, or pass --cluster-id or --genesis."
+        )
+
+
+def _print_rows(*groups: Mapping[str, object]) -> None:
+    print_fields(
+        (name.replace("_", " "), value if isinstance(value, str) else one_line(value))
+        for group in groups
+        for name, value in group.items()
+        if value is not None
+    )
+
+
+def _head_fields(proved: ProvedDecision | ProvedStatement) -> dict[str, object]:
+    return {
+        "cluster_id": proved.cluster_id.hex(),
+        "size": proved.head.size,
+        "root": proved.head.root.hex(),
+        "signer": proved.signer.name,
+        "signer_key": proved.signer.public_key.hex(),
+    }
+
+
+def _state_fields(state: ProvedBalance | None) -> dict[str, object] | None:
+    from dataclasses import asdict
+    from decimal import Decimal
+
+    if state is None:
+        return None
+    fields = asdict(state).items()
+    return {name: f"{value:f}" if isinstance(value, Decimal) else value for name, value in fields}
+
+
+def _entry_fields(entry: ProvedEntry) -> dict[str, object]:
+    return {
+        "id": str(entry.id),
+        "outcome": entry.outcome,
+        "operation": entry.operation,
+        "state": _state_fields(entry.state),
+        "index": entry.index,
+        "position": entry.position,
+        "timestamp": _time_text(entry.timestamp_us),
+    }
+
+
+def _entry_row(entry: ProvedEntry) -> list[str]:
+    state = entry.state
+    amounts = (f"{amount:f}" for amount in (state.amount, state.balance, state.held))
+    memo = "(operation withheld)" if entry.operation is None else entry.operation.get("memo", "")
+    return [str(state.version), _time_text(entry.timestamp_us) or "", entry.outcome, *amounts, memo]
+
+
+def _time_text(timestamp_us: int | None) -> str | None:
+    from bitnexus.node.api.serializers import time_text
+
+    return None if timestamp_us is None else time_text(timestamp_us)

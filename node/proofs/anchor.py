@@ -1,0 +1,231 @@
+"""Verifies the part that all proofs share: the link from the cluster id to a head and its blocks.
+
+The only trusted input is the cluster id, the hash of block 0, which lists the initial members. Each
+later membership change must be valid and sealed by an eligible member, and every block in the proof
+must be a leaf of the head's tree. This shows that the block's sealer and the head's signer are
+current or former members. Omitting a change can hide a removal but cannot add a member.
+
+The signer is still trusted. A malicious member can sign a different chain, which is detected only
+by comparing two heads that turn out to be inconsistent.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from bitnexus.consensus.block import (
+    FORMAT_VERSION,
+    HASH_BYTES,
+    MAX_TIMESTAMP_US,
+    InvalidBlockError,
+    block_from_parts,
+    check_content,
+    check_signature,
+)
+from bitnexus.consensus.errors import PicklableError
+from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.merkle import leaf_hash, verify_inclusion
+from bitnexus.consensus.payload import ENCODER
+from bitnexus.node.input.identifiers import HashLike, to_hash
+from bitnexus.node.proofs.signed_head import HeadError, origin_of, parse_head
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.proofs.shapes import AnyProof, SealedHeader
+    from bitnexus.node.proofs.signed_head import Head, SignedHead
+
+MAX_PROOF_BYTES: Final = 16 << 20
+"""The size limit for a proof or one page of it. It allows for a thousand membership changes."""
+
+_Shape = TypeVar("_Shape")
+
+
+class ProofError(PicklableError, ValueError):
+    """A proof failed verification. `field` is the path of the invalid part."""
+
+    def __init__(self, field: str, detail: str) -> None:
+        super().__init__(f"{field}: {detail}")
+        self.field = field
+        self.detail = detail
+
+
+@dataclass(frozen=True, slots=True)
+class Anchor:
+    """A cluster id, a head of that cluster, and the members as of that head."""
+
+    cluster_id: bytes
+    signed: SignedHead
+    roster: Roster
+
+    def signer_of(self, field: str, signed: SignedHead) -> Member:
+        """Return the current or former member that signed a note. Raises ProofError."""
+        known = signers_of(self.roster)
+        try:
+            return known[signed.verify(known)]
+        except HeadError as error:
+            raise ProofError(field, str(error)) from None
+
+    def check_block(self, field: str, each: SealedHeader) -> Block:
+        """Check that the head covers a block and that a member sealed it. Raises ProofError."""
+        block = _block_of(field, each, [])
+        _check_place(field, each, block, self.signed.head)
+        if block.index == 0:
+            if block.hash != self.cluster_id:
+                raise ProofError(field, "the hash of block 0 does not match the cluster id")
+            if any(block.signature):
+                raise ProofError(f"{field}.signature", "block 0 must not have a signature")
+        else:
+            _check_seal(field, block, self.cluster_id, self.roster)
+        return block
+
+
+def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
+    """Decode a proof's JSON. Raises ProofError."""
+    if len(raw) > MAX_PROOF_BYTES:
+        raise ProofError("$", f"the proof is larger than {MAX_PROOF_BYTES} bytes")
+    try:
+        return msgspec.json.decode(raw, type=shape)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise ProofError("$", f"malformed proof: {error}") from None
+
+
+def check_anchor(proof: AnyProof, cluster_id: HashLike | None) -> Anchor:
+    """Check a proof's cluster id, head and members. The caller must check the head's signer."""
+    named = from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
+    if cluster_id is not None and named != to_hash(cluster_id):
+        raise ProofError("cluster_id", f"the proof belongs to another cluster, {named.hex()}")
+    signed = read_note("head", proof.head)
+    if signed.head.origin != origin_of(named):
+        raise ProofError("head", "the head belongs to another cluster")
+    if signed.head.size != proof.size:
+        raise ProofError("size", f"is {proof.size}, but the head covers {signed.head.size} blocks")
+    return Anchor(named, signed, _check_members(proof, named, signed.head))
+
+
+def check_leaf(field: str, leaf: bytes, position: int, path: Sequence[str], block: Block) -> None:
+    """Check that an unhashed leaf is at `position` in a block. Raises ProofError."""
+    is_included = verify_inclusion(
+        leaf=leaf_hash(leaf),
+        position=position,
+        size=block.header.transaction_count,
+        proof=read_path(field, path),
+        root=block.header.transactions_root,
+    )
+    if not is_included:
+        raise ProofError(field, "the transaction does not match the block's transactions_root")
+
+
+def signers_of(roster: Roster) -> dict[bytes, Member]:
+    """Return all current and former members by public key. Any of them may sign a head."""
+    known = {key: member for key, (member, _) in roster.former(roster.latest_index).items()}
+    return known | {member.public_key: member for member in roster.latest.members}
+
+
+def read_note(field: str, note: str) -> SignedHead:
+    """Parse a signed note without verifying its signatures. Raises ProofError."""
+    try:
+        return parse_head(note)
+    except HeadError as error:
+        raise ProofError(field, str(error)) from None
+
+
+def read_path(field: str, path: Sequence[str]) -> list[bytes]:
+    """Decode a Merkle path. Raises ProofError."""
+    return [from_hex(f"{field}[{number}]", one, HASH_BYTES) for number, one in enumerate(path)]
+
+
+def from_hex(field: str, text: str, length: int | None = None) -> bytes:
+    """Decode canonical hex: lower case, without whitespace."""
+    try:
+        raw = bytes.fromhex(text)
+    except ValueError:
+        raise ProofError(field, "is not hex") from None
+    if raw.hex() != text:
+        raise ProofError(field, "is not lower-case hex")
+    if length is not None and len(raw) != length:
+        raise ProofError(field, f"has {len(raw)} bytes, not {length}")
+    return raw
+
+
+def _check_members(proof: AnyProof, cluster_id: bytes, head: Head) -> Roster:
+    """Replay the membership changes from block 0, with the checks that a follower applies."""
+    roster: Roster | None = None
+    for number, each in enumerate(proof.members):
+        field = f"members[{number}]"
+        raw = from_hex(f"{field}.transaction", each.transaction)
+        block = _block_of(field, each, [raw])
+        try:
+            check_content(block)
+            if roster is None:
+                if block.hash != cluster_id:
+                    raise ProofError(field, "the block's hash does not match the cluster id")
+                roster = Roster(block)
+            else:
+                if block.index <= roster.latest_index:
+                    raise ProofError(f"{field}.index", "the membership changes are out of order")
+                _check_seal(field, block, cluster_id, roster)
+                if not is_membership_change(block):
+                    raise ProofError(f"{field}.transaction", "is not a membership change")
+                roster.verify(block)
+                roster.append(block)
+        except InvalidBlockError as error:
+            raise ProofError(field, str(error)) from None
+        _check_place(field, each, block, head)
+    assert roster is not None, "the schema requires at least one block in `members`"
+    return roster
+
+
+def _block_of(field: str, each: SealedHeader, transactions: Sequence[bytes]) -> Block:
+    """Build a block from a header and `transactions`, without checking the transactions root."""
+    header = from_hex(f"{field}.header", each.header)
+    signature = from_hex(f"{field}.signature", each.signature)
+    try:
+        block = block_from_parts(header, signature, ENCODER.encode(transactions))
+    except InvalidBlockError as error:
+        raise ProofError(f"{field}.header", str(error)) from None
+    version = block.header.version
+    if version != FORMAT_VERSION:
+        detail = f"block format {version} is not supported (expected {FORMAT_VERSION})"
+        raise ProofError(f"{field}.header", detail)
+    if block.index != each.index:
+        raise ProofError(f"{field}.index", f"is {each.index}, but the header has {block.index}")
+    if block.timestamp_us > MAX_TIMESTAMP_US:
+        detail = f"the timestamp {block.timestamp_us} is out of range"
+        raise ProofError(f"{field}.header", detail)
+    return block
+
+
+def _check_seal(field: str, block: Block, cluster_id: bytes, roster: Roster) -> None:
+    """Check that the block belongs to the cluster and is signed by an eligible member."""
+    header = block.header
+    if header.cluster_id != cluster_id:
+        raise ProofError(f"{field}.header", "the block belongs to another cluster")
+    if header.sealer not in roster.electors(block.index):
+        raise ProofError(f"{field}.header", f"the sealer {header.sealer.hex()} was not a member")
+    try:
+        check_signature(block)
+    except InvalidBlockError as error:
+        raise ProofError(f"{field}.signature", str(error)) from None
+
+
+def _check_place(field: str, each: SealedHeader, block: Block, head: Head) -> None:
+    """Check that the block's hash is the leaf at its index in the head's Merkle tree."""
+    path = read_path(f"{field}.history_path", each.history_path)
+    if block.index >= head.size:
+        raise ProofError(f"{field}.index", f"is beyond the head, which covers {head.size} blocks")
+    is_included = verify_inclusion(
+        leaf=leaf_hash(block.hash),
+        position=block.index,
+        size=head.size,
+        proof=path,
+        root=head.root,
+    )
+    if not is_included:
+        raise ProofError(f"{field}.history_path", "the block does not match the head's root")

@@ -1,0 +1,302 @@
+"""Verifies the proof of a decision offline: its verdict, its operation and one account's state.
+
+Anyone who holds a proof can remove disclosed parts from it, and it stays valid. The outcome is
+therefore derived only from the parts that are present, never from the absence of a part.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, UNITS_LIMIT, format_units
+from bitnexus.consensus.accounts.operations import (
+    Condition,
+    Expire,
+    Open,
+    Transfer,
+    Update,
+    Void,
+    decode_operation,
+)
+from bitnexus.consensus.accounts.results import (
+    AccountState,
+    Decision,
+    DeclineFacts,
+    DeclineReason,
+    decode_result,
+    encode_result,
+)
+from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored
+from bitnexus.consensus.merkle import leaf_hash
+from bitnexus.consensus.payload import ENCODER, InvalidTransactionError, check_payload
+from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
+from bitnexus.node.proofs.anchor import (
+    ProofError,
+    check_anchor,
+    check_leaf,
+    decode_proof,
+    from_hex,
+    signers_of,
+)
+from bitnexus.node.proofs.shapes import DecisionProof
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from bitnexus.consensus.accounts.operations import Operation
+    from bitnexus.consensus.accounts.results import Result
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.proofs.shapes import Disclosure
+    from bitnexus.node.proofs.signed_head import Head
+
+Outcome = Literal[
+    "posted", "recorded", "applied", "declined", "held", "voided", "expired", "undisclosed"
+]
+OUTCOMES: Final[tuple[Outcome, ...]] = get_args(Outcome)
+FINAL_OUTCOMES: Final = ("posted", "recorded", "applied")
+"""The outcomes that need no opt-in. Each other outcome could be mistaken for a payment."""
+_VERDICTS: Final = frozenset({ACCEPTED, *DeclineReason})
+
+
+class OutcomeError(ProofError):
+    """A proof is authentic, but it proves a decline, a hold or another outcome not in `allow`."""
+
+    def __init__(self, outcome: str) -> None:
+        advice = f"Pass allow=[{outcome!r}] to accept it"
+        super().__init__("outcome", f"is {outcome!r}, which does not prove a payment. {advice}")
+        self.outcome = outcome
+
+
+@dataclass(frozen=True, slots=True)
+class ProvedBalance:
+    """An account's state after one entry. `amount` is the change that the entry made."""
+
+    account: str
+    currency: str
+    version: int
+    amount: Decimal
+    balance: Decimal
+    held: Decimal
+    available: Decimal
+    floor: Decimal | None
+    closed: bool
+
+    @classmethod
+    def of(cls, state: AccountState) -> ProvedBalance:
+        """Convert a result from units to decimals."""
+
+        def exact(units: int) -> Decimal:
+            return Decimal(format_units(units, state.decimals))
+
+        return cls(
+            account=state.name,
+            currency=state.currency,
+            version=state.version,
+            amount=exact(state.amount),
+            balance=exact(state.balance),
+            held=exact(state.held),
+            available=exact(state.available),
+            floor=None if state.floor is None else exact(state.floor),
+            closed=state.closed,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Disclosed:
+    """The verified parts of a decision. `operation` is None if it is withheld."""
+
+    id: bytes
+    verdict: str
+    operation: Operation | None
+    results: list[Result]
+    withheld_results: int
+
+    @property
+    def state(self) -> AccountState | None:
+        """The disclosed state of an account, if there is one."""
+        return next((one for one in self.results if isinstance(one, AccountState)), None)
+
+    @property
+    def outcome(self) -> Outcome:
+        """What the disclosed parts prove. Only a posted transfer changes a balance."""
+        if self.verdict != ACCEPTED:
+            return "declined"
+        if self.operation is None:
+            return "posted" if self.state is not None and self.state.amount else "undisclosed"
+        terms = self.operation.terms
+        if isinstance(terms, Open | Update | Condition):
+            return "recorded" if isinstance(terms, Condition) else "applied"
+        if isinstance(terms, Void | Expire):
+            return "voided" if isinstance(terms, Void) else "expired"
+        return "held" if isinstance(terms, Transfer) and terms.hold_s is not None else "posted"
+
+    def describe_operation(self) -> dict[str, Any] | None:
+        """Return the operation's type, scope, terms and payload as JSON values, without nulls."""
+        operation = self.operation
+        if operation is None:
+            return None
+        terms = operation.terms
+        fields = {"type": terms.__struct_config__.tag, **msgspec.structs.asdict(terms)}
+        if isinstance(terms, Transfer):
+            fields["postings"] = [msgspec.structs.asdict(one) for one in terms.postings]
+            fields["if_version"] = dict(terms.if_version) or None
+        payload = msgspec.msgpack.decode(operation.payload)
+        if isinstance(terms, Condition):
+            fields |= {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
+        else:
+            is_account = isinstance(terms, Open | Update)
+            fields |= {"account": operation.user_id if is_account else None, "metadata": payload}
+        return {
+            name: str(UUID(bytes=value)) if isinstance(value, bytes) else value
+            for name, value in fields.items()
+            if value is not None
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class ProvedDecision:
+    """A decision whose proof has been verified. It is a payment only if `outcome` is "posted"."""
+
+    document: bytes
+    """The proof as JSON, for saving to a file."""
+    cluster_id: bytes
+    id: UUID
+    outcome: Outcome
+    reason: str | None
+    """The reason for a decline."""
+    facts: dict[str, str]
+    """The disclosed facts behind a decline: `account`, `available` and `last`."""
+    operation: dict[str, Any] | None
+    """The operation's `type` and terms, such as `postings`, or None if it is withheld."""
+    state: ProvedBalance | None
+    withheld_results: int
+    record: bytes | None
+    """An accepted conditional record, encoded as a plain record."""
+    index: int
+    position: int
+    block_hash: bytes
+    timestamp_us: int
+    head: Head
+    signer: Member
+    note: str
+    members: Mapping[bytes, Member]
+
+
+def verify_decision(
+    raw: bytes | str, *, cluster_id: HashLike | None = None, allow: Collection[Outcome] = ()
+) -> ProvedDecision:
+    """Verify the proof of a transfer, an account operation or a conditional record.
+
+    `cluster_id` works as in `verify_proof`.
+
+    Raises:
+        ProofError: the proof is invalid.
+        OutcomeError: the outcome is "declined", "held", "voided", "expired" or "undisclosed", and
+            `allow` does not contain it.
+    """
+    proof = decode_proof(raw, DecisionProof)
+    anchor = check_anchor(proof, cluster_id)
+    signer = anchor.signer_of("head", anchor.signed)
+    block = anchor.check_block("block", proof.block)
+    disclosed = check_disclosure("decision", proof.decision, block)
+    if proof.id != str(UUID(bytes=disclosed.id)):
+        raise ProofError("id", "does not match the decision's id")
+    if proof.verdict != disclosed.verdict:
+        raise ProofError("verdict", f"does not match the decision's verdict, {disclosed.verdict}")
+    outcome, operation, state = disclosed.outcome, disclosed.operation, disclosed.state
+    if outcome not in FINAL_OUTCOMES and outcome not in allow:
+        raise OutcomeError(outcome)
+    is_record = operation is not None and outcome == "recorded"
+    return ProvedDecision(
+        document=raw.encode() if isinstance(raw, str) else raw,
+        cluster_id=anchor.cluster_id,
+        id=UUID(bytes=disclosed.id),
+        outcome=outcome,
+        reason=disclosed.verdict if outcome == "declined" else None,
+        facts=_facts_of(disclosed),
+        operation=disclosed.describe_operation(),
+        state=None if state is None else ProvedBalance.of(state),
+        withheld_results=disclosed.withheld_results,
+        record=Decision(operation, None, []).record if operation and is_record else None,
+        index=block.index,
+        position=proof.decision.position,
+        block_hash=block.hash,
+        timestamp_us=block.timestamp_us,
+        head=anchor.signed.head,
+        signer=signer,
+        note=anchor.signed.note,
+        members=signers_of(anchor.roster),
+    )
+
+
+def check_disclosure(field: str, given: Disclosure, block: Block) -> Disclosed:
+    """Check that a leaf is in the block and commits to each disclosed part. Raises ProofError."""
+    leaf = from_hex(f"{field}.leaf", given.leaf)
+    check_leaf(f"{field}.path", leaf, given.position, given.path, block)
+    where = f"{field}.leaf"
+    try:
+        stored = decode_stored(leaf)
+        if ENCODER.encode(stored) != leaf or stored.verdict not in _VERDICTS:
+            raise ProofError(where, "is not the leaf of a decision")
+        where, operation = f"{field}.operation", None
+        if given.operation is not None:
+            operation = _read_operation(_part(where, given.operation, stored.parts[:1]))
+            if operation.id != stored.id:
+                raise ProofError(where, "has another id than the decision")
+        where, hashes = f"{field}.results", stored.parts[1:]
+        results = [_read_result(_part(where, text, hashes)) for text in given.results]
+    except InvalidTransactionError as error:
+        raise ProofError(where, str(error)) from None
+    if len(set(map(type, results))) < len(results):
+        raise ProofError(where, "has two results of the same type")
+    return Disclosed(stored.id, stored.verdict, operation, results, len(hashes) - len(results))
+
+
+def _part(field: str, text: str, hashes: Collection[bytes]) -> bytes:
+    part = from_hex(field, text)
+    if leaf_hash(part) not in hashes:
+        raise ProofError(field, "does not match its hash in the decision's leaf")
+    return part
+
+
+def _read_operation(part: bytes) -> Operation:
+    operation = decode_operation(part[SALT_BYTES:])
+    check_payload(bytes(operation.payload))
+    if ENCODER.encode(operation) != part[SALT_BYTES:]:
+        raise InvalidTransactionError("operation", "is not in its canonical encoding")
+    return operation
+
+
+def _read_result(part: bytes) -> Result:
+    result = decode_result(part)
+    if isinstance(result, AccountState):
+        units = (result.amount, result.balance, result.held, result.floor, result.initial_floor)
+        is_in_range = all(abs(one or 0) < UNITS_LIMIT for one in units)
+        if not (is_in_range and 0 <= result.decimals <= MAX_DECIMALS):
+            raise InvalidTransactionError("result", "has a number that is out of range")
+    elif (
+        isinstance(result, DeclineFacts)
+        and result.last is not None
+        and len(result.last) != TRANSACTION_ID_BYTES
+    ):
+        raise InvalidTransactionError("result", "`last` is not an id")
+    if encode_result(result) != part[SALT_BYTES:]:
+        raise InvalidTransactionError("result", "is not in its canonical encoding")
+    return result
+
+
+def _facts_of(disclosed: Disclosed) -> dict[str, str]:
+    return {
+        name: str(UUID(bytes=value)) if isinstance(value, bytes) else value
+        for result in disclosed.results
+        if isinstance(result, DeclineFacts)
+        for name, value in msgspec.structs.asdict(result).items()
+        if value is not None
+    }

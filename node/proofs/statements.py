@@ -1,0 +1,240 @@
+"""Verifies offline that a statement lists every entry of an account in a period.
+
+Each change gives an account its next version, so consecutive versions leave no room for a missing
+entry. The start is closed by version 1 or by the last entry before the period. The end is closed by
+the first entry after the period, or by a member's signed note that no later entry exists. A balance
+proof is a statement whose period contains no entries.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from decimal import Decimal
+from io import BytesIO
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from uuid import UUID
+
+from bitnexus.consensus.accounts.amounts import format_units
+from bitnexus.consensus.block import MAX_TIMESTAMP_US
+from bitnexus.consensus.decisions import ACCEPTED
+from bitnexus.node.proofs.anchor import (
+    MAX_PROOF_BYTES,
+    ProofError,
+    check_anchor,
+    decode_proof,
+    read_note,
+)
+from bitnexus.node.proofs.decisions import ProvedBalance, check_disclosure
+from bitnexus.node.proofs.shapes import StatementPage
+from bitnexus.node.proofs.signed_head import newest_text
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.accounts.results import AccountState
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.proofs.anchor import Anchor
+    from bitnexus.node.proofs.decisions import Outcome
+    from bitnexus.node.proofs.shapes import Disclosure
+    from bitnexus.node.proofs.signed_head import Head
+
+_NOTE_TIME: Final = re.compile(r"\n([0-9]{1,18})\n\Z")
+_SHARED_FIELDS: Final = ("account", "balance_only", "from_us", "to_us")
+
+
+@dataclass(frozen=True, slots=True)
+class ProvedEntry:
+    """One entry of a verified statement. `operation` is None if it is withheld."""
+
+    id: UUID
+    outcome: Outcome
+    operation: dict[str, Any] | None
+    state: ProvedBalance
+    index: int
+    position: int
+    timestamp_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class ProvedStatement:
+    """A statement that is verified to be complete from `from_us` to `through_us`."""
+
+    document: bytes
+    """The proof as JSON Lines, for saving to a file. Empty if it was verified from a file."""
+    cluster_id: bytes
+    account: str
+    currency: str
+    balance_only: bool
+    from_us: int | None
+    to_us: int | None
+    through_us: int
+    """`to_us`, or the time of the head's last block if the period is open or ends later."""
+    opening_balance: Decimal
+    closing_balance: Decimal
+    closing: ProvedBalance | None
+    """The account at the end of the period, or None if it was opened later."""
+    entries: list[ProvedEntry]
+    """The entries in the period, oldest first."""
+    head: Head
+    signer: Member
+    """The member that signed the head of the last page."""
+    attested_by: Member | None
+    """The member that signed that no later entry exists, or None if a later entry is shown."""
+
+
+def verify_statement(
+    raw: bytes | str | BinaryIO, *, cluster_id: HashLike | None = None
+) -> ProvedStatement:
+    """Verify a statement proof or a balance proof. Raises ProofError for the first invalid part.
+
+    A binary file is read one page at a time. `cluster_id` works as in `verify_proof`.
+    """
+    raw = raw.encode(errors="surrogatepass") if isinstance(raw, str) else raw
+    stream = BytesIO(raw) if isinstance(raw, bytes) else raw
+    verifier = StatementVerifier(cluster_id)
+    while line := stream.readline(MAX_PROOF_BYTES + 1):
+        if line.strip(b"\r\n"):
+            verifier.add(line)
+    return verifier.finish(raw if isinstance(raw, bytes) else b"")
+
+
+class StatementVerifier:
+    """Verifies the pages of one statement proof in order. Discard it after a ProofError."""
+
+    def __init__(self, cluster_id: HashLike | None) -> None:
+        self._cluster_id = cluster_id
+        self._last: tuple[StatementPage, Anchor, Member] | None = None
+        self._previous: tuple[AccountState, ProvedEntry] | None = None
+        self._opening: ProvedEntry | None = None
+        self._entries: list[ProvedEntry] = []
+        self._through_us: int | None = None
+        """Set when the end of the statement is closed."""
+        self._attested_by: Member | None = None
+
+    def add(self, raw: bytes) -> StatementPage:
+        """Verify the next page, and return it. Raises ProofError."""
+        page = decode_proof(raw, StatementPage)
+        anchor = check_anchor(page, self._cluster_id)
+        signer = anchor.signer_of("head", anchor.signed)
+        if self._last is not None:
+            for name in _SHARED_FIELDS:
+                if getattr(page, name) != getattr(self._last[0], name):
+                    raise ProofError(name, "differs from the previous page")
+            if anchor.signed.head != self._last[1].signed.head:
+                raise ProofError("head", "differs from the previous page")
+        if page.from_us is not None and (page.balance_only or page.from_us > _end_us(page)):
+            raise ProofError("from_us", "is after the end of the period, or in a balance proof")
+        self._last = page, anchor, signer
+        for number, each in enumerate(page.blocks):
+            block = anchor.check_block(f"blocks[{number}]", each)
+            for place, given in enumerate(each.entries):
+                field = f"blocks[{number}].entries[{place}]"
+                self._place(field, self._follow(field, given, block, page.account), page)
+        if page.newest is not None:
+            self._close(page.newest, page, anchor)
+        return page
+
+    def finish(self, document: bytes) -> ProvedStatement:
+        """Return the statement. Raises ProofError if its end is missing."""
+        if self._last is None or self._previous is None:
+            raise ProofError("$", "the file is empty")
+        if self._through_us is None:
+            version = self._previous[0].version
+            detail = f"the statement stops at version {version}, and later entries may be missing"
+            raise ProofError("newest", detail)
+        (page, anchor, signer), state = self._last, self._previous[0]
+        zero = Decimal(format_units(0, state.decimals))
+        closing = self._entries[-1] if self._entries else self._opening
+        return ProvedStatement(
+            document=document,
+            cluster_id=anchor.cluster_id,
+            account=page.account,
+            currency=state.currency,
+            balance_only=page.balance_only,
+            from_us=page.from_us,
+            to_us=page.to_us,
+            through_us=self._through_us,
+            opening_balance=zero if self._opening is None else self._opening.state.balance,
+            closing_balance=zero if closing is None else closing.state.balance,
+            closing=None if closing is None else closing.state,
+            entries=self._entries,
+            head=anchor.signed.head,
+            signer=signer,
+            attested_by=self._attested_by,
+        )
+
+    def _follow(self, field: str, given: Disclosure, block: Block, account: str) -> ProvedEntry:
+        """Check that an entry belongs to the account and directly follows the previous entry."""
+        disclosed = check_disclosure(field, given, block)
+        state = disclosed.state
+        if disclosed.verdict != ACCEPTED or state is None or state.name != account:
+            raise ProofError(field, f"is not an entry of the account {account!r}")
+        if self._previous is not None:
+            before, earlier = self._previous
+            if state.version != before.version + 1:
+                detail = f"version {state.version} follows version {before.version}"
+                raise ProofError(field, f"{detail}: an entry is missing or out of order")
+            if (
+                (block.index, given.position) <= (earlier.index, earlier.position)
+                or block.timestamp_us < earlier.timestamp_us
+                or (state.currency, state.decimals) != (before.currency, before.decimals)
+                or state.balance != before.balance + state.amount
+            ):
+                raise ProofError(field, f"version {state.version} contradicts the previous entry")
+        elif state.version == 1 and (state.amount or state.balance):
+            raise ProofError(field, "the account does not open with a balance of zero")
+        entry = ProvedEntry(
+            id=UUID(bytes=disclosed.id),
+            outcome=disclosed.outcome,
+            operation=disclosed.describe_operation(),
+            state=ProvedBalance.of(state),
+            index=block.index,
+            position=given.position,
+            timestamp_us=block.timestamp_us,
+        )
+        self._previous = state, entry
+        return entry
+
+    def _place(self, field: str, entry: ProvedEntry, page: StatementPage) -> None:
+        """Assign an entry to the opening, the period or the end."""
+        if self._through_us is not None:
+            raise ProofError(field, "follows the end of the statement")
+        is_first = self._opening is None and not self._entries
+        start_us = _end_us(page) + 1 if page.balance_only else page.from_us or 0
+        if entry.timestamp_us < start_us:
+            if not is_first:
+                raise ProofError(field, "is a second entry before the period")
+            self._opening = entry
+        elif is_first and entry.state.version != 1:
+            detail = f"the statement starts at version {entry.state.version}"
+            raise ProofError(field, f"{detail}, and earlier entries of the period may be missing")
+        elif entry.timestamp_us > _end_us(page):
+            self._through_us = _end_us(page)
+        else:
+            self._entries.append(entry)
+
+    def _close(self, note: str, page: StatementPage, anchor: Anchor) -> None:
+        """Check a member's note that the last entry is the account's newest entry."""
+        assert self._previous is not None, "the schema requires an entry on every page"
+        state, entry = self._previous
+        signed = read_note("newest", note)
+        found = _NOTE_TIME.search(signed.text)
+        time_us = int(found[1]) if found else -1
+        expected = newest_text(
+            anchor.cluster_id,
+            anchor.signed.head,
+            account=state.name,
+            version=state.version,
+            timestamp_us=time_us,
+        )
+        is_in_time = entry.timestamp_us <= time_us <= MAX_TIMESTAMP_US
+        if self._through_us is not None or signed.text != expected or not is_in_time:
+            detail = f"does not state that version {state.version} is the newest at this head"
+            raise ProofError("newest", detail)
+        self._attested_by = anchor.signer_of("newest", signed)
+        self._through_us = min(time_us, _end_us(page))
+
+
+def _end_us(page: StatementPage) -> int:
+    return MAX_TIMESTAMP_US if page.to_us is None else page.to_us

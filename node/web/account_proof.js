@@ -1,0 +1,389 @@
+// Verifies the proofs of decisions, balances and statements (docs/formats.md) without trusting any node.
+//
+// This module must accept exactly the proofs that node/proofs/decisions.py and statements.py accept, and applies the
+// same rules in the same order. Amounts are returned as decimal strings.
+
+import { checkProof, parseHead, showTime, ANCHOR, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED } from "./proof.js";
+import { asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, readProof, readShape } from "./proof.js";
+import { describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, readBlock, signerOf } from "./proof.js";
+import { toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner } from "./proof.js";
+
+const DECISION_FORMAT = "bitnexus-decision/1";
+const STATEMENT_FORMAT = "bitnexus-statement/1";
+const SALT_BYTES = 16;
+const VERDICTS = `accepted insufficient_funds unknown_account account_exists account_closed account_not_empty currency_mismatch
+  too_many_decimals overflow condition_failed unknown_transfer not_held hold_expired exceeds_hold not_divisible already_reversed
+  not_reversible`.split(/\s+/);
+const FINAL_OUTCOMES = ["posted", "recorded", "applied"];
+const SUMMARIES = {
+  posted: "The proof is valid: this transfer was posted",
+  recorded: "The proof is valid: this record is in the ledger",
+  applied: "The proof is valid: this account operation was accepted. It moved no money",
+  declined: "Not a payment: this request was declined",
+  held: "Not a payment: this hold only reserved money",
+  voided: "Not a payment: a hold was voided",
+  expired: "Not a payment: a hold expired",
+  undisclosed: "Not a payment: the proof withholds the operation",
+};
+
+/** Verify a proof of any format, given as text or bytes. Resolves like checkProof, checkDecision or checkStatement. */
+export async function checkFile(proof, clusterId, options) {
+  const start = typeof proof === "string" ? proof.slice(0, MAX_PROOF_BYTES) : new TextDecoder().decode(proof.slice(0, MAX_PROOF_BYTES));
+  // Removing NUL characters makes the format readable in UTF-16 too.
+  const [, format] = /"format"\s*:\s*"([^"]*)"/.exec(start.replaceAll("\0", "")) ?? [];
+  const check = format === DECISION_FORMAT ? checkDecision : format === STATEMENT_FORMAT ? checkStatement : checkProof;
+  return check(proof, clusterId, options);
+}
+
+/**
+ * Verify the proof of a transfer, an account operation or a conditional record (`/ledger/proofs/{id}/decision`).
+ *
+ * Resolves to `{ ok, steps, summary, decision, block, head }`. Only `decision.outcome === "posted"` is a payment. For an
+ * authentic decline, hold, void, expiry or withheld operation, `decision` is set but `ok` is false, unless `allow` lists
+ * the outcome. For an invalid proof, only `ok` and `steps` are set.
+ */
+export async function checkDecision(given, clusterId, { allow = [] } = {}) {
+  return inSteps(async (step) => {
+    const proof = await step("The file is a proof", () => [`Its format is ${DECISION_FORMAT}.`, readProof(given, DECISION)]);
+    const { head, roster } = await verifyAnchor(step, proof, clusterId);
+    const signer = await verifySigner(step, head, roster);
+    const block = await step("The block is in the chain, and a member sealed it", () => readBlock("block", proof.block, proof, head, roster));
+    const decision = await step("The decision is in that block, unchanged", async () => {
+      const read = await readDisclosure("decision", proof.decision, block);
+      if (proof.id !== read.id) fail("id", `The decision's id, ${read.id}, differs from the id stated in the proof.`);
+      if (proof.verdict !== read.verdict) fail("verdict", `The decision's verdict, ${read.verdict}, differs from the verdict stated in the proof.`);
+      return [`Its verdict is ${read.verdict}.`, describeDecision(read)];
+    });
+    return {
+      ok: [...FINAL_OUTCOMES, ...allow].includes(decision.outcome),
+      summary: SUMMARIES[decision.outcome],
+      decision,
+      block: describeBlock(block, proof.decision.position),
+      head: { ...describeHead(head), signer },
+    };
+  });
+}
+
+/**
+ * Verify a statement proof or a balance proof: the pages of `/ledger/accounts/{account}/proof`, each on its own line.
+ *
+ * Resolves to `{ ok, steps, summary, statement, head }`. The caller must check that `statement.account`, `from` and `to`
+ * are the expected values. For an invalid proof, only `ok` and `steps` are set.
+ */
+export async function checkStatement(given, clusterId) {
+  return inSteps(async (step) => {
+    const [first, ...rest] = await step("The file is a proof", () => {
+      const lines = decodeText(given).split("\n").filter((line) => /[^\r]/.test(line));
+      if (lines.length === 0) fail("$", "The file is empty.");
+      return [`Its format is ${STATEMENT_FORMAT}.`, [readProof(lines[0], PAGE), ...lines.slice(1)]];
+    });
+    const statement = new Statement(first);
+    await statement.enter(step, first, clusterId);
+    await step("Each entry is in the chain and follows the previous entry", async () => {
+      await statement.add(first);
+      for (const line of rest) {
+        const page = readProof(line, PAGE);
+        await statement.enter(async (_, check) => (await check())[1], page, clusterId);
+        await statement.add(page);
+      }
+      return ["The versions are consecutive, and each balance is the previous balance plus the entry's amount."];
+    });
+    const described = await step("No later entry is missing", () => statement.finish());
+    const summary = `The proof is valid: ${first.balance_only ? "this is the account's balance" : "this statement is complete"}`;
+    return { summary, statement: described, head: { ...describeHead(statement.head), signer: statement.signer } };
+  });
+}
+
+/** The verified part of a statement. */
+class Statement {
+  constructor(first) {
+    this.first = first;
+    this.end = first.to_us ?? LATEST_US;
+    this.start = first.balance_only ? this.end + 1n : first.from_us ?? 0n;
+    this.entries = [];
+    this.head = this.previous = this.opening = this.through = this.attestedBy = null;
+  }
+
+  /** Verify a page's head and members, and that the page belongs to the same statement as the previous page. */
+  async enter(step, page, clusterId) {
+    const { head, roster } = await verifyAnchor(step, page, clusterId);
+    this.signer = await verifySigner(step, head, roster);
+    const differing = ["account", "balance_only", "from_us", "to_us"].find((name) => page[name] !== this.first[name]);
+    const isSameHead = this.head === null || (head.size === this.head.size && isEqual(head.root, this.head.root));
+    if (differing || !isSameHead) fail(differing ?? "head", "The pages belong to different statements.");
+    Object.assign(this, { head, roster });
+  }
+
+  async add(page) {
+    if (page.from_us !== null && (page.balance_only || page.from_us > this.end)) fail("from_us", "The start of the period is invalid.");
+    for (const [number, part] of page.blocks.entries()) {
+      const [, block] = await readBlock(`blocks[${number}]`, part, page, this.head, this.roster);
+      for (const [place, given] of part.entries.entries()) {
+        const field = `blocks[${number}].entries[${place}]`;
+        const entry = { ...(await readDisclosure(field, given, block)), index: block.index, position: given.position, timestamp: block.timestamp };
+        this.follow(field, entry);
+        this.place(field, entry);
+      }
+    }
+    if (page.newest !== null) await this.close(page);
+  }
+
+  /** Check that an entry belongs to the account and directly follows the previous entry. */
+  follow(field, entry) {
+    const [{ state }, earlier] = [entry, this.previous];
+    if (entry.verdict !== "accepted" || state?.name !== this.first.account) fail(field, `An entry does not belong to the account ${this.first.account}.`);
+    if (earlier !== null) {
+      const before = earlier.state;
+      if (state.version !== before.version + 1n) {
+        fail(field, `Version ${state.version} follows version ${before.version}, so an entry is missing or out of order.`);
+      }
+      const isLater = entry.index > earlier.index || (entry.index === earlier.index && entry.position > earlier.position);
+      const isSameUnit = state.currency === before.currency && state.decimals === before.decimals;
+      if (!isLater || entry.timestamp < earlier.timestamp || !isSameUnit || state.balance !== before.balance + state.amount) {
+        fail(field, `Version ${state.version} contradicts the previous entry.`);
+      }
+    } else if (state.version === 1n && (state.amount || state.balance)) fail(field, "The account does not open with a balance of zero.");
+    this.previous = entry;
+  }
+
+  /** Assign an entry to the opening, the period or the end. */
+  place(field, entry) {
+    if (this.through !== null) fail(field, "An entry follows the end of the statement.");
+    const isFirst = this.opening === null && this.entries.length === 0;
+    if (entry.timestamp < this.start) {
+      if (!isFirst) fail(field, "The proof has more than one entry before the period.");
+      this.opening = describeEntry(entry);
+    } else if (isFirst && entry.state.version !== 1n) {
+      fail(field, `The statement starts at version ${entry.state.version}, so earlier entries of the period may be missing.`);
+    } else if (entry.timestamp > this.end) this.through = this.end;
+    else this.entries.push(describeEntry(entry));
+  }
+
+  /** Check a member's note that the last entry is the account's newest entry. */
+  async close(page) {
+    const { state, timestamp } = this.previous;
+    const note = parseHead(page.newest, "newest");
+    const time = BigInt(/\n([0-9]{1,18})\n$/.exec(note.text)?.[1] ?? -1);
+    const [, size, root] = this.head.text.split("\n");
+    const expected = [`bitnexus-newest/${toHex(page.cluster_id)}`, size, root, toHex(encode(state.name)), state.version, time, ""].join("\n");
+    if (this.through !== null || note.text !== expected || time < timestamp || time > LATEST_US) {
+      fail("newest", `The signed note does not state that version ${state.version} is the newest at this head.`);
+    }
+    const members = this.roster.allMembers;
+    this.attestedBy = members.get(await signerOf(note, members.keys(), "newest")).name;
+    this.through = time < this.end ? time : this.end;
+  }
+
+  finish() {
+    const { version, currency, decimals } = this.previous.state;
+    if (this.through === null) fail("newest", `The statement stops at version ${version}, so later entries may be missing.`);
+    const { account, balance_only, from_us: from, to_us: to } = this.first;
+    const closing = (this.entries.at(-1) ?? this.opening)?.state ?? null;
+    const zero = formatUnits(0n, decimals);
+    const detail = this.attestedBy === null
+      ? "The account's next entry was recorded after the period."
+      : `${this.attestedBy} signed that version ${version} is the newest as of block ${this.head.size - 1n}. Later blocks are not covered.`;
+    return [`It is proved through ${showTime(isoOf(this.through))}. ${detail}`, {
+      account, currency, balance_only, closing,
+      from: from === null ? null : isoOf(from),
+      to: to === null ? null : isoOf(to),
+      through: isoOf(this.through),
+      opening_balance: this.opening?.state.balance ?? zero,
+      closing_balance: closing?.balance ?? zero,
+      entries: this.entries,
+      attested_by: this.attestedBy,
+    }];
+  }
+}
+
+// Decisions
+
+/** Check that a leaf is in the block and commits to each disclosed part, and decode the parts. */
+async function readDisclosure(field, given, block) {
+  if (!(await isIncluded(await leafOf(given.leaf), given.position, block.count, given.path, block.root))) {
+    fail(`${field}.path`, "A decision does not match the block's transactions root. It was modified or is not in that block.");
+  }
+  const { id, verdict, hashes } = decode(`${field}.leaf`, given.leaf, LEAF);
+  const open = async (where, part, allowed) => {
+    const hash = await leafOf(part);
+    return allowed.some((one) => isEqual(one, hash)) ? part.subarray(SALT_BYTES) : fail(where, "A disclosed part of a decision was modified.");
+  };
+  let [where, operation] = [`${field}.operation`, null];
+  if (given.operation !== null) {
+    operation = decodeOperation(where, await open(where, given.operation, hashes.slice(0, 1)));
+    if (operation.id !== id) fail(where, "The operation has another id than its decision.");
+  }
+  where = `${field}.results`;
+  const results = [];
+  for (const part of given.results) results.push(decode(where, await open(where, part, hashes.slice(1)), RESULT));
+  if (new Set(results.map(({ type }) => type)).size < results.length) fail(where, "A decision discloses two results of the same type.");
+  const [state, facts] = ["1", "3"].map((type) => results.find((one) => one.type === type) ?? null);
+  return { id, verdict, operation, state, facts, withheld: hashes.length - 1 - results.length };
+}
+
+/** Return what the disclosed parts prove. A part can be removed from a proof, so its absence proves nothing. */
+function outcomeOf({ verdict, operation, state }) {
+  if (verdict !== "accepted") return "declined";
+  if (operation === null) return state?.amount ? "posted" : "undisclosed";
+  const { type, hold_s: hold = null } = operation.terms;
+  const outcomes = { open: "applied", update: "applied", condition: "recorded", void: "voided", expire: "expired" };
+  return outcomes[type] ?? (hold === null ? "posted" : "held");
+}
+
+function describeDecision(read) {
+  const { id, verdict, facts, withheld } = read;
+  const operation = describeOperation(read.operation);
+  const shown = operation && new Map(operation);
+  if (shown?.has("postings")) shown.set("postings", read.operation.terms.postings.map((one) => `${one.account}: ${one.amount} ${one.currency}`).join("\n"));
+  return {
+    id,
+    outcome: outcomeOf(read),
+    reason: verdict === "accepted" ? null : verdict,
+    facts: Object.fromEntries(Object.entries(facts ?? {}).filter(([name, value]) => name !== "type" && value !== null)),
+    operation: toPlain(operation),
+    operation_json: toJson(operation),
+    fields: shown && toFields(shown),
+    state: read.state && describeState(read.state),
+    withheld_results: withheld,
+  };
+}
+
+const describeEntry = (entry) => ({
+  id: entry.id,
+  outcome: outcomeOf(entry),
+  operation: toPlain(describeOperation(entry.operation)),
+  state: describeState(entry.state),
+  index: Number(entry.index),
+  position: Number(entry.position),
+  time: isoOf(entry.timestamp),
+});
+
+/** Return an operation's type, scope, terms and payload as a Map without nulls. */
+function describeOperation(operation) {
+  if (operation === null) return null;
+  const { user, kind, payload, terms } = operation;
+  const fields = { ...terms };
+  if (terms.type === "transfer") {
+    fields.postings = terms.postings.map((one) => new Map(Object.entries(one)));
+    fields.if_version = terms.if_version.length > 0 ? new Map(terms.if_version.map(({ account, version }) => [account, version])) : null;
+  }
+  if (terms.type === "condition") Object.assign(fields, { user_id: user, kind, payload });
+  else Object.assign(fields, { account: ["open", "update"].includes(terms.type) ? user : null, metadata: payload });
+  return new Map(Object.entries(fields).filter(([, value]) => value !== null));
+}
+
+function describeState({ name, currency, decimals, version, amount, balance, held, floor, closed }) {
+  const exact = (units) => (units === null ? null : formatUnits(units, decimals));
+  const amounts = { amount: exact(amount), balance: exact(balance), held: exact(held), available: exact(balance - held), floor: exact(floor) };
+  return { account: name, currency, version: Number(version), ...amounts, closed };
+}
+
+function formatUnits(units, decimals) {
+  const digits = String(units < 0n ? -units : units).padStart(Number(decimals) + 1, "0");
+  const point = digits.length - Number(decimals);
+  return `${units < 0n ? "-" : ""}${digits.slice(0, point)}${decimals ? "." : ""}${digits.slice(point)}`;
+}
+
+// Encodings. Each parser returns undefined for an invalid value.
+
+/** The depth at which `Reader` starts for values that are not payloads. They are nested less deeply than this. */
+const FIELDS = -8;
+
+function decode(field, raw, parse) {
+  const reader = new Reader(field, raw);
+  const value = parse(reader.value(FIELDS));
+  reader.end();
+  return value ?? reader.stop();
+}
+
+function decodeOperation(field, raw) {
+  const reader = new Reader(field, raw);
+  reader.begin(6);
+  const operation = OPERATION([FIELDS, FIELDS, FIELDS, 1, FIELDS, FIELDS].map((depth) => reader.value(depth)));
+  reader.end();
+  return operation ?? reader.stop();
+}
+
+const when = (test) => (value) => (test(value) ? value : undefined);
+const orNull = (parse) => (value, place) => (value === null ? null : parse(value, place));
+const asBytes = when((value) => value instanceof Uint8Array);
+const asId = (value) => (asBytes(value)?.length === 16 ? toUuid(value) : undefined);
+const asInteger = when((value) => typeof value === "bigint");
+const asBoolean = when((value) => typeof value === "boolean");
+const asUnits = (value) => (/^(0|-?[1-9][0-9]{0,37})$/.test(asText(value)) ? BigInt(value) : undefined);
+const asMicros = orNull(when((value) => asUnsigned(value) <= LATEST_US));
+
+/** Parse an array with exactly the fields of `shape`, in order, into an object. */
+const asFields = (shape) => (value) => {
+  const names = Object.keys(shape);
+  if (!Array.isArray(value) || value.length !== names.length) return undefined;
+  const fields = names.map((name, at) => [name, shape[name](value[at])]);
+  return fields.some(([, one]) => one === undefined) ? undefined : Object.fromEntries(fields);
+};
+
+/** Parse an array whose first element, a tag of the JavaScript type `tagType`, selects one of `shapes`. */
+const asTagged = (tagType, shapes) => (value) =>
+  typeof value?.[0] === tagType && Object.hasOwn(shapes, value[0]) ? asFields({ type: String, ...shapes[value[0]] })(value) : undefined;
+
+const LEAF = asFields({
+  id: asId,
+  verdict: when((value) => VERDICTS.includes(value)),
+  hashes: (value) => (value?.length > 0 ? asList(asBytes)(value) : undefined),
+});
+const BOOKING = { date: orNull(asText), memo: orNull(asText), reference: orNull(asText) };
+const FOLLOW_UP = { ...BOOKING, original: asId };
+const OPERATION = asFields({
+  id: asId,
+  user: asText,
+  kind: asText,
+  payload: (value) => value,
+  terms: asTagged("string", {
+    open: { currency: asText, decimals: asInteger, floor: orNull(asText) },
+    update: { sets_floor: asBoolean, floor: orNull(asText), closed: orNull(asBoolean) },
+    transfer: {
+      ...BOOKING,
+      postings: asList(asFields({ account: asText, amount: asText, currency: asText })),
+      hold_s: orNull(asInteger),
+      if_version: asList(asFields({ account: asText, version: asInteger })),
+    },
+    capture: { ...FOLLOW_UP, amount: orNull(asText) },
+    void: FOLLOW_UP,
+    expire: FOLLOW_UP,
+    reverse: FOLLOW_UP,
+    condition: { last: orNull(asId) },
+  }),
+  signatures: asFields({}),
+});
+const RESULT = asTagged("bigint", {
+  1: {
+    name: asText, currency: asText, decimals: when((value) => asUnsigned(value) <= 18n), version: asInteger,
+    amount: asUnits, balance: asUnits, held: asUnits, floor: orNull(asUnits), initial_floor: orNull(asUnits), closed: asBoolean,
+  },
+  2: {
+    transfer: asBytes,
+    status: when((value) => ["posted", "held", "captured", "voided", "expired", "reversed", "declined"].includes(value)),
+    deadline_us: orNull(asInteger),
+  },
+  3: { account: orNull(asText), available: orNull(asText), last: orNull(asId) },
+});
+
+const DISCLOSURE = { position: asUnsigned, path: asList(asHash), leaf: asHex, operation: orNull(asHex), results: asList(asHex) };
+const DECISION = {
+  format: when((value) => value === DECISION_FORMAT),
+  ...ANCHOR,
+  id: asText,
+  verdict: asText,
+  decision: (value, place) => readShape(value, DISCLOSURE, place),
+  block: (value, place) => readShape(value, SEALED, place),
+};
+const PAGE = {
+  format: when((value) => value === STATEMENT_FORMAT),
+  ...ANCHOR,
+  account: asText,
+  balance_only: asBoolean,
+  from_us: asMicros,
+  to_us: asMicros,
+  blocks: asObjects({ ...SEALED, entries: asObjects(DISCLOSURE) }),
+  newest: orNull(asText),
+  next: orNull(asText),
+};

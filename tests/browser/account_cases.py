@@ -1,0 +1,112 @@
+"""Proofs of decisions and statements for both verifiers, and their verdicts in one notation."""
+
+import json
+from dataclasses import asdict
+from decimal import Decimal
+
+import msgspec
+
+from bitnexus import OutcomeError, ProofError, verify_decision, verify_statement
+from bitnexus.consensus.decisions import decode_stored, leaves_of
+from bitnexus.node.api.serializers import time_text
+from bitnexus.node.proofs.decisions import OUTCOMES
+from tests.browser.proof_cases import VECTORS, Chain, changed_cases
+from tests.node.proofs.bank import Bank, lines, time_of
+from tests.node.proofs.tampering import BANK, edited, tampered_decisions, tampered_statements
+
+GOLDEN = json.loads((VECTORS / "accounts.json").read_text(encoding="utf-8"))
+SHARED = ("('members'", "('block',", "('blocks', 0, 'hi", "('format'")
+"""Changes that the cases of plain proofs cover, or that select another verifier."""
+
+
+def account_cases():
+    """Return the text of each case by name."""
+    cases = {name: json.dumps(GOLDEN[name], indent=1) for name in ("payment", "decline")}
+    cases |= {name: lines(GOLDEN[name]) for name in ("statement", "balance")}
+    for name in BANK.ids.keys() - {"plain"}:
+        proof = BANK.decision(name, "ada")
+        cases[f"decision {name}"] = json.dumps(proof)
+        cases[f"withheld {name}"] = json.dumps(edited(proof, "decision.operation", None))
+    for start, end in [(None, None), (4, 5), (6, None), (None, 1), (8, 20)]:
+        period = {"from_us": start and time_of(start), "to_us": end and time_of(end)}
+        pages = BANK.statement("ada", limit=5, scope={"ada"}, **period)
+        cases[f"period {start} {end}"] = lines(pages).replace("\n", "\r\n\r\n")
+    cases["past balance"] = lines(BANK.statement("bank", balance_only=True, to_us=time_of(2)))
+    for kind, table in [("decision", tampered_decisions()), ("statement", tampered_statements())]:
+        cases |= {f"{kind}: {name}": text for name, (text, _) in table.items()}
+    for name, golden in [("payment", GOLDEN["payment"]), ("balance", GOLDEN["balance"][0])]:
+        changed = (case for case in changed_cases(golden) if not case.name.startswith(SHARED))
+        cases |= {f"{name} {case.name}": case.text for case in changed}
+    return cases | dict(sealed_cases())
+
+
+def sealed_cases():
+    """Yield proofs of malformed parts that only a malicious member would seal."""
+    stored = decode_stored(BANK.blocks[4].transactions[1])
+    operation, state = (msgspec.msgpack.decode(part[16:]) for part in stored.parts[:2])
+    changes = [("0.0", bytes(16)), ("0.1", "a\0"), ("0.3", b"bin"), ("0.3", "\0"), ("0.5", [1])]
+    changes += [("0.4.0", "gift"), ("0.4.2", 1), ("0.4.5", 0), ("0.4", operation[4][:-1])]
+    changes += [("1.5", "+1"), ("1.5", "-0"), ("1.5", "1" + "0" * 38), ("1.5", 1), ("1.0", 4)]
+    for path, value in changes:
+        parts = edited([operation, state], path, value)
+        salted = [bytes(16) + msgspec.msgpack.encode(part) for part in parts]
+        bank = Bank()
+        bank.seal([msgspec.msgpack.encode((stored.id, "accepted", salted))])
+        (leaf,) = leaves_of(bank.blocks[-1].transactions)
+        shown = Chain(bank.blocks).prove()
+        request, *results = (part.hex() for part in salted)
+        decision = {"position": 0, "path": [], "leaf": leaf.hex(), "operation": request}
+        proof = GOLDEN["payment"] | {
+            name: shown[name] for name in ("block", "size", "head", "members")
+        }
+        yield (
+            f"sealed {path} {value!r}",
+            json.dumps(proof | {"decision": decision | {"results": results}}),
+        )
+
+
+def python_verdict(text):
+    try:
+        return _statement(text) if "bitnexus-statement/1" in text else _decision(text)
+    except ProofError as error:
+        return {"field": error.field}
+
+
+def javascript_verdict(result):
+    if "decision" in result:
+        shown = {name: result["decision"][name] for name in ("outcome", "reason", "facts", "state")}
+        operation = json.loads(result["decision"]["operation_json"])
+        return shown | {"ok": result["ok"], "operation": operation}
+    if not result["ok"]:
+        return {"field": result["steps"][-1]["field"]}
+    statement = result["statement"]
+    names = ("account", "opening_balance", "closing_balance", "through", "attested_by")
+    entries = [[one["outcome"], one["operation"], one["state"]] for one in statement["entries"]]
+    return {name: statement[name] for name in names} | {"entries": entries}
+
+
+def _decision(text):
+    proved, ok = verify_decision(text, cluster_id=BANK.cluster_id, allow=OUTCOMES), True
+    try:
+        verify_decision(text, cluster_id=BANK.cluster_id)
+    except OutcomeError:
+        ok = False
+    shown = {name: getattr(proved, name) for name in ("outcome", "reason", "facts", "operation")}
+    return shown | {"ok": ok, "state": proved.state and _state(proved.state)}
+
+
+def _statement(text):
+    proved = verify_statement(text, cluster_id=BANK.cluster_id)
+    return {
+        "account": proved.account,
+        "opening_balance": str(proved.opening_balance),
+        "closing_balance": str(proved.closing_balance),
+        "through": time_text(proved.through_us),
+        "attested_by": proved.attested_by and proved.attested_by.name,
+        "entries": [[one.outcome, one.operation, _state(one.state)] for one in proved.entries],
+    }
+
+
+def _state(state):
+    fields = asdict(state).items()
+    return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}

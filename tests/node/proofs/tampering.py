@@ -1,0 +1,163 @@
+"""Tampered proofs of decisions and statements, each with the field at which it must fail."""
+
+import copy
+import json
+
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.results import decode_decision, encode_result
+from bitnexus.consensus.payload import ENCODER
+from bitnexus.node.proofs.signed_head import sign_note
+from tests.browser.proof_cases import KEYS
+from tests.node.proofs.bank import Bank, example_bank, lines, pay, time_of
+
+BANK = example_bank()
+PERIOD = {"from_us": time_of(4), "to_us": time_of(5)}
+
+
+def edited(document, path, value):
+    """Return a copy with `value`, or the result of that function, at the dotted `path`."""
+    place = document = copy.deepcopy(document)
+    *above, last = [int(key) if key.lstrip("-").isdigit() else key for key in path.split(".")]
+    for key in above:
+        place = place[key]
+    place[last] = value(place[last]) if callable(value) else value
+    return document
+
+
+def swap(old, new):
+    return lambda text: text.replace(ENCODER.encode(old).hex(), ENCODER.encode(new).hex())
+
+
+def tampered_decisions():
+    paid, declined = BANK.decision("payment", "ada"), BANK.decision("decline", "ada")
+    hold, shop = BANK.decision("hold", "ada"), BANK.decision("payment", "shop")
+    (state,), operation = paid["decision"]["results"], paid["decision"]["operation"]
+    accepted = swap("insufficient_funds", "accepted")
+    table = {
+        "changed verdict": (declined, "verdict", "accepted", "verdict"),
+        "changed verdict in the leaf": (declined, "decision.leaf", accepted, "decision.path"),
+        "changed amount": (
+            paid,
+            "decision.operation",
+            swap("19.99", "99.99"),
+            "decision.operation",
+        ),
+        "changed balance": (paid, "decision.results.0", swap("8001", "9001"), "decision.results"),
+        "swapped account": (paid, "decision.results.0", swap("ada", "bob"), "decision.results"),
+        "state of a payment in a decline": (
+            declined,
+            "decision.results",
+            [state],
+            "decision.results",
+        ),
+        "operation of a payment in a hold": (
+            hold,
+            "decision.operation",
+            operation,
+            "decision.operation",
+        ),
+        "result as the operation": (paid, "decision.operation", state, "decision.operation"),
+        "operation as a result": (paid, "decision.results", [operation], "decision.results"),
+        "two accounts": (shop, "decision.results", lambda own: [*own, state], "decision.results"),
+        "other id": (declined, "id", paid["id"], "id"),
+        "other position": (declined, "decision.position", 1, "decision.path"),
+        "other block": (paid, "block", hold["block"], "decision.path"),
+        "other cluster": (paid, "cluster_id", "00" * 32, "cluster_id"),
+        "note as the head": (paid, "head", BANK.statement("ada")[0]["newest"], "head"),
+        "head of a stranger": (paid, "head", lambda note: resigned(note, by="node3"), "head"),
+    }
+    return {name: (json.dumps(edited(*row[:3])), row[3]) for name, row in table.items()}
+
+
+def resigned(note, old="", new="", *, by="node2"):
+    return sign_note(note.partition("\n\n")[0].replace(old, new) + "\n", KEYS[by])
+
+
+def tampered_statements():
+    whole, period = BANK.statement("ada"), BANK.statement("ada", **PERIOD)
+    pages, balance = BANK.statement("ada", limit=4), BANK.statement("ada", balance_only=True)
+    shop, old = BANK.statement("shop")[0], BANK.statement("ada", size=7, balance_only=True)[0]
+    first, third = "blocks[0].entries[0]", "blocks[2].entries[0]"
+    table = {
+        "dropped entry": (whole, "0.blocks.2.entries", lambda two: two[1:], third),
+        "dropped block": (whole, "0.blocks", lambda all_: all_[:2] + all_[3:], third),
+        "repeated entry": (
+            whole,
+            "0.blocks.1.entries",
+            lambda one: one * 2,
+            "blocks[1].entries[1]",
+        ),
+        "reordered entries": (whole, "0.blocks.2.entries", lambda two: two[::-1], third),
+        "hidden state": (whole, "0.blocks.2.entries.0.results", [], third),
+        "entry of another account": (whole, "0.blocks.2", shop["blocks"][1], third),
+        "changed balance": (
+            whole,
+            "0.blocks.2.entries.0.results.0",
+            swap("8001", "9001"),
+            f"{third}.results",
+        ),
+        "swapped account": (whole, "0.account", "shop", first),
+        "cut start": (whole, "0.blocks", lambda all_: all_[1:], first),
+        "cut opening": (period, "0.blocks", lambda all_: all_[1:], first),
+        "earlier start": (period, "0.from_us", time_of(3), first),
+        "later start": (period, "0.from_us", time_of(4) + 1, "blocks[1].entries[0]"),
+        "start after the end": (period, "0.from_us", time_of(6), "from_us"),
+        "cut end": (whole, "0.blocks", lambda all_: all_[:-1], "newest"),
+        "cut next entry": (period, "0.blocks", lambda all_: all_[:-1], "newest"),
+        "later end": (period, "0.to_us", time_of(6), "newest"),
+        "earlier end": (period, "0.to_us", time_of(4), "blocks[2].entries[1]"),
+        "no note": (whole, "0.newest", None, "newest"),
+        "note of another account": (whole, "0.newest", shop["newest"], "newest"),
+        "head as the note": (whole, "0.newest", shop["head"], "newest"),
+        "note of a stranger": (
+            whole,
+            "0.newest",
+            lambda note: resigned(note, by="node3"),
+            "newest",
+        ),
+        "changed note": (
+            whole,
+            "0.newest",
+            lambda note: note.replace(str(time_of(8)), str(time_of(9))),
+            "newest",
+        ),
+        "note before its entry": (
+            whole,
+            "0.newest",
+            lambda note: resigned(note, str(time_of(8)), "5"),
+            "newest",
+        ),
+        "old balance under a new head": (
+            edited(balance, "0.newest", old["newest"]),
+            "0.blocks",
+            BANK.statement("ada", balance_only=True, to_us=time_of(6))[0]["blocks"][:1],
+            "newest",
+        ),
+        "balance as a statement": (balance, "0.balance_only", False, first),
+        "balance at an earlier time": (balance, "0.to_us", time_of(6), first),
+        "other cluster": (whole, "0.cluster_id", "00" * 32, "cluster_id"),
+        "page of another period": (pages, "1.to_us", time_of(9), "to_us"),
+        "page of another head": (pages, "1", BANK.statement("ada", limit=4, size=8)[1], "head"),
+    }
+    return {name: (lines(edited(*row[:3])), row[3]) for name, row in table.items()} | {
+        "dropped first page": (lines(pages[1:]), first),
+        "dropped middle page": (lines(pages[::2]), first),
+        "dropped last page": (lines(pages[:-1]), "newest"),
+        "page after the end": (lines(whole * 2), first),
+        "truncated file": (lines(pages)[:-50], "$"),
+        "money from nowhere": (lines(forged_bank(balance=10_001)), "blocks[1].entries[0]"),
+        "changed currency": (lines(forged_bank(currency="USD")), "blocks[1].entries[0]"),
+        "too many decimals": (lines(forged_bank(decimals=19)), "blocks[1].entries[0].results"),
+    }
+
+
+def forged_bank(**changes):
+    """Return Ada's statement from members that sealed a result which breaks the rules."""
+    bank = Bank()
+    bank.seal(BANK.blocks[2].transactions)
+    state = decode_decision(BANK.blocks[3].transactions[0]).accounts[1]
+    parts = [pay("deposit", "bank", "ada", "100"), encode_result(replace(state, **changes))]
+    salted = [bytes(16) + part for part in parts]
+    bank.seal([ENCODER.encode((BANK.ids["deposit"], "accepted", salted))])
+    return bank.statement("ada")
