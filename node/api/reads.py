@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from bitnexus.node.access import ApiClient, Users
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.limits.fair_scheduling import FairSemaphore
-    from bitnexus.node.outcomes import ReceiptStatus
+    from bitnexus.node.outcomes import Receipt, ReceiptStatus
     from bitnexus.node.runtime.node import Node
 
 MAX_PAGE_ROWS: Final = 1000
@@ -551,17 +551,27 @@ def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
 
 async def read_head(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a signed head for the requested number of blocks."""
-    size = await _size(api, request, "size", began_s=time.monotonic())
+    size = await read_size(api, request, "size", began_s=time.monotonic())
     note = await api.node.proving.head(size)
     return Reply(_OK, note.encode(), HEAD_TYPE.encode("ascii"))
 
 
 async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
-    """Respond with the inclusion proof of a committed transaction."""
+    """Respond with the inclusion proof of a committed record without a condition."""
+    receipt, decision, size = await find_provable(api, request)
+    if decision is not None:
+        detail = "the transaction is an operation. Its proof is at /proofs/{id}/decision"
+        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
+    async with slot(api.pages, request, request.query.integer("timeout_ms")):
+        return json_reply(_OK, await api.node.proving.transaction(receipt, size))
+
+
+async def find_provable(api: ApiContext, request: ApiRequest) -> tuple[Receipt, bytes | None, int]:
+    """Return the receipt and the decision of the id in the path, and the size of its proof."""
     began_s = time.monotonic()
     identifier = read_id(request.path)
     await barrier(api.node, request.query)
-    size = await _size(api, request, "size", began_s=began_s)
+    size = await read_size(api, request, "size", began_s=began_s)
     status = await api.node.lookup(identifier)
     status = await own_status(request.client, api.node, status)
     if status.receipt is None:
@@ -575,8 +585,7 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     if size <= index:
         detail = f"must be greater than {index}, the index of the transaction's block"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
-    async with slot(api.pages, request, request.query.integer("timeout_ms")):
-        return json_reply(_OK, await api.node.proving.transaction(status.receipt, size))
+    return status.receipt, status.decision, size
 
 
 async def read_consistency(api: ApiContext, request: ApiRequest) -> Reply:
@@ -585,7 +594,7 @@ async def read_consistency(api: ApiContext, request: ApiRequest) -> Reply:
     if old_size is None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "is required")
     began_s = time.monotonic()
-    new_size = await _size(api, request, "to", began_s=began_s)
+    new_size = await read_size(api, request, "to", began_s=began_s)
     if new_size < old_size and request.query.optional_integer("to") is None:
         # The client got the older head from a node that is ahead of this node.
         new_size = await _wait_applied(api, request, old_size, began_s=began_s)
@@ -595,7 +604,7 @@ async def read_consistency(api: ApiContext, request: ApiRequest) -> Reply:
     return json_reply(_OK, await api.node.proving.consistency(old_size, new_size))
 
 
-async def _size(api: ApiContext, request: ApiRequest, name: str, *, began_s: float) -> int:
+async def read_size(api: ApiContext, request: ApiRequest, name: str, *, began_s: float) -> int:
     """Return the chain size in parameter `name` (default: the latest), once it is applied."""
     size = request.query.optional_integer(name)
     latest = api.node.applied_index + 1

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from bitnexus.node import account_types
-from bitnexus.node.api import account_reads, account_writes, shapes
+from bitnexus.node.api import account_proofs, account_reads, account_writes, shapes
 from bitnexus.node.api.account_shapes import TransferResults
 from bitnexus.node.api.authorization import Access, read_access
 from bitnexus.node.api.changes import (
@@ -59,7 +59,7 @@ from bitnexus.node.input.account_requests import (
     NewTransfer,
     NewTransferBatch,
 )
-from bitnexus.node.proofs.shapes import Consistency, Proof
+from bitnexus.node.proofs.shapes import Consistency, DecisionProof, Proof, StatementPage
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
@@ -376,6 +376,14 @@ _ACCOUNT_ROUTES: Final = (
         parameters=account_reads.ENTRIES_PARAMETERS,
         shape=account_types.EntryPage,
     ),
+    _read_route(
+        "accounts/{account}/proof",
+        "proveStatement",
+        "Get a page of the proof that a statement is complete, or the proof of a balance",
+        account_proofs.read_statement_proof,
+        parameters=account_proofs.STATEMENT_PARAMETERS,
+        shape=StatementPage,
+    ),
     TRANSFER_ROUTE,
     replace(
         TRANSFER_ROUTE,
@@ -597,7 +605,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         (
             ResponseSpec(200, "The proof", (Proof,)),
             _BAD_REQUEST,
-            error_response(404, "There is no such transaction, or it is not committed"),
+            error_response(404, "No record without a condition is committed with this id"),
             error_response(
                 503, f"{_UNABLE}. Also returned if this node was not a member at that size"
             ),
@@ -605,6 +613,17 @@ ROUTES: Final[tuple[Route, ...]] = (
         path_parameters=_ID,
         parameters=PROOF_PARAMETERS,
         for_users=True,
+    ),
+    replace(
+        _read_route(
+            "proofs/{id}/decision",
+            "proveDecision",
+            "Get the proof of an operation's verdict and of one account's resulting state",
+            account_proofs.read_decision_proof,
+            parameters=account_proofs.DECISION_PARAMETERS,
+            shape=DecisionProof,
+        ),
+        path_parameters=_ID,
     ),
     Route(
         _LEDGER + "consistency",

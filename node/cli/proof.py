@@ -23,10 +23,12 @@ from bitnexus.node.cli.proof_report import (
     conclude,
     report_decision,
     report_statement,
+    require_outcome,
 )
 from bitnexus.node.files.text import decode_text
 
 if TYPE_CHECKING:
+    from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.verify import ProvedTransaction
 
 _GET: Final = "get"
@@ -65,30 +67,54 @@ proof_app = typer.Typer(
 def get(
     transaction_id: Annotated[str, typer.Argument(metavar="ID", help="The transaction's id.")],
     *,
+    account: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME", help="The account whose resulting balance to show. Default: the payer."
+        ),
+    ] = None,
     out: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="Save the proof to a new file, for `proof verify`."),
     ] = None,
+    allow: AllowOption = None,
     genesis: GenesisOption = None,
     cluster_id: ClusterIdOption = None,
     nodes: ClientOptions,
 ) -> None:
-    """Fetch and verify the proof that a transaction is in the chain.
+    """Fetch and verify the proof of a record, a transfer or another operation.
 
-    --json prints the proof itself, in the same format as --out.
+    Exits with code 31 if it proves a decline or a hold. --json prints the proof itself, in the same
+    format as --out.
     """
     from bitnexus.node.cli.ledger import parse_id
+    from bitnexus.node.client.errors import NotFoundError
+    from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision
 
     wanted = parse_id(transaction_id, "ID")
-    known = known_cluster(genesis, cluster_id)
+    known, allowed = known_cluster(genesis, cluster_id), allowed_outcomes(allow)
 
-    proved = nodes.call(lambda ledger: ledger.proof(wanted, cluster_id=known))
+    async def fetch(ledger: LedgerClient) -> ProvedDecision | ProvedTransaction:
+        try:
+            return await ledger.decision_proof(
+                wanted, account=account, allow=OUTCOMES, cluster_id=known
+            )
+        except NotFoundError:
+            if account is not None:
+                raise
+        return await ledger.proof(wanted, cluster_id=known)
+
+    proved = nodes.call(fetch)
     if out is not None:
         keep_file(out, proved.document)
     if nodes.as_json:
         print_line(proved.document.decode())
+    elif isinstance(proved, ProvedDecision):
+        report_decision(proved, is_known=known is not None, as_json=False)
     else:
         _show(proved, is_known=known is not None)
+    if isinstance(proved, ProvedDecision):
+        require_outcome(proved, allowed)
 
 
 @proof_app.command()
@@ -126,7 +152,8 @@ def verify(
             report_statement(statement, is_known=is_known, as_json=as_json)
         elif stated == DECISION_FORMAT:
             decision = verify_decision(raw, cluster_id=known, allow=OUTCOMES)
-            report_decision(decision, allowed, is_known=is_known, as_json=as_json)
+            report_decision(decision, is_known=is_known, as_json=as_json)
+            require_outcome(decision, allowed)
         elif as_json:
             write_json(dict(_facts(verify_proof(raw, cluster_id=known))))
         else:

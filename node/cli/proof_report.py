@@ -53,10 +53,8 @@ def allowed_outcomes(given: list[str] | None) -> set[str]:
     return {*FINAL_OUTCOMES, *(given or ())}
 
 
-def report_decision(
-    proved: ProvedDecision, allowed: Collection[str], *, is_known: bool, as_json: bool
-) -> None:
-    """Print a decision, and then raise CommandError if its outcome is not in `allowed`."""
+def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) -> None:
+    """Print a decision and what its proof withholds. Call `require_outcome` afterwards."""
     summary = {"outcome": proved.outcome, "reason": proved.reason, "id": str(proved.id)}
     state = _state_fields(proved.state)
     place = {
@@ -80,7 +78,6 @@ def report_decision(
         hidden = {"withheld": " and ".join(withheld) or None}
         _print_rows(summary, proved.facts, operation, state or {}, hidden, place)
         conclude(_CONCLUSIONS[proved.outcome], is_known=is_known)
-    require_outcome(proved, allowed)
 
 
 def require_outcome(proved: ProvedDecision, allowed: Collection[str]) -> None:

@@ -148,3 +148,11 @@ class Consistency(Shape, frozen=True, kw_only=True):
         Path, Meta(description="The consistency proof (RFC 9162 §2.1.4); empty for equal sizes")
     ]
     head: Annotated[Note, Meta(description="The signed head for `new_size`")]
+
+
+def period_of(first_us: int | None, end_us: int | None) -> tuple[int | None, int | None]:
+    """Convert a half-open range to a page's `from_us` and `to_us`, within the range of blocks."""
+    return (
+        None if first_us is None else min(max(first_us, 0), MAX_TIMESTAMP_US),
+        None if end_us is None else min(max(end_us - 1, 0), MAX_TIMESTAMP_US),
+    )

@@ -116,6 +116,11 @@ class AccountReader:
         newest = await self._newest(ACCOUNT + name, index)
         return None if newest is None else _state_in(newest, name)
 
+    def places(self, name: str, *, after: Place, limit: int, newest_first: bool) -> list[Place]:
+        """Return the positions of up to `limit` of an account's entries that follow `after`."""
+        subject = ACCOUNT + name
+        return self._queries.listed(subject, after=after, limit=limit, newest_first=newest_first)
+
     def names(self, prefix: str, *, after: str, limit: int) -> list[str]:
         """Return up to `limit` sorted account names that start with `prefix` and follow `after`."""
         found = self._queries.users(ACCOUNT + prefix, after=ACCOUNT + after, limit=limit)

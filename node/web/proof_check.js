@@ -18,14 +18,16 @@ export function ProofCheck({ transaction, cluster }) {
   const canCheck = Boolean(globalThis.crypto?.subtle);
   const file = `proof-${id}.json`;
   const command = `bitnexus proof verify ${file} --cluster-id ${clusterId || "CLUSTER-ID"}`;
-  const read = () => fetchText(`api/v1/ledger/proofs/${id}`);
+  // A record with a condition is proved as a decision.
+  const path = `api/v1/ledger/proofs/${id}`;
+  const read = () => fetchText(path).catch((error) => (error.status === 404 ? fetchText(`${path}/decision`) : Promise.reject(error)));
 
   const [check, isBusy, problem] = useAction(async () => {
     const wanted = clusterId.trim().toLowerCase();
     if (!CLUSTER_ID.test(wanted)) throw new Error("The cluster id must be 64 hexadecimal characters");
     setResult(null);
-    const [{ checkProof }, proof] = await Promise.all([import("./proof.js"), read()]);
-    const checked = await checkProof(proof, wanted);
+    const [{ checkFile }, proof] = await Promise.all([import("./account_proof.js"), read()]);
+    const checked = await checkFile(proof, wanted);
     if (checked.ok) saveClusterId(wanted);
     setResult(checked.ok ? compare(checked, transaction) : checked);
   });
@@ -68,7 +70,9 @@ export function ProofCheck({ transaction, cluster }) {
 
 /** Add a step that compares the proved transaction with the displayed one, which came from a separate request. */
 function compare(checked, shown) {
-  const ok = textOf(checked.transaction) === textOf(shown);
+  const { decision } = checked;
+  const proved = checked.transaction ?? { id: decision?.id, payload: null, ...decision?.operation };
+  const ok = textOf(proved) === textOf(shown);
   const detail = ok ? "The user, kind and payload are identical." : "The user, kind or payload in the proof differs from this page.";
   return { ...checked, ok, steps: [...checked.steps, { title: "The transaction shown above matches the proof", detail, ok }] };
 }

@@ -1,0 +1,118 @@
+"""Handlers that prove decisions, balances and statements.
+
+A proof discloses the results of one account, which must be in the token's scope. All pages of a
+statement are made for one chain size, so the node keeps no state between pages.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.node.api.account_reads import no_account, own_account
+from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_time_range, read_cursor
+from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
+from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
+from bitnexus.node.api.reads import (
+    AFTER,
+    MAX_PAGE_ROWS,
+    PROOF_PARAMETERS,
+    barrier,
+    find_provable,
+    read_size,
+    slot,
+)
+from bitnexus.node.api.reply import Reply, json_reply
+from bitnexus.node.proofs.disclosure import owner_of
+from bitnexus.node.proofs.make import StatementQuery
+from bitnexus.node.proofs.shapes import period_of
+from bitnexus.storage.index.recent import Place
+
+if TYPE_CHECKING:
+    from bitnexus.node.api.context import ApiContext, ApiRequest
+    from bitnexus.node.runtime.node import Node
+
+_OK: Final = 200
+DECISION_PARAMETERS: Final = (
+    TextParam(
+        "account",
+        "The account whose result to disclose. Defaults to the first account of the decision that"
+        " is in the token's scope",
+    ),
+    *PROOF_PARAMETERS,
+)
+STATEMENT_PARAMETERS: Final = (
+    FROM,
+    TO,
+    ChoiceParam(
+        "balance_only", ("false", "true"), "`true` proves only the balance at `to`, or else now"
+    ),
+    IntParam("limit", 1, MAX_PAGE_ROWS, MAX_PAGE_ROWS, "The maximum number of entries"),
+    AFTER,
+    *PROOF_PARAMETERS,
+)
+
+
+async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with the proof of a decision, which may be a decline."""
+    account, scope = request.query.text("account"), request.client.users
+    if account is not None and scope is not None and account not in scope:
+        detail = f"{request.client.name} has no access to this account"
+        raise fault_error(ProblemKind.FORBIDDEN, "query.account", detail)
+    receipt, raw, size = await find_provable(api, request)
+    if raw is None:
+        detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
+        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
+    decision = decode_decision(raw)
+    owners = [name for name in map(owner_of, decision.results) if name is not None]
+    named = [*owners, *(posting.account for posting in decision.postings)]
+    if account is None:
+        account = next((name for name in owners if scope is None or name in scope), None)
+    elif account not in {*named, *await api.node.books.parties(decision)}:
+        detail = f"{account!r:.300} is not an account of this operation"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
+    async with slot(api.pages, request, request.query.integer("timeout_ms")):
+        return json_reply(_OK, await api.node.proving.decision(receipt, size, account, scope=scope))
+
+
+async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of a statement proof, or with a balance proof."""
+    began_s, name, query = time.monotonic(), own_account(request), request.query
+    from_us, to_us = period_of(*parse_time_range(query))
+    balance_only = query.choice("balance_only") == "true"
+    if balance_only and from_us is not None:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "a balance has only `to`")
+    after, limit = read_cursor(query.text("after"), name), query.integer("limit")
+    if after is not None and query.optional_integer("size") is None:
+        detail = "is required with `after`. Pass the `size` of the first page"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
+    limit = min(limit, 2) if balance_only else limit  # the last entry, and the next entry
+    await barrier(api.node, query)
+    size = await read_size(api, request, "size", began_s=began_s)
+    wanted = StatementQuery(name, size, from_us, to_us, balance_only, request.client.users)
+    async with slot(api.pages, request, query.integer("timeout_ms")):
+        places = await _places(api.node, wanted, after, limit + 1)
+        if not places and after is not None:
+            raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", "is beyond `size`")
+        if not places:
+            raise no_account(name, size - 1)
+        page, last = await api.node.proving.statement(
+            wanted, places[:limit], has_more=len(places) > limit
+        )
+        return json_reply(_OK, replace(page, next=last and encode_cursor(last, name)))
+
+
+async def _places(
+    node: Node, wanted: StatementQuery, after: Place | None, count: int
+) -> list[Place]:
+    """Return at least `count` places, if that many exist, from the opening entry or the cursor."""
+    places: list[Place] = []
+    if after is None:
+        after = Place(min(await node.first_block_at(wanted.start_us), wanted.size), 0)
+        places = node.books.places(wanted.account, after=after, limit=1, newest_first=True)
+        after = places[0] if places else Place(0, 0)
+    places += node.books.places(wanted.account, after=after, limit=count, newest_first=False)
+    return [place for place in places if place.index < wanted.size]

@@ -1,0 +1,143 @@
+"""The methods of `LedgerClient` that fetch and verify proofs of decisions and statements."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from bitnexus.node.client.errors import NotProvedError, UsageError
+from bitnexus.node.client.http_calls import (
+    LEDGER_PATH,
+    HttpCalls,
+    as_uuid,
+    moment_text,
+    path_segment,
+)
+from bitnexus.node.input.identifiers import to_hash
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from bitnexus.node.client.cluster_pin import ClusterPin
+    from bitnexus.node.client.http_calls import Moment
+    from bitnexus.node.input.identifiers import HashLike, IdLike
+    from bitnexus.node.proofs.decisions import Outcome, ProvedDecision
+    from bitnexus.node.proofs.statements import ProvedStatement
+
+
+class ProofCalls(HttpCalls):
+    """Each proof must belong to `cluster_id`, which defaults to the client's cluster."""
+
+    _pin: ClusterPin
+
+    async def decision_proof(
+        self,
+        operation_id: IdLike,
+        *,
+        account: str | None = None,
+        allow: Collection[Outcome] = (),
+        size: int | None = None,
+        cluster_id: HashLike | None = None,
+    ) -> ProvedDecision:
+        """Fetch and verify the proof of a transfer or of another operation.
+
+        The proof discloses the resulting state of `account` only. The default is the operation's
+        first account in the token's scope, which is the payer of a simple transfer.
+
+        Raises:
+            OutcomeError: the outcome is a decline or a hold, and `allow` does not contain it.
+            NotFoundError: no operation with this id is committed.
+            NotProvedError: the node returned an invalid proof.
+        """
+        from bitnexus.node.proofs.anchor import ProofError
+        from bitnexus.node.proofs.decisions import OutcomeError, verify_decision
+
+        wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
+        path = f"{LEDGER_PATH}proofs/{wanted}/decision"
+        response = await self._fetch(path, _given(account=account, size=size), is_timed=True)
+        try:
+            proved = verify_decision(
+                response.content, cluster_id=expected or self._pin.cluster_id, allow=allow
+            )
+        except OutcomeError:
+            raise
+        except ProofError as error:
+            raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
+        shown = proved.state.account if proved.state else account
+        if proved.id != wanted or account not in {None, shown} or size not in {None, proved.head.size}:
+            raise NotProvedError(f"{response.host} returned another proof than the requested one")
+        return proved
+
+    async def statement_proof(
+        self,
+        account: str,
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        cluster_id: HashLike | None = None,
+    ) -> ProvedStatement:
+        """Fetch and verify the proof of all entries in an inclusive period of recording time.
+
+        Raises NotFoundError for an unknown account, and NotProvedError for an invalid proof.
+        """
+        return await self._prove_account(account, since, until, cluster_id, balance_only=False)
+
+    async def balance_proof(
+        self, account: str, *, at: Moment | None = None, cluster_id: HashLike | None = None
+    ) -> ProvedStatement:
+        """Fetch and verify the proof of `closing_balance`. Raises like `statement_proof`."""
+        return await self._prove_account(account, None, at, cluster_id, balance_only=True)
+
+    async def _prove_account(
+        self,
+        account: str,
+        since: Moment | None,
+        until: Moment | None,
+        cluster_id: HashLike | None,
+        *,
+        balance_only: bool,
+    ) -> ProvedStatement:
+        from bitnexus.node.proofs.anchor import ProofError
+        from bitnexus.node.proofs.statements import StatementVerifier
+
+        first, last, expected = moment_text(since), moment_text(until), _cluster(cluster_id)
+        wanted = (account, balance_only, *_period(first, last))
+        path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
+        parameters = _given(**{"from": first}, to=last, balance_only=str(balance_only).lower())
+        response = await self._fetch(path, parameters, is_timed=True)
+        verifier, lines = StatementVerifier(expected or self._pin.cluster_id), []
+        try:
+            while True:
+                page = await asyncio.to_thread(verifier.add, response.content)
+                if (page.account, page.balance_only, page.from_us, page.to_us) != wanted:
+                    detail = "returned the proof of another account or period"
+                    raise NotProvedError(f"{response.host} {detail}")
+                lines += [response.content.replace(b"\n", b""), b"\n"]
+                if page.next is None:
+                    return verifier.finish(b"".join(lines))
+                parameters |= _given(after=page.next, size=page.size, consistency="local")
+                response = await self._fetch(path, parameters, is_timed=True)
+        except ProofError as error:
+            raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
+
+
+def _given(**parameters: object) -> dict[str, str]:
+    return {name: str(value) for name, value in parameters.items() if value is not None}
+
+
+def _cluster(cluster_id: HashLike | None) -> bytes | None:
+    try:
+        return None if cluster_id is None else to_hash(cluster_id)
+    except ValueError as error:
+        raise UsageError(f"cluster_id {error}") from None
+
+
+def _period(first: str | None, last: str | None) -> tuple[int | None, int | None]:
+    from bitnexus.node.input.times import parse_moment
+    from bitnexus.node.proofs.shapes import period_of
+
+    try:
+        first_us = None if first is None else parse_moment(first).first_us
+        return period_of(first_us, None if last is None else parse_moment(last).end_us)
+    except ValueError as error:
+        raise UsageError(f"the start or end of a period {error}") from None
