@@ -4,12 +4,15 @@ import json
 import re
 from hashlib import sha256
 from pathlib import Path
+from typing import get_args
 
 import msgspec
 import pytest
 from zmq.utils.z85 import Z85CHARS
 
 from bitnexus.consensus import block
+from bitnexus.consensus.accounts.operations import Expire, Reverse, Terms
+from bitnexus.consensus.accounts.results import Result
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.api.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
@@ -17,7 +20,7 @@ from bitnexus.node.client_keys import parse_key
 from bitnexus.node.identity import curve_public_z85
 from bitnexus.node.offline.backup import BackupManifest
 from bitnexus.node.outcomes import Receipt, RefusalReason, Wait
-from bitnexus.node.proofs.shapes import Consistency, Proof
+from bitnexus.node.proofs.shapes import Consistency, Disclosure, Proof, StatementPage
 from bitnexus.node.proofs.signed_head import key_id, origin_of
 from bitnexus.node.zmq_port.limits import PortLimits
 from bitnexus.node.zmq_port.messages import (
@@ -35,9 +38,9 @@ from bitnexus.node.zmq_port.messages import (
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "formats.md").read_text(encoding="utf-8")
 SQUEEZED = PAGE.replace(" ", "")
-CHAIN, PROOF, TRANSACTIONS = (
+ACCOUNTS, CHAIN, PROOF, TRANSACTIONS = (
     json.loads((ROOT / "tests" / "vectors" / f"{name}.json").read_text(encoding="utf-8"))
-    for name in ("chain", "proof", "transactions")
+    for name in ("accounts", "chain", "proof", "transactions")
 )
 NODE_KEY = bytes.fromhex(CHAIN["genesis"]["members"][0]["public_key"])
 
@@ -77,7 +80,7 @@ def leaves():
 
 def test_every_example_is_made_by_the_product():
     cluster_id = bytes.fromhex(PROOF["proof"]["cluster_id"])
-    known = vectors_in([CHAIN, PROOF, TRANSACTIONS]) | messages() | leaves()
+    known = vectors_in([ACCOUNTS, CHAIN, PROOF, TRANSACTIONS]) | messages() | leaves()
     known |= {parse_key(curve_public_z85(NODE_KEY).decode()).hex()}
     known |= {sha256(bytes.fromhex(PROOF["proof"]["block"]["header"])).hexdigest()}
     signer = "3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29"
@@ -92,6 +95,8 @@ def test_messages_and_keys_are_shown_whole():
     assert curve_public_z85(NODE_KEY).decode() in PAGE
     assert f"\n{Z85CHARS.decode()}\n" in PAGE
     assert PROOF["head"] in PAGE
+    assert ACCOUNTS["balance"][0]["newest"] in PAGE
+    assert ACCOUNTS["key"]["id"] in PAGE
     assert [] == [message for message in messages() if message not in SQUEEZED]
 
 
@@ -105,11 +110,17 @@ def test_transaction_is_shown_whole():
     "names",
     [
         pytest.param(kind.__struct_fields__, id=kind.__name__)
-        for kind in (block.Header, block.Transaction, Proof, Consistency, BackupManifest)
+        for kind in (block.Header, block.Transaction, Proof, Disclosure, StatementPage, Consistency, BackupManifest)
     ],
 )
 def test_every_field_is_described(names):
     assert [] == [name for name in names if f"`{name}`" not in PAGE]
+
+
+@pytest.mark.parametrize("kind", [*get_args(Terms), *get_args(Result)])
+def test_terms_and_results_are_shown_in_their_encoded_order(kind):
+    tag = "void" if kind in {Expire, Reverse} else kind.__struct_config__.tag
+    assert f"[{json.dumps(tag)}, {', '.join(kind.__struct_fields__)}]" in PAGE
 
 
 def test_every_choice_is_described():

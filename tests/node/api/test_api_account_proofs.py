@@ -1,0 +1,144 @@
+"""Proofs of decisions, balances and statements from a real follower: routes, scopes and client."""
+
+import asyncio
+import json
+from decimal import Decimal
+from uuid import uuid4
+
+import pytest
+import pytest_asyncio
+
+from bitnexus import (
+    LedgerClient,
+    NotFoundError,
+    NotProvedError,
+    OutcomeError,
+    ProofError,
+    verify_decision,
+    verify_proof,
+    verify_statement,
+)
+from bitnexus.node.input.times import time_text
+from bitnexus.node.proofs.make import ProofBuilder
+from tests.node.api_fixture import problem_of
+from tests.node.books_stage import pay, served_books
+from tests.node.proofs.bank import lines
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def books(tmp_path_factory):
+    async with served_books(tmp_path_factory.mktemp("books")) as served:
+        yield served
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def ledger(books):
+    url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
+    async with LedgerClient([url], token=books.tokens["admin"]) as client:
+        yield client
+
+
+async def test_transfer_proof_shows_one_balance(books, ledger):
+    bank, ada, shop = await books.open()
+    paid = await books.node.transfer(ada, shop, "19.99", "EUR")
+    for account, shown in [(None, (ada, "80.01")), (shop, (shop, "19.99"))]:
+        proved = await ledger.decision_proof(paid.id, account=account)
+        assert ("posted", 1) == (proved.outcome, proved.withheld_results)
+        assert shown == (proved.state.account, str(proved.state.balance))
+    problem_of(await books.get(f"proofs/{paid.id}/decision", account=bank), 400, "invalid-request")
+    assert "/decision" in problem_of(await books.get(f"proofs/{paid.id}"), 404, "not-found")["detail"]
+    with pytest.raises(NotFoundError, match="decision"):
+        await ledger.proof(paid.id)
+    with pytest.raises(NotFoundError):
+        await ledger.decision_proof(uuid4())
+    with pytest.raises(NotProvedError, match="another cluster"):
+        await ledger.decision_proof(paid.id, cluster_id="00" * 32)
+
+
+async def test_decline_needs_an_opt_in(books, ledger):
+    _, ada, shop = await books.open()
+    decline = (await books.post("transfers", pay(ada, shop, "500"))).json()
+    with pytest.raises(OutcomeError):
+        await ledger.decision_proof(decline["id"])
+    proved = await ledger.decision_proof(decline["id"], allow=["declined"])
+    assert ("insufficient_funds", "100.00") == (proved.reason, proved.facts["available"])
+
+
+async def test_conditional_record_is_proved_like_a_record(books, ledger):
+    await books.open()
+    receipt = await books.node.record(user_id="order-1", kind="placed", payload=1, if_last=None)
+    document = (await ledger.proof(receipt.id)).document
+    assert "placed" == verify_proof(document, cluster_id=books.node.cluster_id).transaction.kind
+
+
+async def test_scoped_token_gets_nothing_about_another_account(books):
+    _, ada, shop = await books.open(deposit="7654.32")
+    paid = await books.node.transfer(ada, shop, "1", "EUR", if_version={ada: 2})
+    path = f"proofs/{paid.id}/decision"
+    proof = await books.read(path, token="shop")
+    proved = verify_decision(json.dumps(proof))
+    assert (shop, None, "posted") == (proved.state.account, proved.operation, proved.outcome)
+    statement = await books.read(f"accounts/{shop}/proof", token="shop")
+    assert None is verify_statement(lines([statement])).entries[-1].operation
+    await books.node.update_account(ada, closed=False, floor=1)
+    decline = (await books.post("transfers", pay(ada, shop, "9999"))).json()
+    for refused in [
+        books.get(path, token="shop", account=ada),
+        books.get(path, token="eve"),
+        books.get(f"proofs/{uuid4()}/decision", token="eve"),
+        books.get(f"proofs/{decline['id']}/decision", token="shop"),
+        books.get(f"accounts/{ada}/proof", token="shop"),
+    ]:
+        problem_of(await refused, 403, "forbidden")
+    assert ada.encode().hex() not in json.dumps([proof, statement])
+    own = (await books.post("transfers", pay(shop, f"{ada}x", "1"), token="shop")).json()
+    proof = await books.read(f"proofs/{own['id']}/decision", token="shop")
+    assert [] == proof["decision"]["results"]
+
+
+async def test_pages_stay_at_the_size_of_the_first_page(books):
+    _, ada, shop = await books.open()
+    path = f"accounts/{ada}/proof"
+    await asyncio.gather(*(books.node.transfer(ada, shop, "1", "EUR") for _ in range(4)))
+    pages = [await books.read(path, limit=2)]
+    while (after := pages[-1]["next"]) is not None:
+        await books.node.transfer(ada, shop, "1", "EUR")
+        problem_of(await books.get(path, after=after), 400, "invalid-request")
+        pages.append(await books.read(path, limit=2, after=after, size=pages[0]["size"]))
+    proved = verify_statement(lines(pages), cluster_id=books.node.cluster_id)
+    assert (3, 6, Decimal(96)) == (len(pages), len(proved.entries), proved.closing_balance)
+    with pytest.raises(ProofError, match="later entries may be missing"):
+        verify_statement(lines(pages[:-1]))
+
+
+async def test_periods_and_past_balances(books, ledger):
+    _, ada, shop = await books.open()
+    for amount in (1, 2, 4):
+        await books.node.transfer(ada, shop, amount, "EUR")
+    whole = await ledger.statement_proof(ada)
+    assert whole.entries == verify_statement(whole.document).entries
+    second = time_text(whole.entries[-2].timestamp_us)
+    period = await ledger.statement_proof(ada, since=second, until=second)
+    assert (99, 97, None) == (period.opening_balance, period.closing_balance, period.attested_by)
+    assert whole.entries[-2:-1] == period.entries
+    for at, balance in [(None, 93), (second, 97), ("1900-01-01", 0), ("9999-12-31", 93)]:
+        proved = await ledger.balance_proof(ada, at=at)
+        assert (balance, []) == (proved.closing_balance, proved.entries)
+    with pytest.raises(NotFoundError):
+        await ledger.balance_proof("nobody")
+
+
+async def test_client_follows_pages_and_rejects_another_period(books, ledger, monkeypatch):
+    _, ada, shop = await books.open()
+    monkeypatch.setattr("bitnexus.node.proofs.make.PAGE_READ_BYTES", 1)
+    assert 2 == (await ledger.statement_proof(ada)).document.count(b"\n")
+    honest = ProofBuilder.statement
+
+    def shortened(builder, query, places, **options):
+        return honest(builder, query._replace(to_us=1), places, **options)
+
+    monkeypatch.setattr(ProofBuilder, "statement", shortened)
+    with pytest.raises(NotProvedError, match="another account or period"):
+        await ledger.statement_proof(shop)
