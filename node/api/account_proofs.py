@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.node.api.account_reads import no_account, own_account
 from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_time_range, read_cursor
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
@@ -59,9 +58,8 @@ STATEMENT_PARAMETERS: Final = (
 async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the proof of a decision, which may be a decline."""
     account, scope = request.query.text("account"), request.client.users
-    if account is not None and scope is not None and account not in scope:
-        detail = f"{request.client.name} has no access to this account"
-        raise fault_error(ProblemKind.FORBIDDEN, "query.account", detail)
+    if account is not None:
+        _require_account(request, "query.account", account)
     receipt, raw, size = await find_provable(api, request)
     if raw is None:
         detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
@@ -80,7 +78,8 @@ async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of a statement proof, or with a balance proof."""
-    began_s, name, query = time.monotonic(), own_account(request), request.query
+    began_s, name, query = time.monotonic(), request.path["account"], request.query
+    _require_account(request, "path.account", name)
     from_us, to_us = period_of(*parse_time_range(query))
     balance_only = query.choice("balance_only") == "true"
     if balance_only and from_us is not None:
@@ -98,11 +97,19 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
         if not places and after is not None:
             raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", "is beyond `size`")
         if not places:
-            raise no_account(name, size - 1)
+            detail = f"account {name!r:.300} does not exist as of block {size - 1}"
+            raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
         page, last = await api.node.proving.statement(
             wanted, places[:limit], has_more=len(places) > limit
         )
         return json_reply(_OK, replace(page, next=last and encode_cursor(last, name)))
+
+
+def _require_account(request: ApiRequest, path: str, account: str) -> None:
+    client = request.client
+    if client.users is not None and account not in client.users:
+        detail = f"{client.name} has no access to this account"
+        raise fault_error(ProblemKind.FORBIDDEN, path, detail)
 
 
 async def _places(

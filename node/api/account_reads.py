@@ -90,7 +90,7 @@ _DATE_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([0-9-]{10})\.(.*)")
 
 async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with an account: now, at a time or at a block."""
-    name = own_account(request)
+    name = _own_account(request)
     index, day = await _pin(api, request)
     if day is None:
         account = await api.node.books.account(name, index=index)
@@ -98,7 +98,7 @@ async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
         async with _slot(api, request, by_date=True):
             account = await api.node.books.account(name, index=index, day=day)
     if account is None:
-        raise no_account(name, index)
+        raise _no_account(name, index)
     return Reply(_OK, encode_exact(account))
 
 
@@ -122,7 +122,7 @@ async def read_trial_balance(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of an account's entries."""
-    name, query = own_account(request), request.query
+    name, query = _own_account(request), request.query
     by_date = query.choice("by") == "date"
     parse_time_range(query)  # rejects a range that ends before it starts
     first, last = (read_moment(query, one, needs_day=by_date) for one in ("from", "to"))
@@ -135,7 +135,7 @@ async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
     async with _slot(api, request, by_date=by_date):
         entries, key = await api.node.books.entries(wanted)
     if not entries and await api.node.books.state(name, index) is None:
-        raise no_account(name, index)
+        raise _no_account(name, index)
     following = None if key is None else encode_cursor(key.place, name)
     if key is not None and by_date:
         following = f"{index}.{key.date}.{following}"
@@ -218,8 +218,7 @@ def _match_cursor(request: ApiRequest, form: re.Pattern[str]) -> re.Match[str] |
     return match
 
 
-def own_account(request: ApiRequest) -> str:
-    """Return the account in the path. Raises ProblemError if it is outside the token's scope."""
+def _own_account(request: ApiRequest) -> str:
     name, client = request.path["account"], request.client
     if client.users is not None and name not in client.users:
         detail = f"{client.name} has no access to this account"
@@ -227,7 +226,6 @@ def own_account(request: ApiRequest) -> str:
     return name
 
 
-def no_account(name: str, index: int) -> ProblemError:
-    """Return the 404 error for an account that does not exist as of block `index`."""
+def _no_account(name: str, index: int) -> ProblemError:
     detail = f"account {name!r:.300} does not exist as of block {index}"
     return ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
