@@ -6,6 +6,7 @@
 import asyncio
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 from uuid import UUID
 
@@ -35,6 +36,12 @@ SECOND_US = 1_000_000
 
 def time_of(index):
     return START_US + index * SECOND_US
+
+
+def run(coroutine):
+    """Run a coroutine on another thread, because Playwright occupies this thread's event loop."""
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(asyncio.run, coroutine).result()
 
 
 class NoBooks:
@@ -88,7 +95,7 @@ class Bank:
 
     def decision(self, name, account=None, *, scope=None):
         made = self.builder().decision(self.receipt(name), len(self.blocks), account, scope=scope)
-        return msgspec.to_builtins(asyncio.run(made))
+        return msgspec.to_builtins(run(made))
 
     def places(self, account, size=None):
         return [
@@ -106,7 +113,7 @@ class Bank:
         places, pages = places[max(earlier - 1, 0) :], []
         while places:
             made = self.builder(by).statement(query, places[:limit], has_more=len(places) > limit)
-            page, last = asyncio.run(made)
+            page, last = run(made)
             pages.append(msgspec.to_builtins(page))
             places = [] if last is None else places[places.index(last) + 1 :]
         return pages

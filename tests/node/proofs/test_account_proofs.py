@@ -1,6 +1,5 @@
 """Proofs of decisions, balances and statements: what they show, what they hide, and tampering."""
 
-import asyncio
 import json
 from decimal import Decimal
 from pathlib import Path
@@ -11,7 +10,7 @@ import pytest
 from bitnexus import OutcomeError, ProofError, verify_decision, verify_proof, verify_statement
 from bitnexus.node.proofs import make
 from bitnexus.node.proofs.decisions import OUTCOMES
-from tests.node.proofs.bank import lines, time_of, vectors
+from tests.node.proofs.bank import lines, run, time_of, vectors
 from tests.node.proofs.tampering import BANK, edited, tampered_decisions, tampered_statements
 
 DECISIONS, STATEMENTS = tampered_decisions(), tampered_statements()
@@ -76,7 +75,7 @@ def test_conditional_record_is_proved_as_a_record():
 
 
 def test_plain_record_in_a_mixed_block_keeps_its_format():
-    proof = asyncio.run(BANK.builder().transaction(BANK.receipt("plain"), len(BANK.blocks)))
+    proof = run(BANK.builder().transaction(BANK.receipt("plain"), len(BANK.blocks)))
     assert "bitnexus-proof/1" == proof.format
     assert 4 == verify_proof(msgspec.json.encode(proof), cluster_id=BANK.cluster_id).index
 
