@@ -69,10 +69,8 @@ def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) ->
         write_json({**summary, **parts, "withheld_results": proved.withheld_results, **place})
     else:
         operation = dict(proved.operation or {})
-        if "postings" in operation:
-            operation["postings"] = ", ".join(
-                " ".join(posting.values()) for posting in operation["postings"]
-            )
+        for number, posting in enumerate(operation.pop("postings", ()), 1):
+            operation[f"posting {number}"] = "{amount} {currency} {account}".format_map(posting)
         withheld = ["the operation"] * (proved.operation is None)
         withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
         hidden = {"withheld": " and ".join(withheld) or None}

@@ -64,7 +64,11 @@ class ProofCalls(HttpCalls):
         except ProofError as error:
             raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
         shown = proved.state.account if proved.state else account
-        if proved.id != wanted or account not in {None, shown} or size not in {None, proved.head.size}:
+        if (
+            proved.id != wanted
+            or account not in {None, shown}
+            or size not in {None, proved.head.size}
+        ):
             raise NotProvedError(f"{response.host} returned another proof than the requested one")
         return proved
 

@@ -110,7 +110,15 @@ def test_transaction_is_shown_whole():
     "names",
     [
         pytest.param(kind.__struct_fields__, id=kind.__name__)
-        for kind in (block.Header, block.Transaction, Proof, Disclosure, StatementPage, Consistency, BackupManifest)
+        for kind in (
+            block.Header,
+            block.Transaction,
+            Proof,
+            Disclosure,
+            StatementPage,
+            Consistency,
+            BackupManifest,
+        )
     ],
 )
 def test_every_field_is_described(names):

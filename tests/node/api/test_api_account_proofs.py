@@ -48,7 +48,9 @@ async def test_transfer_proof_shows_one_balance(books, ledger):
         assert ("posted", 1) == (proved.outcome, proved.withheld_results)
         assert shown == (proved.state.account, str(proved.state.balance))
     problem_of(await books.get(f"proofs/{paid.id}/decision", account=bank), 400, "invalid-request")
-    assert "/decision" in problem_of(await books.get(f"proofs/{paid.id}"), 404, "not-found")["detail"]
+    assert (
+        "/decision" in problem_of(await books.get(f"proofs/{paid.id}"), 404, "not-found")["detail"]
+    )
     with pytest.raises(NotFoundError, match="decision"):
         await ledger.proof(paid.id)
     with pytest.raises(NotFoundError):
