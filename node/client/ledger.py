@@ -7,7 +7,7 @@ are given, transactions use these ZeroMQ client ports, while reads and membershi
 
 from __future__ import annotations
 
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Final, Self, TypeVar, cast
 from uuid import UUID
 
@@ -75,7 +75,6 @@ from bitnexus.node.client.http_calls import (
     LEDGER_PATH,
     NO_TIMEOUT,
     Consistency,
-    HttpCalls,
     Moment,
     Order,
     as_uuid,
@@ -97,6 +96,7 @@ from bitnexus.node.client.outcomes import (
     with_id,
     without_key,
 )
+from bitnexus.node.client.proof_calls import ProofCalls
 from bitnexus.node.client.retrying import (
     Attempts,
     HttpNodes,
@@ -154,7 +154,7 @@ _ADDED_AT_ONCE: Final = 10_000
 _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
-class LedgerClient(HttpCalls):
+class LedgerClient(ProofCalls):
     """An asyncio ledger client with failover. Use it with `async with`, on one event loop.
 
     Proxy settings in the environment are ignored.
@@ -639,22 +639,27 @@ class LedgerClient(HttpCalls):
         size: int | None = None,
         cluster_id: HashLike | None = None,
     ) -> ProvedTransaction:
-        """Fetch and verify a transaction's inclusion proof. The result's `document` is the proof.
+        """Fetch and verify a record's inclusion proof. The result's `document` is the proof.
 
         The proof must belong to `cluster_id`, which defaults to the client's cluster.
 
         Raises:
-            NotFoundError: the transaction is not committed.
+            NotFoundError: no accepted record has this id. For a transfer, use `decision_proof`.
             UnavailableError: no reachable node was a member at that chain size and had a proof.
             ProtocolError: the node returned an invalid proof.
         """
-        from bitnexus.node.proofs.verify import ProofError, verify_proof
+        from bitnexus.node.proofs.verify import ProofError, record_of, verify_proof
 
         wanted = as_uuid(transaction_id)
         expected = None if cluster_id is None else as_hash("cluster_id", cluster_id)
         parameters = {} if size is None else {"size": str(size)}
         path = f"{LEDGER_PATH}proofs/{wanted}"
-        response = await self._fetch(path, parameters, is_timed=True)
+        try:
+            response = await self._fetch(path, parameters, is_timed=True)
+        except NotFoundError:
+            with suppress(NotFoundError, ProofError):  # a conditional record is a decision
+                return record_of(await self.decision_proof(wanted, size=size, cluster_id=expected))
+            raise
         try:
             proved = verify_proof(response.content, cluster_id=expected or self._pin.cluster_id)
         except ProofError as error:

@@ -11,10 +11,9 @@ from bitnexus.consensus.hashing import leaf_hashes, parents_of
 from bitnexus.node.proofs.shapes import Disclosure
 
 if TYPE_CHECKING:
-    from collections.abc import Container
-
     from bitnexus.consensus.accounts.results import Result
     from bitnexus.consensus.block import Block
+    from bitnexus.node.access import Users
 
 
 class BlockTree:
@@ -37,7 +36,7 @@ class BlockTree:
         position: int,
         account: str | None,
         *,
-        scope: Container[str] | None,
+        scope: Users | None,
         with_operation: bool = True,
     ) -> Disclosure:
         """Disclose a decision without the results of any account other than `account`.

@@ -39,11 +39,12 @@ from bitnexus.node.proofs.verify import FORMAT, signers_of
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Sequence
+    from collections.abc import Callable, Sequence
 
     from nacl.signing import SigningKey
 
     from bitnexus.consensus.block import Block
+    from bitnexus.node.access import Users
     from bitnexus.node.outcomes import Receipt
     from bitnexus.storage.chain.contract import Chain
     from bitnexus.storage.index.recent import Place
@@ -73,7 +74,7 @@ class StatementQuery(NamedTuple):
     from_us: int | None = None
     to_us: int | None = None
     balance_only: bool = False
-    scope: Container[str] | None = None
+    scope: Users | None = None
 
     @property
     def end_us(self) -> int:
@@ -124,7 +125,7 @@ class ProofBuilder:
         return await self._in_thread(partial(self._prove, receipt, size))
 
     async def decision(
-        self, receipt: Receipt, size: int, account: str | None, *, scope: Container[str] | None
+        self, receipt: Receipt, size: int, account: str | None, *, scope: Users | None
     ) -> DecisionProof:
         """Return the proof of a decision (see `BlockTree.disclose`). Raises like `transaction`."""
         assert receipt.index < size, "the head must cover the decision's block"
@@ -183,7 +184,7 @@ class ProofBuilder:
         )
 
     def _prove_decision(
-        self, receipt: Receipt, size: int, account: str | None, scope: Container[str] | None
+        self, receipt: Receipt, size: int, account: str | None, scope: Users | None
     ) -> DecisionProof:
         changes = self._changes(size)
         block = self._chain.block(receipt.index)

@@ -70,7 +70,9 @@ async def test_decline_needs_an_opt_in(books, ledger):
 
 async def test_conditional_record_is_proved_like_a_record(books, ledger):
     await books.open()
-    receipt = await books.node.record(user_id="order-1", kind="placed", payload=1, if_last=None)
+    receipt = await books.node.record_transaction(
+        user_id="order-1", kind="placed", payload=1, if_last=None
+    )
     document = (await ledger.proof(receipt.id)).document
     assert "placed" == verify_proof(document, cluster_id=books.node.cluster_id).transaction.kind
 

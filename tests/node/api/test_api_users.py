@@ -29,7 +29,7 @@ FOR_USERS = {
     "findReceipt",
     "readTransaction",
     "readTransactionByKey",
-    "proveTransaction",
+    *("proveTransaction", "proveDecision", "proveStatement"),
     "readHead",
     "proveConsistency",
     "readCluster",
@@ -110,7 +110,7 @@ async def test_a_call_that_tells_of_all_users_is_refused(http, route):
             pass  # a stream has no end
         is_refused = answer.status_code == 403
         # A proof would be of a transaction, and there is none of that id. Events need a filter.
-        may = (FOR_USERS | OPEN) - {"proveTransaction", "followBlocks"}
+        may = (FOR_USERS | OPEN) - {"proveTransaction", "proveDecision", "followBlocks"}
         assert is_refused != (route.operation_id in may), answer.status_code
     assert (route.operation_id in FOR_USERS | MOVE_MONEY) == route.for_users
 
