@@ -58,6 +58,9 @@ SLICE_TRANSACTIONS: Final = 256
 _READ_BLOCKS: Final = 64
 _READ_BYTES: Final = 4 << 20
 """The size of one batched read. Reading small blocks one at a time is seven times slower."""
+_INDEXED_BLOCKS: Final = 4096
+_INDEXED_BYTES: Final = 16 << 20
+"""The size of one comparison with the index. Larger batches share more of the index's pages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,12 +353,12 @@ def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
         return
     following = 0
     while following <= last_index:
-        count = min(_READ_BLOCKS, last_index + 1 - following)
-        blocks = chain.blocks(following, max_blocks=count, max_bytes=_READ_BYTES)
+        count = min(_INDEXED_BLOCKS, last_index + 1 - following)
+        blocks = chain.blocks(following, max_blocks=count, max_bytes=_INDEXED_BYTES)
         assert blocks, f"block {following} is indexed but missing from the chain"
         following += len(blocks)
         try:
-            unexplained.difference_update(index.check(blocks))
+            unexplained.difference_update(index.check(blocks, has_unique_ids=True))
             is_valid = True
         except IndexMismatchError:
             is_valid = False

@@ -44,7 +44,7 @@ from bitnexus.storage.errors import (
 )
 from bitnexus.storage.index.keyed_sums import KEY_BYTES as SUM_KEY_BYTES
 from bitnexus.storage.index.keyed_sums import NO_KEY, derive_key
-from bitnexus.storage.index.recent import TAG_BITS, Place, ids_of, kind_tag, listings_of
+from bitnexus.storage.index.recent import TAG_BITS, Place, kind_tag, listings_of
 from bitnexus.storage.index.records import records_of, user_key
 from bitnexus.storage.index.row_offsets import row_offsets_of
 from bitnexus.storage.index.subjects import (
@@ -83,6 +83,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.storage.chain.rows import StoredBody
+    from bitnexus.storage.index.records import Records
     from bitnexus.storage.lmdb.environment import Databases, Transaction
     from bitnexus.storage.lmdb.readers import Reader
     from bitnexus.storage.sorted_runs.columns import Columns
@@ -112,6 +113,8 @@ _CHECKED_LEVEL: Final = 1
 _MAX_INDEX: Final = (1 << 8 * _INDEX_BYTES - TAG_BITS) - 1
 SEARCHED_PLACES: Final = 4_000
 """The maximum rows that a history query scans for a kind. This blocks the event loop for 1 ms."""
+_SAMPLED_IDS: Final = 1_000
+"""The number of lookups that test the filters when `check` compares rows in bulk."""
 _KNOWN_NAMES: Final = 250_000
 """Size of the cache of written user ids (about 25 MB). A miss costs a few microseconds."""
 _EMPTY_BYTES: Final = 128 << 10
@@ -324,27 +327,21 @@ class IndexStore:
             self._written_names.clear()
         self._written_names |= names
 
-    def check(self, blocks: Sequence[Block]) -> Collection[bytes]:
+    def check(self, blocks: Sequence[Block], *, has_unique_ids: bool = False) -> Collection[bytes]:
         """Raise IndexMismatchError if an index row of these blocks is missing or wrong.
 
         Blocks that are not applied yet are skipped. Without the secret, offset tables are skipped.
         Returns the keys of the holds that the blocks open or end.
+
+        Every id is looked up, which also finds an id that occurs twice in the chain. If the chain
+        `has_unique_ids`, the rows are compared in bulk, and only a sample of the ids is looked up.
         """
         applied_index = self.applied_index
         applied = [block for block in blocks if block.index <= applied_index]
         if not applied:
             return ()
-        own = [
-            Place(block.index, position)
-            for block in applied
-            for position in range(len(block.transactions))
-        ]
-        found = self._find_places([one for block in applied for one in ids_of(block)])
-        for place, at in zip(own, found, strict=True):
-            if place != at:
-                what = f"the entry for a transaction id in block {place.index} is missing or wrong"
-                raise IndexMismatchError(what)
         read = records_of(applied)
+        self._check_ids(read, in_bulk=has_unique_ids and len(read.ids) > _SAMPLED_IDS)
         self._check_users(applied, in_order(read.user_records))
         self._lookup(self._environment.read, lambda txn: self._check_holds(txn, read.holds))
         if self._keys is not None:
@@ -353,6 +350,24 @@ class IndexStore:
                 if tables.get(block.index) != row_offsets_of(block, self._keys.row_offsets):
                     raise IndexMismatchError(f"the offset table of block {block.index} is wrong")
         return read.holds.keys()
+
+    def _check_ids(self, read: Records, *, in_bulk: bool) -> None:
+        step = len(read.ids) // _SAMPLED_IDS if in_bulk else 1
+        own = (
+            _place(number.to_bytes(_NUMBER_BYTES))
+            for number in read.id_records[-1, ::step].tolist()
+        )
+        found = self._find_places(read.ids[::step])
+        wrong = next((place for place, at in zip(own, found, strict=True) if place != at), None)
+        if wrong is None and in_bulk:
+            records = in_order(read.id_records)
+            missing = self._lookup(
+                self._environment.read_buffers, lambda txn: self._ids.find_missing(txn, records)
+            )
+            wrong = None if missing is None else _place(missing[KEY_BYTES:])
+        if wrong is not None:
+            what = f"the entry for a transaction id in block {wrong.index} is missing or wrong"
+            raise IndexMismatchError(what)
 
     def _check_holds(self, txn: Transaction, holds: Iterable[bytes]) -> None:
         """Check that each hold is listed as open unless an indexed decision has ended it."""

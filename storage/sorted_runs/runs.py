@@ -62,6 +62,9 @@ FILTER_MEMORY_BYTES: Final = 64 * MIB
 
 _PROBED_KEYS: Final = 16
 """With this many keys or more, checking a run's key range is cheaper than using its filter."""
+_RECORD_TYPE: Final = f"S{RECORD_BYTES}"
+"""The numpy type that orders records like bytes."""
+_COMPARED_CHUNKS: Final = 256
 _APPLIED_BYTES: Final = 8
 _FILTERS: Final = "-filters"
 _LAST_PLACE: Final = b"\xff" * (RECORD_BYTES - KEY_BYTES)
@@ -263,13 +266,24 @@ class RunReader:
 
     def _find_missing(self, cursor: _Cursor, run: Run, wanted: bytes) -> bytes | None:
         """Return the first of the sorted records in `wanted` that is not in `run`, or None."""
-        chunk = b""
-        for at in range(0, len(wanted), RECORD_BYTES):
-            record = wanted[at : at + RECORD_BYTES]
-            if record > chunk[-RECORD_BYTES:]:
-                chunk = self._chunk_for(cursor, run, record)
-            if _position(chunk, record) < 0:
-                return record
+        records = np.frombuffer(wanted, _RECORD_TYPE)
+        start = 0
+        while start < len(records):
+            chunks: list[bytes] = []
+            end = start
+            while end < len(records) and len(chunks) < _COMPARED_CHUNKS:
+                chunk = self._chunk_for(cursor, run, _record(wanted, end * RECORD_BYTES))
+                if not chunk:
+                    break
+                chunks.append(chunk[RECORD_BYTES:])
+                end = max(end + 1, int(records.searchsorted(chunk[-RECORD_BYTES:], "right")))
+            if not chunks:
+                return _record(wanted, start * RECORD_BYTES)
+            stored, part = np.frombuffer(b"".join(chunks), _RECORD_TYPE), records[start:end]
+            absent = np.flatnonzero(stored.take(stored.searchsorted(part), mode="clip") != part)
+            if len(absent):
+                return _record(wanted, (start + int(absent[0])) * RECORD_BYTES)
+            start = end
         return None
 
     def _scan_forward(self, cursor: _Cursor, run: Run, key: bytes, after: bytes) -> Iterator[bytes]:

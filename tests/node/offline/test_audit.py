@@ -370,7 +370,7 @@ class Index:
         self.applied_index = ledger.chain.last_index
         self.mistaken = set()
 
-    def check(self, blocks):
+    def check(self, blocks, **_):
         """Find the first of them that it is wrong about."""
         for block in blocks:
             if block.index in self.mistaken:

@@ -14,6 +14,7 @@ from bitnexus.node.offline.backup import head_at, make_backup
 from bitnexus.node.offline.replay import Replay
 from bitnexus.storage.chain.salvage import known_membership
 from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.errors import IndexMismatchError
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import HOLD_KEY
 from bitnexus.storage.lmdb.environment import META
@@ -181,3 +182,27 @@ def test_the_list_of_open_holds_is_checked(bank, tmp_path, damage, expected):
         index._environment.write(work, needed_bytes=0, may_use_reserve=True)
         finding = [*audit_index(chain, index)][-1].finding
     assert (finding is None) if expected is None else str(finding).startswith(expected)
+
+
+@pytest.mark.parametrize("field", ["id", "user"])
+@pytest.mark.parametrize("position", [0, 777, 1999])
+def test_one_wrong_row_among_many_is_found(tmp_path, field, position):
+    """Large batches are compared in bulk. The index is built from a chain that differs once."""
+    bank, other = Bank(), Bank()
+    for number in range(2):
+        records = [make_transaction(bank.random, user_id=f"user{n % 50}") for n in range(2000)]
+        bank.seal(records)
+        if number == 1:
+            raw = records[position]
+            changed = (
+                raw[:3] + bytes(16) + raw[19:] if field == "id" else raw.replace(b"user", b"USER")
+            )
+            records = [*records[:position], changed, *records[position + 1 :]]
+        other.seal(records)
+    with closing(IndexStore.open(tmp_path / "index", cluster_id=bank.genesis.hash)) as index:
+        index.apply(other.chain)
+        index.check(other.chain, has_unique_ids=True)
+        with pytest.raises(
+            IndexMismatchError, match=f"entry for .*{field}.* in block 2 is missing"
+        ):
+            index.check(bank.chain, has_unique_ids=True)
