@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec import UNSET
 
+from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, Header, decode_transaction
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node import VERSION
@@ -136,6 +137,12 @@ def block_detail(block: Block, items: Iterable[BlockItem] | None = None) -> shap
         if field:
             lists.setdefault(field, []).append(value)
     return shapes.BlockDetail(**_header_members(block), **lists)
+
+
+def verifiable_block(block: Block, items: Iterable[BlockItem] | None = None) -> shapes.BlockDetail:
+    """Return `block_detail` with the stored decisions, from which the block can be rebuilt."""
+    stored = block.transactions[count_plain(block.transactions) :]
+    return msgspec.structs.replace(block_detail(block, items), stored_decisions=stored)
 
 
 class BlockItem(NamedTuple):

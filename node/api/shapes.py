@@ -255,6 +255,10 @@ class BlockDetail(BlockSummary, frozen=True, kw_only=True, omit_defaults=True):
     transactions: list[RecordedTransaction]
     transfers: list[Transfer] = []  # noqa: RUF012 - msgspec copies it
     accounts: list[Account] = []  # noqa: RUF012 - msgspec copies it
+    stored_decisions: Annotated[
+        tuple[bytes, ...],
+        Meta(description="The bytes of the block's decisions, for verifiers. Absent in events"),
+    ] = ()
 
 
 class FilteredBlock(Shape, frozen=True, kw_only=True, omit_defaults=True):

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.shapes import BlockDetail
+    from bitnexus.node.offline.replay import DuplicateIdError
     from bitnexus.storage.chain.store import ChainStore
 
 _AHEAD: Final = 16
@@ -127,6 +128,7 @@ def export_chain(
                 on_block=lambda index: move(index + 1),
                 secret=secret,
                 signed_head=source.signed_head if isinstance(source, NodeSource) else None,
+                on_duplicate=_warn_of_duplicate,
             )
     except FileExistsError as error:
         there = error.filename or output
@@ -152,6 +154,13 @@ def export_chain(
 def warn(text: str) -> None:
     """Write a warning on stderr."""
     sys.stderr.write(f"warning: {printable(text)}\n")
+
+
+def _warn_of_duplicate(error: DuplicateIdError) -> None:
+    warn(
+        f"block {error.index}: {error}. The copy is complete, but it fails `bitnexus verify`, and"
+        " no node can be restored from it"
+    )
 
 
 def _secret_of(data_dir: Path) -> bytes | None:
@@ -182,7 +191,7 @@ async def _blocks(ledger: LedgerClient, indexes: range) -> list[BlockDetail]:
 def _encoded(detail: BlockDetail) -> Block:
     """Rebuild a block from its JSON form. Raises ExportError if it fails verification."""
     try:
-        block = rebuild_block(detail)
+        block = rebuild_block(detail, detail.stored_decisions)
         check_content(block)
     except InvalidBlockError as error:
         raise ExportError(f"block {detail.index} from the node is invalid: {error}") from error
@@ -211,7 +220,12 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
             sealed = time_text(chain.tip(head.index).timestamp_us)
             with progress_bar("back up", total=head.index + 1) as move:
                 manifest = make_backup(
-                    chain, head, output, created=created, on_block=lambda index: move(index + 1)
+                    chain,
+                    head,
+                    output,
+                    created=created,
+                    on_block=lambda index: move(index + 1),
+                    on_duplicate=_warn_of_duplicate,
                 )
             recovery_key = check_recovery_key(chain)
     except ChainRefusedError as error:

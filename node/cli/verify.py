@@ -326,7 +326,7 @@ def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportResul
         where=str(file),
         through=last.index,
         transactions=proved.transactions,
-        cluster_records=1 + len(proved.chain.change_hashes),
+        cluster_records=proved.chain.cluster_records,
         note=note,
         cluster_id=cluster_id,
         lines=proved.lines,

@@ -36,6 +36,7 @@ from bitnexus.consensus.fast_codec import are_plain
 from bitnexus.consensus.membership.changes import Change, ChangeKind, recorded_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import GENESIS_KIND, Genesis, genesis_block
+from bitnexus.node.api.serializers import verifiable_block
 from bitnexus.node.offline.replay import DuplicateIdError, Replay
 from bitnexus.storage.errors import (
     BlockNotFoundError,
@@ -423,13 +424,18 @@ def check_served_block(auditor: ChainAuditor, detail: BlockDetail) -> AuditFailu
     """Verify the next block, given as the JSON that a node serves."""
     index = auditor.next_index
     try:
-        block = rebuild_block(detail)
+        block = rebuild_block(detail, detail.stored_decisions)
     except InvalidBlockError as error:
         return AuditFailure(index, f"{error.rule}: {error.detail}")
     if block.hash.hex() != detail.hash:
         what = f"hash: the node reports {detail.hash}, but the fields hash to {block.hash.hex()}"
         return AuditFailure(index, what)
-    return auditor.check(block)
+    finding = auditor.check(block)
+    if finding is None and detail.stored_decisions:
+        derived = msgspec.json.encode(verifiable_block(block), order="sorted")
+        if derived != msgspec.json.encode(detail, order="sorted"):
+            return AuditFailure(index, "the JSON fields do not match the stored decisions")
+    return finding
 
 
 def _was_replaced(chain: Chain, commit_index: int, good: Tip | None, index: int) -> bool:

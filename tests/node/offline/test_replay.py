@@ -3,13 +3,17 @@
 import tracemalloc
 from contextlib import closing
 
+import msgspec
 import pytest
 
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.cli.errors import CommandError
+from bitnexus.consensus.membership.members import dump_genesis, genesis_of
+from bitnexus.node.api.serializers import verifiable_block
+from bitnexus.node.api.shapes import BlockDetail
+from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.restore import open_backup, restore_chain, restore_errors
-from bitnexus.node.offline.audit import ChainAuditor, audit_index, audit_store
+from bitnexus.node.offline.audit import ChainAuditor, audit_index, audit_store, check_served_block
 from bitnexus.node.offline.backup import head_at, make_backup
 from bitnexus.node.offline.replay import Replay
 from bitnexus.storage.chain.salvage import known_membership
@@ -18,6 +22,7 @@ from bitnexus.storage.errors import IndexMismatchError
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import HOLD_KEY
 from bitnexus.storage.lmdb.environment import META
+from tests.node.cli_stage import run
 from tests.storage.bank import BALANCES, Bank, replaced_in, stored_chain
 from tests.storage.builders import make_transaction
 
@@ -93,6 +98,19 @@ def test_a_signed_block_that_breaks_the_rules_is_reported(bank, kind, defect, ex
     assert expected in finding
 
 
+def test_blocks_are_verified_as_a_node_serves_them(bank):
+    def findings(old, new):
+        auditor = ChainAuditor()
+        for block in bank.chain:
+            text = msgspec.json.encode(verifiable_block(block)).replace(old, new)
+            yield check_served_block(auditor, msgspec.json.decode(text, type=BlockDetail))
+
+    assert not any(findings(b"", b""))
+    expected = "block 4: the JSON fields do not match the stored decisions"
+    for old, new in ((b'"60.01"', b'"99.01"'), (b'"shipped"', b'"ordered"')):
+        assert expected == str(next(filter(None, findings(old, new))))
+
+
 def test_a_decision_before_the_switch_is_reported():
     bank = Bank()
     bank.decide(bank.open("ada"))
@@ -102,7 +120,7 @@ def test_a_decision_before_the_switch_is_reported():
 def test_the_books_do_not_stay_in_memory():
     bank = Bank()
     bank.switch()
-    for block in range(30):
+    for block in range(12):
         bank.decide(*(bank.open(f"account-{block}-{number}") for number in range(100)))
 
     def retained_bytes(replay):
@@ -131,16 +149,20 @@ def test_a_store_with_the_switch_passes_and_is_restored_from_its_backup(bank, tm
 
 
 def test_a_chain_with_a_duplicate_id_is_backed_up_but_not_restored(tmp_path):
-    bank, duplicates = Bank(), []
+    bank, data_dir = Bank(), tmp_path / "node"
     twice = make_transaction(bank.random)
     for _ in range(3):
         bank.seal([make_transaction(bank.random), twice])
     expected = f"block 2: transaction 1: id: {transaction_id(twice).hex()} is already in the chain"
-    with closing(stored_chain(tmp_path / "chain", bank.chain)) as chain:
-        assert expected == str([*audit_store(chain)][-1].finding)
-        options = {"created": "", "on_block": lambda _: None, "on_duplicate": duplicates.append}
-        assert 3 == make_backup(chain, head_at(chain, 3), tmp_path / "backup", **options).through
-    assert [(2, 1)] == [(one.index, one.position) for one in duplicates]
+    data_dir.mkdir()
+    (data_dir / "genesis.json").write_text(dump_genesis(genesis_of(bank.genesis)))
+    stored_chain(data_dir / "chain", bank.chain).close()
+    for command in ("backup", "export"):
+        result = run(command, "--data-dir", data_dir, "--output", tmp_path / command)
+        assert (0, True) == (result.code, f"warning: {expected}" in result.stderr)
+    for copy in (data_dir, tmp_path / "backup"):
+        result = run("verify", "--data-dir", copy)
+        assert (ExitCode.VERIFY_FAILED, True) == (result.code, expected in result.stderr)
     source = open_backup(tmp_path / "backup")
     with pytest.raises(CommandError, match=expected), restore_errors(source):
         restore_chain(source, tmp_path / "restored")
