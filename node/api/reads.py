@@ -37,13 +37,13 @@ from bitnexus.node.api.query import ChoiceParam, IntParam, Parameter, Query, Tex
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.api.serializers import (
     BlockItem,
-    block_detail,
     block_item,
     block_summary,
     cluster_shape,
     history_item,
     lookup_shape,
     members_shape,
+    verifiable_block,
 )
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
@@ -256,7 +256,7 @@ async def read_block(api: ApiContext, request: ApiRequest) -> Reply:
         raws = block.transactions
         make = partial(_encoded_item, block)
         items = await make_each(api, request, make, range(len(raws)), raws)
-        return json_reply(_OK, block_detail(block, items))
+        return json_reply(_OK, verifiable_block(block, items))
 
 
 def _encoded_item(block: Block, position: int) -> BlockItem:
