@@ -421,6 +421,7 @@ async def test_blocks_and_events_list_only_accepted_records_as_transactions(book
     block = await books.read(f"blocks/{paid.index}")
     assert [ada, shop] == [one["user_id"] for one in block["transactions"]]
     assert [paid] == msgspec.convert(block["transfers"], list[Transfer])
+    assert 3 == len(block.pop("stored_decisions"))
     assert [block] == await events(books, paid.index, paid.index, token="old")
     (event,) = await events(books, paid.index, paid.index, token="old", user_prefix=shop)
     assert (1, block["transfers"]) == (len(event["transactions"]), event["transfers"])
