@@ -5,6 +5,7 @@ import json
 import pickle
 import random
 from decimal import Decimal
+from types import SimpleNamespace
 from uuid import UUID, uuid4
 
 import msgspec
@@ -23,7 +24,7 @@ from bitnexus.node.input.operations import (
     transfer_operation,
 )
 from bitnexus.node.runtime.calls import new_transaction
-from bitnexus.node.zmq_port.validation import transaction_problem
+from bitnexus.node.zmq_port.validation import look_up, transaction_problem
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
@@ -102,6 +103,8 @@ async def test_open_transfer_decline_and_balance(books):
     assert "declined" == (await books.read(f"transfers/{problem['id']}"))["status"]
     with pytest.raises(DeclinedError, match=r"80\.10 EUR available"):
         await books.node.receipt_status(problem["id"])
+    asked = SimpleNamespace(id=UUID(problem["id"]).bytes, is_linearizable=False)
+    assert "declined" == (await look_up(books.node, asked))[1], "on the client port"
 
     account = await books.read(f"accounts/{ada}")
     assert ("1080.10", "0.00", 4) == (account["balance"], account["floor"], account["version"])
