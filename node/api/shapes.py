@@ -12,7 +12,6 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from bitnexus.consensus.accounts.results import DeclineReason
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES, ChangeRefusal
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.account_types import Account, Transfer
@@ -43,7 +42,7 @@ Address = Annotated[
 Reason = Annotated[
     str,
     Meta(
-        description=f"Why an operation was declined ({', '.join(DeclineReason)}), or why a cluster"
+        description="Why an operation was declined, such as insufficient_funds, or why a cluster"
         f" change was rejected ({', '.join(ChangeRefusal)})"
     ),
 ]

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import (
     CommandError,
@@ -145,6 +144,8 @@ class StatusSnapshot:
 
 def format_advice(cluster: Cluster) -> str | None:
     """Describe the chain's format and the members' formats, unless they are all the newest."""
+    from bitnexus.consensus.block import MAX_CHAIN_FORMAT
+
     accepted = {one.name: one.max_chain_format for one in cluster.members if one.max_chain_format}
     if {cluster.chain_format, *accepted.values()} == {MAX_CHAIN_FORMAT}:
         return None
