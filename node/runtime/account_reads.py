@@ -39,6 +39,9 @@ STEP_ROWS: Final = 100
 """The number of decisions that are read from the chain at once."""
 STEP_BYTES: Final = 16 << 10
 """The bytes of decisions to decode per event-loop iteration, which takes about a millisecond."""
+PAGE_BYTES: Final = 4 << 20
+"""A page ends early after about this many bytes, because one transfer can take 100 kB."""
+_POSTING_BYTES: Final = 100
 
 
 class EntryKey(NamedTuple):
@@ -68,6 +71,7 @@ class _Change(NamedTuple):
     key: EntryKey
     amount: int
     held: int
+    size_bytes: int
 
 
 class AccountReader:
@@ -152,16 +156,17 @@ class AccountReader:
             high = min(high, wanted.after.place)
         elif wanted.after is not None:
             low = max(low, wanted.after.place)
-        name = wanted.account
+        name, size_bytes = wanted.account, 0
         entries: list[types.Entry] = []
         listed = self._listed(
             ACCOUNT + name, low, high, wanted.limit + 1, is_down=wanted.newest_first
         )
         async with aclosing(listed):
             async for recorded in listed:
-                if len(entries) == wanted.limit:
+                if len(entries) == wanted.limit or size_bytes > PAGE_BYTES:
                     return entries, EntryKey("", Place(entries[-1].index, entries[-1].position))
                 entries.append(entry_view(recorded, _state_in(recorded, name)))
+                size_bytes += _size_of(recorded)
         return entries, None
 
     async def recorded(self, operation_id: bytes) -> Recorded | None:
@@ -181,15 +186,16 @@ class AccountReader:
     ) -> tuple[list[types.Transfer], Place | None]:
         """Return up to `limit` transfers with a reference, and the position to continue after."""
         transfers: list[types.Transfer] = []
-        high = Place(self._applied_index() + 1, 0)
+        high, size_bytes = Place(self._applied_index() + 1, 0), 0
         listed = self._listed(REFERENCE + reference, after or Place(0, 0), high)
         async with aclosing(listed):
             async for recorded in listed:
                 if (transfer := await self._current(recorded, scope)) is None:
                     continue
-                if len(transfers) == limit:
+                if len(transfers) == limit or size_bytes > PAGE_BYTES:
                     return transfers, Place(transfers[-1].index, transfers[-1].position)
                 transfers.append(transfer)
+                size_bytes += _size_of(recorded)
         return transfers, None
 
     async def parties(self, decision: Decision) -> list[str]:
@@ -224,26 +230,8 @@ class AccountReader:
     async def _entries_by_date(
         self, wanted: EntryQuery
     ) -> tuple[list[types.Entry], EntryKey | None]:
-        """Scan the whole account, keeping only one page of changes and the sums before it."""
-        first = "" if wanted.first is None else wanted.first.day or ""
-        last = "~" if wanted.last is None else wanted.last.day or ""
-        after, is_down = wanted.after, wanted.newest_first
-        page: list[_Change] = []
-        balance = held = 0
-        has_more = False
-        async for change in self._changes(wanted.account, wanted.index):
-            key, earlier = change.key, None
-            if key.date > last or (is_down and after is not None and key >= after):
-                continue
-            if key.date < first or (not is_down and after is not None and key <= after):
-                earlier = change
-            else:
-                insort(page, change, key=attrgetter("key"))
-                if len(page) > wanted.limit:
-                    has_more, dropped = True, page.pop(0 if is_down else -1)
-                    earlier = dropped if is_down else None
-            if earlier is not None:
-                balance, held = balance + earlier.amount, held + earlier.held
+        page, balance, held, has_more = await self._scan_by_date(wanted)
+        is_down = wanted.newest_first
         entries, changes = [], iter(page)
         places = [change.key.place for change in page]
         async for recorded in self._read(ACCOUNT + wanted.account, places):
@@ -254,13 +242,43 @@ class AccountReader:
         following = page[0 if is_down else -1].key if has_more else None
         return entries[::-1] if is_down else entries, following
 
+    async def _scan_by_date(self, wanted: EntryQuery) -> tuple[list[_Change], int, int, bool]:
+        """Scan the whole account, keeping only one page of changes.
+
+        Return the ascending page, the balance and held amount before it, and whether more follow.
+        """
+        first = "" if wanted.first is None else wanted.first.day or ""
+        last = "~" if wanted.last is None else wanted.last.day or ""
+        after, is_down = wanted.after, wanted.newest_first
+        page: list[_Change] = []
+        balance = held = count = 0
+        async for change in self._changes(wanted.account, wanted.index):
+            key = change.key
+            if key.date > last or (is_down and after is not None and key >= after):
+                continue
+            is_in_range = key.date >= first and (is_down or after is None or key > after)
+            if is_down or not is_in_range:
+                balance, held = balance + change.amount, held + change.held
+            if is_in_range:
+                count += 1
+                insort(page, change, key=attrgetter("key"))
+                if len(page) > wanted.limit:
+                    page.pop(0 if is_down else -1)
+        size_bytes = sum(change.size_bytes for change in page)
+        while size_bytes > PAGE_BYTES and len(page) > 1:
+            size_bytes -= page.pop(0 if is_down else -1).size_bytes
+        if is_down:  # the sums so far include the page
+            balance -= sum(change.amount for change in page)
+            held -= sum(change.held for change in page)
+        return page, balance, held, count > len(page)
+
     async def _changes(self, name: str, index: int) -> AsyncIterator[_Change]:
         """Yield all changes of an account up to block `index`, in recording order."""
         held = 0
         async for recorded in self._listed(ACCOUNT + name, Place(0, 0), Place(index + 1, 0)):
             state, receipt = _state_in(recorded, name), recorded.receipt
             key = EntryKey(recorded.date, Place(receipt.index, receipt.position))
-            yield _Change(key, state.amount, state.held - held)
+            yield _Change(key, state.amount, state.held - held, _size_of(recorded))
             held = state.held
 
     async def _newest(self, subject: str, index: int) -> Recorded | None:
@@ -310,6 +328,12 @@ def credited_accounts(decision: Decision) -> list[str]:
     for posting in decision.postings:
         changes[posting.account] += to_units(posting.amount, MAX_DECIMALS) or 0
     return list(+changes)
+
+
+def _size_of(recorded: Recorded) -> int:
+    """Estimate the size of a decision's postings and metadata in a response."""
+    decision = recorded.decision
+    return len(decision.operation.payload) + _POSTING_BYTES * len(decision.postings)
 
 
 def _state_in(recorded: Recorded, name: str) -> AccountState:

@@ -294,6 +294,24 @@ async def test_booking_dates_reorder_entries_and_recompute_balances(books):
     problem_of(timed, 400, "invalid-request")
 
 
+async def test_a_page_of_large_transfers_ends_early(books, monkeypatch):
+    bank, ada, _ = await books.open(deposit=None)
+    for day in (3, 1, 2, 5, 4):
+        details = {"date": f"2020-01-0{day}", "reference": ada, "metadata": "x" * 1000}
+        await books.node.transfer(bank, ada, day, "EUR", **details)
+    for path, field, query in [
+        ("transfers", "transfers", {"reference": ada}),
+        (f"accounts/{ada}/entries", "entries", {}),
+        (f"accounts/{ada}/entries", "entries", {"by": "date"}),
+        (f"accounts/{ada}/entries", "entries", {"by": "date", "order": "asc"}),
+    ]:
+        whole = (await books.read(path, **query))[field]
+        with monkeypatch.context() as patch:
+            patch.setattr("bitnexus.node.runtime.account_reads.PAGE_BYTES", 2_500)
+            assert len((await books.read(path, **query))[field]) < len(whole)
+            assert whole == await books.pages(path, field, **query)
+
+
 async def test_conditional_records(books, submissions):
     user = str(uuid4())
     first = await books.post("transactions", record(user, if_last=None), token="old")
