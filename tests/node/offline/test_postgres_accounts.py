@@ -1,0 +1,72 @@
+"""A chain with accounts is restored, continued and repaired from a real PostgreSQL."""
+
+import asyncio
+from contextlib import closing
+from tempfile import TemporaryFile
+
+import psycopg
+import pytest
+
+from bitnexus.node.cli.errors import CommandError
+from bitnexus.node.cli.restore import open_postgres, restore_chain, restore_errors
+from bitnexus.node.offline.audit import ChainAuditor, audit_store
+from bitnexus.node.offline.postgres_tail import append_tail, read_tail
+from bitnexus.node.startup_repair.from_postgres import read_archive
+from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.postgres.checkpoint import CheckpointStore
+from tests.postgres_fixture import database, postgres
+from tests.storage.bank import Bank, stored_chain
+
+__all__ = ["database", "postgres"]
+
+pytestmark = pytest.mark.postgres
+
+BLOCKS = Bank().trade()
+
+
+@pytest.fixture
+def dsn(database):
+    async def copy():
+        async with await CheckpointStore.connect(database, cluster_id=BLOCKS[0].hash) as store:
+            await store.ensure_schema()
+            await store.append(BLOCKS)
+
+    asyncio.run(copy())
+    return database
+
+
+def test_the_chain_is_restored(dsn, tmp_path):
+    restore_chain(open_postgres(dsn), tmp_path / "chain")
+    with closing(ChainStore.open(tmp_path / "chain", readonly=True)) as chain:
+        assert BLOCKS == [chain.block(block.index) for block in BLOCKS]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE bitnexus.decisions SET raw = set_byte(raw, 40, get_byte(raw, 40) # 1)",
+        "UPDATE bitnexus.decisions SET raw = substr(raw, 1, 50)",
+        "DELETE FROM bitnexus.decisions",
+    ],
+)
+def test_a_changed_decision_stops_the_restore(dsn, tmp_path, statement):
+    with psycopg.connect(dsn) as connection:
+        connection.execute(f"{statement} WHERE block_index = 4 AND position = 3")
+    source = open_postgres(dsn)
+    with pytest.raises(CommandError, match="verification: block 4: "), restore_errors(source):
+        restore_chain(source, tmp_path / "chain")
+
+
+def test_a_recovery_appends_the_switch_and_the_decisions(dsn, tmp_path):
+    auditor = ChainAuditor()
+    with closing(stored_chain(tmp_path / "chain", BLOCKS[:2])) as chain, TemporaryFile() as spool:
+        assert not any(step.finding for step in audit_store(chain, auditor=auditor))
+        assert 6 == read_tail(dsn, chain.cluster_id, auditor, through=7, spool=spool).blocks
+        append_tail(chain, spool)
+        assert [None] * len(BLOCKS) == [step.finding for step in audit_store(chain)]
+
+
+def test_a_repair_gets_the_exact_blocks(dsn):
+    offered = []
+    asyncio.run(read_archive(dsn, [2, 4], offered.append))
+    assert [BLOCKS[2], BLOCKS[4]] == offered
