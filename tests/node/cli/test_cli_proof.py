@@ -14,6 +14,8 @@ from bitnexus.node.outcomes import Receipt
 from bitnexus.node.proofs.signed_head import parse_head
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import START_US, FakeNode
+from tests.node.proofs.bank import lines
+from tests.node.proofs.tampering import BANK, tampered_statements
 from tests.node.proofs.test_proofs import raw_of
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
@@ -174,3 +176,43 @@ def test_foreign_or_altered_head_is_refused(kept_head, tmp_path):
             result = run("head", "verify", file, "--node", url, *known)
             expected = ExitCode.VERIFY_FAILED if words else ExitCode.INPUT
             assert (expected, True) == (result.code, words in result.error)
+
+
+@pytest.mark.parametrize(
+    ("name", "outcome", "code"),
+    [
+        ("payment", "posted", ExitCode.OK),
+        ("decline", "declined", ExitCode.NOT_A_PAYMENT),
+        ("hold", "held", ExitCode.NOT_A_PAYMENT),
+        ("void", "voided", ExitCode.NOT_A_PAYMENT),
+    ],
+)
+def test_only_a_payment_verifies_without_an_opt_in(tmp_path, name, outcome, code):
+    file = tmp_path / "proof.json"
+    file.write_text(json.dumps(BANK.decision(name, "ada"), indent=2), encoding="utf-16")
+    shown, as_json = run("proof", "verify", file), run("proof", "verify", file, "--json")
+    assert (code, code, outcome) == (shown.code, as_json.code, as_json.document["outcome"])
+    allowed = run("proof", "verify", file, "--allow", outcome)
+    assert (0, shown.stdout) == (allowed.code, allowed.stdout)
+    assert (code == 0) == ("The proof is valid" in shown.stdout) != ("NOT A PAY" in shown.stdout)
+    assert ExitCode.USAGE == run("proof", "verify", file, "--allow", "all").code
+
+
+def test_verify_reports_what_is_withheld(tmp_path):
+    file = tmp_path / "proof.json"
+    file.write_text(json.dumps(BANK.decision("versioned", "shop", scope={"shop"})))
+    assert "the operation and 1 result" in run("proof", "verify", file).stdout
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_statement_verifies_only_if_it_is_complete(tmp_path, monkeypatch, is_streamed):
+    file, text = tmp_path / "statement.jsonl", lines(BANK.statement("ada", limit=2))
+    if is_streamed:
+        monkeypatch.setattr("bitnexus.node.proofs.verify.MAX_PROOF_BYTES", len(text) // 2)
+    file.write_text(text)
+    proved = run("proof", "verify", file, "--json", "--cluster-id", BANK.cluster_id.hex()).document
+    assert ("77.01", 11) == (proved["closing_balance"], len(proved["entries"]))
+    file.write_text(tampered_statements()["dropped last page"][0])
+    result = run("proof", "verify", file)
+    assert (ExitCode.VERIFY_FAILED, "") == (result.code, result.stdout)
+    assert "later entries may be missing" in result.error
