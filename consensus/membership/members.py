@@ -36,13 +36,13 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
+from bitnexus.consensus.transaction import CLUSTER_USER_ID as CLUSTER_USER_ID  # noqa: PLC0414 - exported here
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 MAX_MEMBERS = 9
 GENESIS_KIND = "genesis"
-CLUSTER_USER_ID = "cluster"
 
 _NAME = re.compile(r"[a-z0-9-]{1,63}")
 # A host name, an IPv4 address or a bracketed IPv6 address, followed by a port. libzmq requires a

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from bitnexus.node.client.errors import NotProvedError, UsageError
@@ -13,6 +12,7 @@ from bitnexus.node.client.http_calls import (
     moment_text,
     path_segment,
 )
+from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.input.identifiers import to_hash
 
 if TYPE_CHECKING:

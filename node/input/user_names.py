@@ -10,7 +10,7 @@ from __future__ import annotations
 import unicodedata
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.membership.members import CLUSTER_USER_ID
+from bitnexus.consensus.transaction import CLUSTER_USER_ID
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
