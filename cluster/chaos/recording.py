@@ -22,6 +22,7 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
 )
 from bitnexus.node.client.outcomes import canonical_bytes, with_id
+from bitnexus.node.input.operations import UNCHANGED, Unchanged
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -69,6 +70,7 @@ class RecordingClient(LedgerClient):
         payload: object,
         transaction_id: IdLike | None = None,
         key: str | None = None,
+        if_last: IdLike | Unchanged | None = UNCHANGED,
         timeout_s: float | None = None,
     ) -> Receipt:
         given = cast("UUID | None", transaction_id)  # `with_id` converts the other forms
@@ -85,6 +87,7 @@ class RecordingClient(LedgerClient):
                 payload=payload,
                 transaction_id=new.id or None,
                 key=key,
+                if_last=if_last,
                 timeout_s=timeout_s,
             )
         except BaseException as error:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.errors import LedgerClientError as LedgerClientError  # noqa: PLC0414 - exported here
@@ -10,7 +10,7 @@ from bitnexus.node.errors import LedgerClientError as LedgerClientError  # noqa:
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from bitnexus.node.api.shapes import Problem, Receipt
+    from bitnexus.node.api.shapes import Problem
 
 
 class UsageError(LedgerClientError, ValueError):
@@ -41,7 +41,7 @@ class AccessError(RejectedError):
 
 
 class NotFoundError(RejectedError):
-    """The block, transaction or member does not exist, or does not exist yet."""
+    """The block, transaction, account or member does not exist, or does not exist yet."""
 
 
 class ClusterMismatchError(RejectedError):
@@ -79,10 +79,11 @@ class UnknownChangeFateError(LedgerClientError):
 class BatchError(LedgerClientError):
     """Some transactions of a batch have no receipt.
 
-    `outcomes` contains a receipt or an error for each transaction, in the order of the batch.
+    `outcomes` contains a `Receipt` (a `Transfer` for a batch of transfers) or a LedgerClientError
+    for each transaction, in the order of the batch.
     """
 
-    def __init__(self, outcomes: tuple[Receipt | LedgerClientError, ...]) -> None:
+    def __init__(self, outcomes: tuple[Any, ...]) -> None:
         failed = [outcome for outcome in outcomes if isinstance(outcome, LedgerClientError)]
         super().__init__(
             f"{len(failed)} of {len(outcomes)} transactions have no receipt; first error: "

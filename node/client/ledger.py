@@ -41,6 +41,7 @@ from bitnexus.node.api.shapes import (
     UserPage,
     read_outcome,
 )
+from bitnexus.node.client.accounts import AccountCalls
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.coalescing import Coalescer
 from bitnexus.node.client.environment import (
@@ -106,6 +107,7 @@ from bitnexus.node.client.retrying import (
 )
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
+from bitnexus.node.input.operations import UNCHANGED, Unchanged
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
@@ -154,7 +156,7 @@ _ADDED_AT_ONCE: Final = 10_000
 _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
-class LedgerClient(ProofCalls):
+class LedgerClient(AccountCalls, ProofCalls):
     """An asyncio ledger client with failover. Use it with `async with`, on one event loop.
 
     Proxy settings in the environment are ignored.
@@ -268,6 +270,7 @@ class LedgerClient(ProofCalls):
         payload: object,
         transaction_id: IdLike | None = None,
         key: str | None = None,
+        if_last: IdLike | Unchanged | None = UNCHANGED,
         timeout_s: float | None = None,
     ) -> Receipt:
         """Record one transaction and return its receipt once it is committed.
@@ -276,7 +279,10 @@ class LedgerClient(ProofCalls):
         `user_id` and `key`, so a repeated call returns the first receipt. Concurrent calls without
         their own `timeout_s` are batched automatically.
 
+        With `if_last`, that id must be the user's newest record (None: the user must have none).
+
         Raises:
+            DeclinedError: `if_last` is not the user's newest record, which is the error's `last`.
             InvalidContentError: the transaction is invalid and was not sent.
             ConflictError, RejectedError: the ledger rejected it. Nothing was recorded.
             UnavailableError: no node could record it in time. Nothing was recorded. The subclass
@@ -284,10 +290,15 @@ class LedgerClient(ProofCalls):
             UnknownOutcomeError: it may have been recorded. Retry with the error's `transaction_id`.
         """
         given = cast("UUID | None", transaction_id)  # `with_id` converts the other forms
+        last = UNSET if if_last is UNCHANGED else cast("UUID | None", if_last)
         new = with_id(
-            NewTransaction(id=given, key=key, user_id=user_id, kind=kind, payload=payload)
+            NewTransaction(
+                id=given, key=key, user_id=user_id, kind=kind, payload=payload, if_last=last
+            )
         )
         raw = canonical_bytes(new)
+        if last is not UNSET:  # only HTTP has conditions, and they limit the size of a batch
+            return await self._record_one(as_recorded(new, raw), self._attempts(timeout_s))
         if self._ports is not None:
             assert isinstance(new.id, UUID)
             return await self._ports.record(raw, new.id, self._attempts(timeout_s, self._ports))
@@ -331,7 +342,8 @@ class LedgerClient(ProofCalls):
         """Record up to 10,000 transactions or 8 MiB, and return the receipts in the same order.
 
         A batch is not atomic: if some transactions are rejected, the others are still recorded. A
-        transaction without an `id` or a `key` gets a new id.
+        transaction without an `id` or a `key` gets a new id. A batch with an `if_last` keeps its
+        order and is limited to 2,000 transactions or 1 MiB.
 
         Raises:
             InvalidContentError: a transaction is invalid. Nothing was sent.
@@ -339,8 +351,10 @@ class LedgerClient(ProofCalls):
             BatchError: some transactions have no receipt. The error lists every outcome.
         """
         batch = PendingBatch(transactions)
-        attempts = self._attempts(timeout_s, self._ports)
-        send = self._send_open if self._ports is None else self._ports.send_open
+        has_condition = any(new.if_last is not UNSET for new in batch.open.values())
+        ports = None if has_condition else self._ports
+        attempts = self._attempts(timeout_s, ports)
+        send = self._send_open if ports is None else ports.send_open
         while batch.open:
             try:
                 if (failure := await send(batch, attempts)) is not None:
@@ -525,7 +539,7 @@ class LedgerClient(ProofCalls):
     async def receipt(
         self, transaction_id: IdLike, *, consistency: Consistency = "linearizable"
     ) -> ReceiptLookup:
-        """Return whether a transaction is committed, and its receipt if it is."""
+        """Return a transaction's status and receipt. Raises DeclinedError for a decline."""
         if self._http is None and self._ports is not None:
             return await self._ports.receipt(
                 as_uuid(transaction_id),
@@ -557,7 +571,8 @@ class LedgerClient(ProofCalls):
 
         The iteration never ends. It yields every block once and in order, and fails over if a node
         stops or loses its leader. To resume, pass the index after the last block, and that block's
-        hash as `previous_hash`. To filter by user or kind, use `filtered_events`.
+        hash as `previous_hash`. A block lists its records in `transactions`, and its transfers in
+        `transfers`. To filter by user, account or kind, use `filtered_events`.
 
         Raises:
             AccessError: the token lacks the read right, is revoked, or is scoped to some users.
@@ -584,7 +599,7 @@ class LedgerClient(ProofCalls):
         kind: str | None = None,
         previous_hash: HashLike | None = None,
     ) -> AsyncGenerator[FilteredBlock, None]:
-        """Yield the transactions that match a user prefix and a kind, grouped by block.
+        """Yield the records and transfers that match a name prefix and a kind, grouped by block.
 
         A scoped token receives only its own users. While no block matches, a progress mark arrives
         every few seconds: the latest skipped block, with no transactions. Resuming and errors are

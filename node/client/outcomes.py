@@ -10,6 +10,7 @@ import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.consensus.transaction import decode_transaction, encode_transaction
+from bitnexus.node.api.account_shapes import decline_of
 from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.api.shapes import NewTransaction, Problem, Receipt
 from bitnexus.node.client.errors import (
@@ -36,11 +37,12 @@ from bitnexus.node.client.retrying import (
     problem_of,
     worse_of,
 )
-from bitnexus.node.input.uuid7 import choose_id
+from bitnexus.node.input.uuid7 import choose_id, id_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from bitnexus.node.account_types import DeclinedError
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import Attempts
 
@@ -50,7 +52,11 @@ _NOT_ALLOWED: Final = frozenset(
 )
 _NOT_FOUND: Final = 404
 _CONFLICT: Final = 409
-_FINAL_KINDS: Final = frozenset({TYPE_PREFIX + ProblemKind.CONFLICT})
+_CHAIN_FORMAT: Final = TYPE_PREFIX + ProblemKind.CHAIN_FORMAT
+FINAL_KINDS: Final = frozenset(
+    {TYPE_PREFIX + ProblemKind.CONFLICT, TYPE_PREFIX + ProblemKind.DECLINED}
+)
+"""The problems with which a transaction of a batch is never retried."""
 FINAL_ERRORS: Final = (RejectedError, ProtocolError)
 """The errors that are never retried."""
 
@@ -66,11 +72,11 @@ def lost(identifier: UUID, error: OutOfTimeError) -> LedgerClientError:
 
 def check_known(identifier: UUID, error: LedgerClientError, attempts: Attempts) -> None:
     """Raise UnknownOutcomeError if the transaction may have been recorded despite `error`."""
-    if not _is_known(error, attempts):
+    if not is_conclusive(error, attempts):
         raise UnknownOutcomeError(identifier, str(error)) from error
 
 
-def _is_known(error: LedgerClientError, attempts: Attempts) -> bool:
+def is_conclusive(error: LedgerClientError, attempts: Attempts) -> bool:
     """Return whether the error proves that the transaction was not recorded.
 
     A node or proxy may reject a transaction that an earlier attempt has recorded. In that case only
@@ -81,8 +87,10 @@ def _is_known(error: LedgerClientError, attempts: Attempts) -> bool:
     return isinstance(error, ConflictError) or not attempts.may_be_recorded
 
 
-def refusal(problem: Problem) -> RejectedError:
+def refusal(problem: Problem) -> RejectedError | DeclinedError:
     """Return the exception for an error response that a retry cannot fix."""
+    if (decline := decline_of(problem)) is not None:
+        return decline
     if problem.type in _NOT_ALLOWED:
         return AccessError(problem)
     if problem.type == TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH:
@@ -91,7 +99,7 @@ def refusal(problem: Problem) -> RejectedError:
         return NotFoundError(problem)
     if problem.reason is not None:
         return ChangeRefusedError(problem, problem.reason)
-    if problem.status == _CONFLICT:
+    if problem.status == _CONFLICT and problem.type != _CHAIN_FORMAT:
         return ConflictError(problem)
     return RejectedError(problem)
 
@@ -103,20 +111,29 @@ def has_outcomes(response: Response) -> bool:
             return msgspec.json.decode(response.content, type=_MaybeOutcomes).receipts is not None
         except DECODE_ERRORS:
             return False
-    if response.status_code in _OK or response.status_code == _CONFLICT:
+    if response.status_code in _OK:
         return True
-    raise refusal(problem_of(response))
+    problem = problem_of(response)
+    if problem.status == _CONFLICT and problem.type != _CHAIN_FORMAT:
+        return True
+    raise refusal(problem)
 
 
 def with_id(new: NewTransaction) -> NewTransaction:
-    """Return the transaction with a UUID as its id. Raises InvalidContentError."""
+    """Return the transaction with UUIDs as its `id` and `if_last`. Raises InvalidContentError."""
     given = None if new.id is msgspec.UNSET else new.id
     key = None if new.key is msgspec.UNSET else new.key
     try:
         identifier = choose_id(given, user_id=new.user_id, key=key)
     except InvalidTransactionError as error:
         raise InvalidContentError(error.field, error.detail) from None
-    return msgspec.structs.replace(new, id=identifier)
+    last = new.if_last
+    if last is not msgspec.UNSET and last is not None:
+        try:
+            last = UUID(bytes=id_bytes(last))
+        except InvalidTransactionError as error:
+            raise InvalidContentError("if_last", error.detail) from None
+    return msgspec.structs.replace(new, id=identifier, if_last=last)
 
 
 def without_key(new: NewTransaction) -> NewTransaction:
@@ -125,7 +142,7 @@ def without_key(new: NewTransaction) -> NewTransaction:
 
 
 def canonical_bytes(new: NewTransaction) -> bytes:
-    """Return the canonical encoding of a transaction.
+    """Return the canonical encoding of a transaction, without its condition.
 
     Raises InvalidContentError, also for values such as NaN that JSON cannot represent.
     """
@@ -196,7 +213,7 @@ class PendingBatch:
         failure = None
         for position, outcome in zip(list(self.open), outcomes, strict=True):
             if isinstance(outcome, Problem):
-                if outcome.type not in _FINAL_KINDS:
+                if outcome.type not in FINAL_KINDS:
                     failure = worse_of(failure, failure_of(outcome))
                     continue
                 self.outcomes[position] = refusal(outcome)
@@ -214,7 +231,7 @@ class PendingBatch:
 
         Raises `error` instead if it is certain that no part of the batch was recorded.
         """
-        is_known = _is_known(error, attempts)
+        is_known = is_conclusive(error, attempts)
         if is_known and len(self.open) == len(self.outcomes):
             raise error
         self._end(lambda each: error if is_known else UnknownOutcomeError(each, str(error)))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypedDict
 from uuid import UUID
 
 import msgspec
@@ -18,12 +18,24 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.consensus.accounts.operations import Posting
-    from bitnexus.node.input.operations import AmountLike
+    from bitnexus.node.input.operations import AmountLike, DateLike
 
+By = Literal["time", "date"]
+"""Whether a query selects by recording time or by booking date."""
 AmountText = Annotated[str, Meta(description='A decimal string, such as "19.99". Never a number')]
 _KEY: Final = Meta(
     min_length=1, description="An idempotency key, from which the operation's id is derived"
 )
+
+
+class Details(TypedDict, total=False):
+    """The optional arguments of every transfer. `date` is the booking date."""
+
+    key: str | None
+    date: DateLike | None
+    memo: str | None
+    reference: str | None
+    metadata: object
 
 
 class Write(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Final, Literal, TypedDict, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
 from msgspec.structs import replace
 
@@ -34,16 +34,14 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
     from bitnexus.node.account_types import Account, Entry, Transfer
-    from bitnexus.node.input.account_requests import NewTransfer
+    from bitnexus.node.input.account_requests import By, Details, NewTransfer
     from bitnexus.node.input.identifiers import IdLike
-    from bitnexus.node.input.operations import AmountLike, DateLike, Unchanged
+    from bitnexus.node.input.operations import AmountLike, Unchanged
     from bitnexus.node.input.times import Moment, TimeLike
     from bitnexus.node.outcomes import Outcome
     from bitnexus.node.runtime.account_reads import AccountReader
 
 TIMEOUT_S: Final = 10.0
-By = Literal["time", "date"]
-"""Whether a query selects by recording time or by booking date."""
 
 
 class UnknownAccountError(LedgerError, LookupError):
@@ -52,16 +50,6 @@ class UnknownAccountError(LedgerError, LookupError):
 
 class UnknownTransferError(LedgerError, LookupError):
     """No transfer with this id is recorded."""
-
-
-class Details(TypedDict, total=False):
-    """The optional arguments of every transfer. `date` is the booking date."""
-
-    key: str | None
-    date: DateLike | None
-    memo: str | None
-    reference: str | None
-    metadata: object
 
 
 class AccountMethods(ABC):

@@ -142,7 +142,9 @@ def decline_error(decision: Decision, scope: Scope = None) -> DeclinedError:
     message = f"declined: {reason.replace('_', ' ')}"
     if available is not None:
         currency = next((p.currency for p in decision.postings if p.account == facts.account), "")
-        message += f" ({f'{available} {currency}'.rstrip()} available in {facts.account!r})"
+        debited = {p.account for p in decision.postings if p.amount.startswith("-")}
+        place = "" if debited == {facts.account} else f" in {facts.account!r}"
+        message += f" ({f'{available} {currency}'.rstrip()} available{place})"
     elif facts.account is not None:
         message += f" (account {facts.account!r})"
     elif isinstance(decision.operation.terms, operations.Condition):

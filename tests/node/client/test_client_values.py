@@ -159,7 +159,7 @@ def test_every_result_type_is_exported():
 
     names = {**vars(typing), **{name: getattr(bitnexus, name) for name in bitnexus._HOMES}}
     pending = set()
-    for name, call in vars(LedgerClient).items():
+    for name, call in inspect.getmembers(LedgerClient):
         if not name.startswith("_"):
             pending |= named(eval(call.__annotations__["return"], names))  # noqa: S307 - our source
     seen = set()
@@ -168,9 +168,9 @@ def test_every_result_type_is_exported():
         if isinstance(kind, type) and kind.__module__.startswith("bitnexus") and kind not in seen:
             seen.add(kind)
             assert kind in EXPORTED
-            if kind.__module__.endswith("shapes"):
+            if kind.__module__.endswith(("shapes", "account_types")):
                 pending = pending.union(*map(named, typing.get_type_hints(kind).values()))
-    assert {bitnexus.Total, bitnexus.SignedHead} <= seen
+    assert {bitnexus.Total, bitnexus.Posting, bitnexus.SignedHead} <= seen
 
 
 def test_nodes_come_from_the_environment_or_a_comma_separated_list(url, monkeypatch):

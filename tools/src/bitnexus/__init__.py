@@ -18,6 +18,14 @@ if TYPE_CHECKING:
     from bitnexus.consensus.payload import InvalidTransactionError as InvalidTransactionError
     from bitnexus.consensus.transaction import Transaction as Transaction
     from bitnexus.node import VERSION as VERSION
+    from bitnexus.node.account_types import Account as Account
+    from bitnexus.node.account_types import CurrencySum as CurrencySum
+    from bitnexus.node.account_types import DeclinedError as DeclinedError
+    from bitnexus.node.account_types import Entry as Entry
+    from bitnexus.node.account_types import Posting as Posting
+    from bitnexus.node.account_types import Transfer as Transfer
+    from bitnexus.node.account_types import TrialBalance as TrialBalance
+    from bitnexus.node.api.shapes import Backup as Backup
     from bitnexus.node.api.shapes import (
         BlockDetail as BlockDetail,
     )
@@ -123,6 +131,8 @@ if TYPE_CHECKING:
     )
     from bitnexus.node.files.folder_lock import DataFolderInUseError as DataFolderInUseError
     from bitnexus.node.identity import IdentityError as IdentityError
+    from bitnexus.node.input.account_requests import NewPosting as NewPosting
+    from bitnexus.node.input.account_requests import NewTransfer as NewTransfer
     from bitnexus.node.outcomes import (
         BehindError as BehindError,
     )
@@ -158,6 +168,8 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.verify import ProofError as ProofError
     from bitnexus.node.proofs.verify import ProvedTransaction as ProvedTransaction
     from bitnexus.node.proofs.verify import verify_proof as verify_proof
+    from bitnexus.node.runtime.account_methods import UnknownAccountError as UnknownAccountError
+    from bitnexus.node.runtime.account_methods import UnknownTransferError as UnknownTransferError
     from bitnexus.node.runtime.node import Node as Node
     from bitnexus.storage.errors import (
         BlockNotFoundError as BlockNotFoundError,
@@ -209,7 +221,11 @@ _NAMES: Final = {
     "consensus.payload": "InvalidTransactionError",
     "consensus.transaction": "Transaction",
     "node": "VERSION",
-    "node.api.shapes": "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault FilteredBlock "
+    "node.account_types": "Account CurrencySum DeclinedError Entry Posting Transfer TrialBalance",
+    "node.input.account_requests": "NewPosting NewTransfer",
+    "node.runtime.account_methods": "UnknownAccountError UnknownTransferError",
+    "node.api.shapes": "Backup "
+    "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault FilteredBlock "
     "HistoryItem HistoryPage MemberList MembersChanged MemberState NewTransaction Problem Receipt "
     "ReceiptLookup RecordedTransaction Total TotalsPage Verdict",
     "node.client.ledger": "LedgerClient",

@@ -1,0 +1,536 @@
+"""The methods of `LedgerClient` that open accounts, move money and read the books.
+
+A write is validated and gets its id before the first attempt, so that retries and hedged requests
+have one outcome. Each request body is built from the operation's canonical bytes, so that every
+attempt sends the same content.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, Unpack
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.consensus.accounts import operations as terms
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.account_types import (
+    Account,
+    AccountPage,
+    Entry,
+    EntryPage,
+    Transfer,
+    TransferPage,
+    TrialBalance,
+    join_pages,
+)
+from bitnexus.node.api.account_shapes import TransferResults, read_result
+from bitnexus.node.client.errors import (
+    BatchError,
+    InvalidContentError,
+    LedgerClientError,
+    ProtocolError,
+    UnknownOutcomeError,
+    UsageError,
+)
+from bitnexus.node.client.http_calls import (
+    LEDGER_PATH,
+    HttpCalls,
+    as_uuid,
+    decode_body,
+    is_final_for_one,
+    moment_text,
+    path_segment,
+)
+from bitnexus.node.client.outcomes import (
+    FINAL_ERRORS,
+    FINAL_KINDS,
+    check_known,
+    is_conclusive,
+    lost,
+    refusal,
+)
+from bitnexus.node.client.retrying import OutOfTimeError, Request, failure_of, worse_of
+from bitnexus.node.input import operations
+from bitnexus.node.input.account_requests import (
+    NewTransfer,
+    check_batch_size,
+    encode_transfer,
+    requested_postings,
+)
+from bitnexus.node.input.operations import UNCHANGED
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+
+    from bitnexus.node.client.http import Response
+    from bitnexus.node.client.http_calls import Consistency, Moment
+    from bitnexus.node.client.retrying import Failure
+    from bitnexus.node.input.account_requests import By, Details
+    from bitnexus.node.input.identifiers import IdLike
+    from bitnexus.node.input.operations import AmountLike, Unchanged
+
+_ACCOUNTS: Final = LEDGER_PATH + "accounts"
+_TRANSFERS: Final = LEDGER_PATH + "transfers"
+_LARGEST_PAGE: Final = 1_000
+
+_Result = TypeVar("_Result", Account, Transfer)
+_Page = TypeVar("_Page", AccountPage, EntryPage, TransferPage, TrialBalance)
+
+
+class AccountCalls(HttpCalls):
+    """The account methods of `LedgerClient`. They have the names of the methods of `Node`."""
+
+    async def open_account(
+        self,
+        account: str,
+        *,
+        currency: str,
+        floor: AmountLike | None = "0",
+        decimals: int | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Account:
+        """Open an account, or return it if it was opened with the same definition.
+
+        `floor` is the lowest available amount that a transfer may leave, or None for no limit.
+        `decimals` defaults to ISO 4217. The errors are those of `transfer`.
+        """
+        with _validating():
+            raw = operations.open_operation(
+                account,
+                currency=currency,
+                floor=floor,
+                decimals=decimals,
+                operation_id=transaction_id,
+                key=key,
+            )
+        return await self._decide("POST", _ACCOUNTS, _body_of(raw, key), Account, timeout_s)
+
+    async def update_account(
+        self,
+        account: str,
+        *,
+        floor: AmountLike | Unchanged | None = UNCHANGED,
+        closed: bool | None = None,
+        transaction_id: IdLike | None = None,
+        key: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Account:
+        """Change an account's floor (None for no floor), close the account or reopen it.
+
+        The errors are those of `transfer`.
+        """
+        with _validating():
+            raw = operations.update_operation(
+                account, floor=floor, closed=closed, operation_id=transaction_id, key=key
+            )
+        path = f"{_ACCOUNTS}/{path_segment(account)}"
+        return await self._decide("PATCH", path, _body_of(raw, key), Account, timeout_s)
+
+    async def transfer(
+        self,
+        source: str | None = None,
+        target: str | None = None,
+        amount: AmountLike | None = None,
+        currency: str | None = None,
+        *,
+        postings: Iterable[tuple[str, AmountLike, str]] | None = None,
+        hold_s: int | None = None,
+        if_version: Mapping[str, int] | None = None,
+        transaction_id: IdLike | None = None,
+        timeout_s: float | None = None,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Move `amount` from `source` to `target`, or apply (account, amount, currency) postings.
+
+        A negative posting debits its account. With `hold_s`, the transfer only reserves the debits
+        until `capture`, `void` or the deadline. `if_version` maps accounts to their expected
+        versions. The `details` are `date`, `memo`, `reference`, `metadata` and an idempotency
+        `key`. A repeated call with the same key or id has the first call's outcome.
+
+        Raises:
+            InvalidContentError: the request is invalid and was not sent.
+            DeclinedError: the ledger declined it. A new attempt needs a new key or id.
+            ConflictError, RejectedError: the ledger rejected it. Nothing was recorded.
+            UnavailableError: no node could record it in time. Nothing was recorded.
+            UnknownOutcomeError: it may have been recorded. Retry with the same key, or with the
+                error's `transaction_id`.
+        """
+        with _validating():
+            raw = operations.transfer_operation(
+                requested_postings(source, target, amount, currency, postings),
+                hold_s=hold_s,
+                if_version=if_version,
+                operation_id=transaction_id,
+                **details,
+            )
+        body = _body_of(raw, details.get("key"))
+        return await self._decide("POST", _TRANSFERS, body, Transfer, timeout_s)
+
+    async def transfers(
+        self, transfers: Iterable[NewTransfer], *, timeout_s: float | None = None
+    ) -> list[Transfer]:
+        """Decide up to 2,000 transfers separately and in order, and return them in that order.
+
+        A decline is not an error here: the transfer has the `status` "declined" and a `reason`.
+
+        Raises:
+            InvalidContentError: a transfer is invalid, or the batch is too large. Nothing was sent.
+            RejectedError: the ledger rejected the whole batch. Nothing was recorded.
+            BatchError: some transfers have no recorded outcome. The error lists every outcome.
+        """
+        bodies = _batch_bodies(transfers)
+        content = msgspec.json.encode({"transfers": bodies})
+        request = Request("POST", f"{_TRANSFERS}/batch", content, is_timed=True)
+        batch, attempts = _BatchOutcomes([body["id"] for body in bodies]), self._attempts(timeout_s)
+        try:
+            while batch.pending:  # every attempt sends the whole batch, to keep its order
+                response = await self._nodes.exchange(request, attempts, is_final_for_one)
+                if (failure := batch.settle(response)) is not None:
+                    await attempts.prepare_retry(failure)
+        except OutOfTimeError as error:
+            batch.known |= {place: lost(batch.ids[place], error) for place in batch.pending}
+        except FINAL_ERRORS as error:
+            is_final = is_conclusive(error, attempts)
+            if is_final and not batch.known:
+                raise
+            batch.known |= {
+                place: error if is_final else UnknownOutcomeError(batch.ids[place], str(error))
+                for place in batch.pending
+            }
+        return batch.transfers()
+
+    async def capture(
+        self,
+        hold_id: IdLike,
+        *,
+        amount: AmountLike | None = None,
+        transaction_id: IdLike | None = None,
+        timeout_s: float | None = None,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Post a hold, or only `amount` of it, and release the rest. See also `transfer`."""
+        return await self._follow_up("capture", hold_id, amount, transaction_id, timeout_s, details)
+
+    async def void(
+        self,
+        hold_id: IdLike,
+        *,
+        transaction_id: IdLike | None = None,
+        timeout_s: float | None = None,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Release a hold. See also `transfer`."""
+        return await self._follow_up("void", hold_id, None, transaction_id, timeout_s, details)
+
+    async def reverse(
+        self,
+        transfer_id: IdLike,
+        *,
+        transaction_id: IdLike | None = None,
+        timeout_s: float | None = None,
+        **details: Unpack[Details],
+    ) -> Transfer:
+        """Apply the opposite postings of a posted transfer, at most once. See also `transfer`."""
+        return await self._follow_up(
+            "reverse", transfer_id, None, transaction_id, timeout_s, details
+        )
+
+    async def account(
+        self,
+        account: str,
+        *,
+        at: Moment | None = None,
+        at_index: int | None = None,
+        by: By = "time",
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+    ) -> Account:
+        """Return an account now, after a day or time, or after a block. Raises NotFoundError.
+
+        With `by="date"`, `at` is a booking date instead of a recording time. The result reflects at
+        least block `min_index`, such as a transfer's `index`.
+        """
+        query = _query(
+            at=moment_text(at),
+            at_index=at_index,
+            by=by,
+            consistency=consistency,
+            min_index=min_index,
+        )
+        return await self._get(
+            f"{_ACCOUNTS}/{path_segment(account)}", Account, query, is_timed=True
+        )
+
+    async def accounts(
+        self,
+        prefix: str = "",
+        *,
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+        page_size: int = 100,
+    ) -> AsyncIterator[Account]:
+        """Yield the accounts whose name starts with `prefix`, sorted by name.
+
+        Later pages may reflect later blocks. `trial_balance` reads all accounts at one block.
+        """
+        query = _query(
+            prefix=_text("prefix", prefix),
+            limit=page_size,
+            consistency=consistency,
+            min_index=min_index,
+        )
+        async for page in self._pages(_ACCOUNTS, AccountPage, query):
+            for account in page.accounts:
+                yield account
+
+    async def entries(
+        self,
+        account: str,
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        by: By = "time",
+        newest_first: bool = True,
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+        page_size: int = 100,
+    ) -> AsyncIterator[Entry]:
+        """Yield an account's entries, each with the resulting balance. Raises NotFoundError.
+
+        `since` and `until` are inclusive. With `by="date"`, they are booking dates, and the entries
+        and their balances are in booking order.
+        """
+        query = _query(
+            **{"from": moment_text(since), "to": moment_text(until)},
+            by=by,
+            order="desc" if newest_first else "asc",
+            limit=page_size,
+            consistency=consistency,
+            min_index=min_index,
+        )
+        path = f"{_ACCOUNTS}/{path_segment(account)}/entries"
+        async for page in self._pages(path, EntryPage, query):
+            for entry in page.entries:
+                yield entry
+
+    async def get_transfer(
+        self,
+        transfer_id: IdLike,
+        *,
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+    ) -> Transfer:
+        """Return a transfer with its current status, even if declined. Raises NotFoundError."""
+        query = _query(consistency=consistency, min_index=min_index)
+        path = f"{_TRANSFERS}/{as_uuid(transfer_id)}"
+        return await self._get(path, Transfer, query, is_timed=True)
+
+    async def find_transfers(
+        self,
+        reference: str,
+        *,
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+        page_size: int = 100,
+    ) -> AsyncIterator[Transfer]:
+        """Yield the transfers that have a reference, oldest first, including declined transfers."""
+        query = _query(
+            reference=_text("reference", reference),
+            limit=page_size,
+            consistency=consistency,
+            min_index=min_index,
+        )
+        async for page in self._pages(_TRANSFERS, TransferPage, query):
+            for transfer in page.transfers:
+                yield transfer
+
+    async def trial_balance(
+        self,
+        *,
+        prefix: str = "",
+        at: Moment | None = None,
+        at_index: int | None = None,
+        by: By = "time",
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+        page_size: int = _LARGEST_PAGE,
+    ) -> TrialBalance:
+        """Return the accounts as of one block, and the sums of their balances per currency.
+
+        `at`, `at_index` and `by` work as in `account`. Over all accounts, each sum is zero.
+        """
+        query = _query(
+            prefix=_text("prefix", prefix),
+            at=moment_text(at),
+            at_index=at_index,
+            by=by,
+            limit=page_size,
+            consistency=consistency,
+            min_index=min_index,
+        )
+        pages = self._pages(f"{LEDGER_PATH}trial-balance", TrialBalance, query)
+        return join_pages([page async for page in pages])
+
+    async def _follow_up(
+        self,
+        action: Literal["capture", "void", "reverse"],
+        original: IdLike,
+        amount: AmountLike | None,
+        transaction_id: IdLike | None,
+        timeout_s: float | None,
+        details: Details,
+    ) -> Transfer:
+        path = f"{_TRANSFERS}/{as_uuid(original)}/{action}"
+        with _validating():
+            raw = operations.follow_up_operation(
+                action, original, amount=amount, operation_id=transaction_id, **details
+            )
+        body = _body_of(raw, details.get("key"))
+        return await self._decide("POST", path, body, Transfer, timeout_s)
+
+    async def _decide(
+        self,
+        method: str,
+        path: str,
+        body: dict[str, Any],
+        shape: type[_Result],
+        timeout_s: float | None,
+    ) -> _Result:
+        """Send one operation until a node reports its outcome."""
+        request = Request(method, path, msgspec.json.encode(body), is_timed=True)
+        attempts = self._attempts(timeout_s)
+        try:
+            response = await self._nodes.exchange(request, attempts, is_final_for_one)
+            result = decode_body(response, shape)
+            if isinstance(result, Transfer):
+                _check_id(result.id, body["id"])
+        except OutOfTimeError as error:
+            raise lost(body["id"], error) from error
+        except FINAL_ERRORS as error:
+            check_known(body["id"], error, attempts)
+            raise
+        return result
+
+    async def _pages(
+        self, path: str, shape: type[_Page], query: dict[str, str]
+    ) -> AsyncIterator[_Page]:
+        """Yield all pages of a list. No page is older than the previous page, at any node."""
+        while True:
+            page = await self._get(path, shape, query, is_timed=True)
+            yield page
+            if page.next is None:
+                return
+            query |= {"after": page.next, "min_index": str(page.read_index)}
+
+
+class _BatchOutcomes:
+    """The outcomes of a batch of transfers, by position, collected over several attempts."""
+
+    def __init__(self, ids: Sequence[UUID]) -> None:
+        self.ids = ids
+        self.known: dict[int, Transfer | LedgerClientError] = {}
+
+    @property
+    def pending(self) -> list[int]:
+        return [place for place in range(len(self.ids)) if place not in self.known]
+
+    def settle(self, response: Response) -> Failure | None:
+        """Store a response's final outcomes. Return the failure if others remain pending."""
+        try:
+            results = list(map(read_result, decode_body(response, TransferResults).results))
+        except msgspec.ValidationError as error:
+            raise ProtocolError(f"{response.host} returned an invalid result: {error}") from error
+        if len(results) != len(self.ids):
+            raise ProtocolError(f"received {len(results)} results for {len(self.ids)} transfers")
+        failure = None
+        for place in self.pending:
+            result = results[place]
+            _check_id(result.id, self.ids[place])
+            if isinstance(result, Transfer):
+                self.known[place] = result
+            elif result.problem.type in FINAL_KINDS:
+                self.known[place] = refusal(result.problem)
+            else:
+                failure = worse_of(failure, failure_of(result.problem))
+        return failure
+
+    def transfers(self) -> list[Transfer]:
+        """Return the transfers in order. Raises BatchError if any has no recorded outcome."""
+        outcomes = tuple(self.known[place] for place in range(len(self.ids)))
+        transfers = [outcome for outcome in outcomes if isinstance(outcome, Transfer)]
+        if len(transfers) < len(outcomes):
+            raise BatchError(outcomes)
+        return transfers
+
+
+@contextmanager
+def _validating(prefix: str = "") -> Iterator[None]:
+    """Convert a validation error to the client's InvalidContentError."""
+    try:
+        yield
+    except InvalidTransactionError as error:
+        raise InvalidContentError(prefix + error.field, error.detail) from None
+
+
+def _batch_bodies(transfers: Iterable[NewTransfer]) -> list[dict[str, Any]]:
+    """Validate a batch, and return the JSON object of each transfer. Raises UsageError."""
+    news = list(transfers)
+    with _validating():
+        check_batch_size("transfers", len(news))
+    raws = []
+    for number, new in enumerate(news):
+        if not isinstance(new, NewTransfer):
+            raise UsageError(f"transfer {number} must be a NewTransfer, not {type(new).__name__}")
+        with _validating(f"transfers[{number}]."):
+            raws.append(encode_transfer(new))
+    with _validating():
+        check_batch_size("transfers", len(raws), sum(map(len, raws)))
+    return [_body_of(raw, new.key) for raw, new in zip(raws, news, strict=True)]
+
+
+def _body_of(raw: bytes, key: str | None) -> dict[str, Any]:
+    """Return the JSON object from which a node encodes the same operation.
+
+    It includes the key, because a scoped token may send a derived id only with its key.
+    """
+    operation = terms.decode_operation(raw)
+    wanted = operation.terms
+    body: dict[str, Any] = {"id": UUID(bytes=operation.id), "key": key}
+    if isinstance(wanted, terms.Movement):
+        body |= {"date": wanted.date, "memo": wanted.memo, "reference": wanted.reference}
+        body["metadata"] = msgspec.msgpack.decode(operation.payload)
+    floor: dict[str, str | None] = {}  # None is a value of this field only
+    match wanted:
+        case terms.Open():
+            body |= {"account": operation.user_id, "currency": wanted.currency}
+            body["decimals"], floor["floor"] = wanted.decimals, wanted.floor
+        case terms.Update():
+            body["closed"] = wanted.closed
+            floor = {"floor": wanted.floor} if wanted.sets_floor else {}
+        case terms.Transfer():
+            body["postings"] = list(map(msgspec.structs.asdict, wanted.postings))
+            body |= {"hold_s": wanted.hold_s, "if_version": dict(wanted.if_version) or None}
+        case terms.Capture():
+            body["amount"] = wanted.amount
+        case _:
+            pass
+    return {name: value for name, value in body.items() if value is not None} | floor
+
+
+def _check_id(received: str, expected: UUID) -> None:
+    if received != str(expected):
+        raise ProtocolError(f"expected transfer {expected}, but received transfer {received}")
+
+
+def _query(**values: object) -> dict[str, str]:
+    return {name: str(value) for name, value in values.items() if value is not None}
+
+
+def _text(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise UsageError(f"{name} must be a string, not {value!r}")
+    return value

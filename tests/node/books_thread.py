@@ -1,0 +1,51 @@
+"""Runs the cluster of `books_stage` on its own thread, for blocking clients and commands."""
+
+import asyncio
+import itertools
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+
+import pytest
+
+from bitnexus import Ledger
+from tests.node.books_stage import served_books
+
+_NUMBERS = itertools.count()
+
+
+class Served:
+    """The URL of a follower, and the tokens of `books_stage`."""
+
+    def __init__(self, books):
+        self.url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
+        self.tokens = books.tokens
+
+    def ledger(self, token="admin", **options):  # noqa: S107 - a name
+        return Ledger(self.url, token=self.tokens[token], **options)
+
+    def open(self):
+        """Open a bank, Ada with 100.00 EUR and a shop, and return their new names."""
+        number = next(_NUMBERS)
+        bank, ada, shop = (f"{name}-{number}" for name in ("bank", "ada", "shop"))
+        with self.ledger() as ledger:
+            for name in (bank, ada, shop):
+                ledger.open_account(name, currency="EUR", floor=None if name == bank else 0)
+            ledger.transfer(bank, ada, "100", "EUR")
+        return bank, ada, shop
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory):
+    started, stopped = Future(), Future()
+
+    async def serve():
+        async with served_books(tmp_path_factory.mktemp("books")) as books:
+            started.set_result(Served(books))
+            await asyncio.wrap_future(stopped)
+
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(asyncio.run, serve())
+        try:
+            yield next(as_completed([started, running])).result()
+        finally:
+            stopped.set_result(None)
+            running.result()
