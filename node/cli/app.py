@@ -12,9 +12,10 @@ from typing import Annotated, Literal
 import typer
 
 from bitnexus.node import VERSION
+from bitnexus.node.cli.accounts import account_app, balance, trial_balance
 from bitnexus.node.cli.checkpoint import checkpoint_app
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.group import IndexCommand, OneLineGroup
+from bitnexus.node.cli.group import IndexCommand, NamesCommand, OneLineGroup
 from bitnexus.node.cli.ledger import block, receipt, submit, transaction, transactions
 from bitnexus.node.cli.member import member_app, transfer_leadership
 from bitnexus.node.cli.node_options import (
@@ -37,6 +38,7 @@ from bitnexus.node.cli.repository import (
 )
 from bitnexus.node.cli.statement import statement, totals, users
 from bitnexus.node.cli.token import client_key_app, token_app
+from bitnexus.node.cli.transfers import capture, reverse, transfer, void
 
 app = typer.Typer(
     cls=OneLineGroup,
@@ -64,6 +66,7 @@ IgnorePostgresOption = Annotated[
         help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
     ),
 ]
+_ACCOUNTS = "Accounts"
 _LEDGER = "Ledger"
 _OPERATION = "Operations"
 
@@ -86,7 +89,10 @@ def bitnexus(
     assert not version, "--version must be handled before this callback runs"
 
 
-for ledger_command in (submit, transaction, transactions, statement, totals, users, receipt):
+app.add_typer(account_app, name="account", rich_help_panel=_ACCOUNTS)
+for account_command in (transfer, capture, void, reverse, balance, statement, trial_balance):
+    app.command(rich_help_panel=_ACCOUNTS, cls=NamesCommand)(account_command)
+for ledger_command in (submit, transaction, transactions, totals, users, receipt):
     app.command(rich_help_panel=_LEDGER)(ledger_command)
 app.command(rich_help_panel=_LEDGER, cls=IndexCommand)(block)
 

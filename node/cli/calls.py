@@ -6,8 +6,10 @@ import asyncio
 from typing import TYPE_CHECKING, TypeVar
 
 from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.account_types import DeclinedError
 from bitnexus.node.cli.errors import CommandError, ExitCode, command_error
 from bitnexus.node.cli.node_options import client_key
+from bitnexus.node.cli.output import write_json
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import PORT_SCHEME, LedgerClient
 
@@ -28,9 +30,16 @@ def open_client(urls: Sequence[str], *, timeout_s: float) -> LedgerClient:
 
 
 def call(
-    urls: Sequence[str], work: Callable[[LedgerClient], Awaitable[Value]], *, timeout_s: float
+    urls: Sequence[str],
+    work: Callable[[LedgerClient], Awaitable[Value]],
+    *,
+    timeout_s: float,
+    as_json: bool = False,
 ) -> Value:
-    """Run `work` with a client for these nodes, and convert client errors to CommandError."""
+    """Run `work` with a client for these nodes, and convert client errors to CommandError.
+
+    A decline is a recorded result, so `as_json` also prints it on stdout.
+    """
 
     async def run() -> Value:
         async with open_client(urls, timeout_s=timeout_s) as ledger:
@@ -38,5 +47,9 @@ def call(
 
     try:
         return asyncio.run(run())
+    except DeclinedError as error:
+        if as_json:
+            write_json({"status": "declined", **vars(error), "detail": str(error)})
+        raise command_error(error) from error
     except (LedgerClientError, InvalidTransactionError) as error:
         raise command_error(error) from error

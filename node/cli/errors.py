@@ -54,7 +54,7 @@ class ExitCode(IntEnum):
     REFUSED = 16
     """The request was rejected: invalid input, or the id is in use with different content."""
     NOT_FOUND = 17
-    """There is no such block, member or client, or the transaction is not committed."""
+    """There is no such block, account, member or client, or the transaction is not committed."""
     UNKNOWN_FATE = 18
     """The outcome is unknown after a timeout. Retry with the same id, or list the members."""
     VERIFY_FAILED = 19
@@ -77,6 +77,8 @@ class ExitCode(IntEnum):
     """Nothing was recorded because the cluster's disks are full. Free some space and retry."""
     NOT_ALLOWED = 28
     """The token is invalid or lacks the required right."""
+    DECLINED = 29
+    """The ledger declined the operation and recorded the decline, such as insufficient funds."""
     REPOSITORY_UNAVAILABLE = 30
     """The directory or the bucket of a backup repository cannot be read or written."""
     NOT_A_PAYMENT = 31
@@ -117,6 +119,7 @@ _KINDS: Final = {
     ExitCode.CHANGE_REFUSED: "ChangeRefusedError",
     ExitCode.LEDGER_FULL: "LedgerFullError",
     ExitCode.NOT_ALLOWED: "AccessError",
+    ExitCode.DECLINED: "DeclinedError",
     ExitCode.REPOSITORY_UNAVAILABLE: "RepositoryUnavailableError",
 }
 """Exit codes of expected errors, keyed by class name to avoid imports. Other errors are bugs."""
@@ -235,6 +238,7 @@ def cleaning_up() -> Iterator[None]:
         yield
 
 
-def print_error(message: str) -> None:
-    """Write one line on stderr."""
-    sys.stderr.write(f"error: {printable(' '.join(message.split()))}\n")
+def print_error(message: str, *, is_decline: bool = False) -> None:
+    """Write one line on stderr. The message of a decline already starts with `declined:`."""
+    prefix = "" if is_decline else "error: "
+    sys.stderr.write(f"{prefix}{printable(' '.join(message.split()))}\n")

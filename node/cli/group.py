@@ -72,6 +72,23 @@ class IndexCommand(TyperCommand):
             raise
 
 
+class NamesCommand(TyperCommand):
+    """A command whose arguments are names and amounts, which may start with a dash."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - the base's signature
+        """Read the arguments. For an unknown short option, explain how to pass such a value."""
+        given = list(args)  # the base class consumes `args`
+        try:
+            return super().parse_args(ctx, args)
+        except typer.TyperException as error:
+            option = getattr(error, "option_name", "")
+            if not option or option.startswith("--") or type(error).__name__ != "NoSuchOption":
+                raise
+            text = next((one for one in given if one.startswith(option)), option)
+            advice = "To pass it as a name or an amount, write the options, then --, then the rest"
+            raise CommandError(f"No such option: {text}. {advice}", ExitCode.USAGE) from error
+
+
 class _LazyConverter:
     """A parameter converter that bypasses typer's own if the value needs no conversion.
 
@@ -159,7 +176,7 @@ class OneLineGroup(TyperGroup):
 
                 if is_process_id_taken(error):
                     sys.exit(run_in_child())
-            print_error(str(error))
+            print_error(str(error), is_decline=error.exit_code == ExitCode.DECLINED)
             sys.exit(error.exit_code)
         except typer.TyperException as error:
             if message := error.format_message():  # empty if help was shown instead

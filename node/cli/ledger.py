@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+import shlex
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 from uuid import UUID
 
 import msgspec
@@ -28,6 +29,7 @@ from bitnexus.node.cli.output import (
     print_fields,
     print_line,
     print_lines,
+    print_note,
     print_result,
     print_table,
     write_json,
@@ -35,7 +37,9 @@ from bitnexus.node.cli.output import (
 from bitnexus.node.cli.submit_options import ImportRequest, file_option
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.shapes import HistoryItem, Receipt
+    from bitnexus.node.account_types import Transfer
+    from bitnexus.node.api.shapes import BlockDetail, HistoryItem, Receipt
+    from bitnexus.node.client.http_calls import Consistency
     from bitnexus.node.client.ledger import LedgerClient
 
 MAX_PAGE: Final = 1_000
@@ -62,6 +66,17 @@ KeyOption = Annotated[
         help="An idempotency key, such as order-17. The id is derived from the user and the key.",
     ),
 ]
+LocalOption = Annotated[
+    bool,
+    typer.Option("--local", help="Read the node's local state. Needs no leader, but may be stale."),
+]
+IfLastOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="UUID|none",
+        help="Record only if the user's newest record has this id. none: only if there is none.",
+    ),
+]
 
 
 @with_options(timeout=30.0)
@@ -80,6 +95,7 @@ def submit(
     ] = None,
     transaction_id: NewIdOption = None,
     key: KeyOption = None,
+    if_last: IfLastOption = None,
     file: Annotated[
         Path | None,
         file_option(
@@ -98,10 +114,9 @@ def submit(
     """
     node_urls(nodes.node, may_be_ports=True)  # report an invalid URL first
     if file is not None:
-        if (payload, transaction_id, key) != (None, None, None):
-            raise CommandError(
-                "--file cannot be combined with --key, --payload or --id", ExitCode.USAGE
-            )
+        if (payload, transaction_id, key, if_last) != (None,) * 4:
+            detail = "--file cannot be combined with --if-last, --key, --payload or --id"
+            raise CommandError(detail, ExitCode.USAGE)
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)
@@ -110,16 +125,19 @@ def submit(
         raise CommandError("specify --user, --kind and --payload, or --file", ExitCode.USAGE)
     if any(value for name, value in asdict(request).items() if name != "in_flight"):
         raise CommandError("import options require --file", ExitCode.USAGE)
-    identifier = None if transaction_id is None else parse_id(transaction_id, "--id")
-    value = _read_payload(payload)
-    receipt = nodes.call(
-        lambda ledger: ledger.record_transaction(
-            user_id=user, kind=kind, payload=value, transaction_id=identifier, key=key
-        ),
-        may_be_ports=True,
-    )
+    record = {"user_id": user, "kind": kind, "key": key, **_ids(transaction_id, if_last)}
+    record["payload"] = read_json_option(payload, "--payload")
+    receipt = nodes.call(lambda ledger: ledger.record_transaction(**record), may_be_ports=True)
     text = f"recorded {receipt.id}  {_place_text(receipt)}  {receipt.timestamp}"
     print_result(receipt, text, as_json=nodes.as_json)
+
+
+def _ids(transaction_id: str | None, if_last: str | None) -> dict[str, Any]:
+    """Parse `--id` and `--if-last` into keyword arguments for the client."""
+    ids = {"transaction_id": None if transaction_id is None else parse_id(transaction_id, "--id")}
+    if if_last is not None:
+        ids["if_last"] = None if if_last.lower() == "none" else parse_id(if_last, "--if-last")
+    return ids
 
 
 @with_options()
@@ -138,16 +156,12 @@ def transactions(
         bool, typer.Option("--oldest-first", help="Show the oldest transactions first.")
     ] = False,
     selected: FilterOptions,
-    local: Annotated[
-        bool,
-        typer.Option(
-            "--local", help="Read the node's local state. Needs no leader, but may be stale."
-        ),
-    ] = False,
+    local: LocalOption = False,
     nodes: ClientOptions,
 ) -> None:
     """Show the transactions of a user, newest first."""
     wanted = None if show_all else limit
+    consistency: Consistency = "local" if local else "linearizable"
     table = TextTable(("time", "block", "kind", "id", "payload"), right="block")
     items: list[HistoryItem] = []  # --json prints a single document
 
@@ -159,7 +173,7 @@ def transactions(
                 limit=MAX_PAGE if wanted is None else min(wanted - shown, MAX_PAGE),
                 after=following,
                 order="asc" if oldest_first else "desc",
-                consistency="local" if local else "linearizable",
+                consistency=consistency,
                 since=selected.first,
                 until=selected.last,
                 kind=selected.kind,
@@ -171,6 +185,7 @@ def transactions(
             shown += len(page.transactions)
             following = page.next
             if following is None or shown == wanted:
+                await _point_to_statement(ledger, user, consistency)
                 return shown, following, page.read_index
 
     shown, following, read_index = nodes.call(work)
@@ -181,6 +196,23 @@ def transactions(
         print_line(f"{user} has no {such}transactions")
     elif following is not None:
         print_line(f"to see more, pass --limit, --all or --after {following}")
+
+
+async def has_account(ledger: LedgerClient, name: str, consistency: Consistency) -> bool:
+    """Return whether an account has this name. Nodes of version 0.2 have no accounts."""
+    from bitnexus.node.client.errors import NotFoundError
+
+    try:
+        await ledger.account(name, consistency=consistency)
+    except NotFoundError:
+        return False
+    return True
+
+
+async def _point_to_statement(ledger: LedgerClient, name: str, consistency: Consistency) -> None:
+    if await has_account(ledger, name, consistency):
+        command = f"bitnexus statement --account {'-- ' * name.startswith('-')}{shlex.quote(name)}"
+        print_note(f"{name} is also an account. To list its transfers, run: {command}")
 
 
 def _history_row(item: HistoryItem) -> tuple[str, ...]:
@@ -224,7 +256,10 @@ def receipt(
     *,
     nodes: ClientOptions,
 ) -> None:
-    """Show whether a transaction is committed, and its position in the chain."""
+    """Show whether a transaction is committed, and its position in the chain.
+
+    For a decline, shows the reason and exits with code 29.
+    """
     node_urls(nodes.node, may_be_ports=True)
     identifier = parse_id(transaction_id, "ID")
     lookup = nodes.call(lambda ledger: ledger.receipt(identifier), may_be_ports=True)
@@ -258,7 +293,7 @@ def block(
     *,
     nodes: ClientOptions,
 ) -> None:
-    """Show a committed block: its header, hash, signature and transactions."""
+    """Show a committed block: its header, hash, signature, records, transfers and accounts."""
     node_urls(nodes.node)
     wanted = _parse_index(index)
     found = nodes.call(lambda ledger: ledger.block(wanted))
@@ -272,13 +307,48 @@ def block(
         "transactions": found.transaction_count,
     }
     print_fields([(name.replace("_", " "), str(values[name])) for name in _SHOWN_OF_BLOCK])
-    if found.transactions:
-        print_line("")
-        rows = [
-            (str(position), one.user_id, one.kind, one.id, one_line(one.payload))
-            for position, one in enumerate(found.transactions)
-        ]
-        print_table(("position", "user", "kind", "id", "payload"), rows, right="position")
+    _print_contents(found)
+
+
+def _print_contents(found: BlockDetail) -> None:
+    """Print a table for each of a block's records, transfers and changed accounts."""
+    # In a block with decisions, the list does not show the position of a conditional record.
+    is_whole = len(found.transactions) == found.transaction_count
+    records = [
+        (str(position) if is_whole else "", one.user_id, one.kind, one.id, one_line(one.payload))
+        for position, one in enumerate(found.transactions)
+    ]
+    transfers = [
+        (
+            *(str(one.position), one.kind, status_text(one), one.id),
+            ", ".join(f"{p.account} {p.amount:f} {p.currency}" for p in one.postings),
+        )
+        for one in found.transfers
+    ]
+    accounts = [
+        (
+            *(one.account, one.currency, str(one.version)),
+            *(
+                "none" if one.floor is None else f"{one.floor:f}",
+                "closed" if one.closed else "open",
+            ),
+        )
+        for one in found.accounts
+    ]
+    for headers, rows in (
+        (("position", "user", "kind", "id", "payload"), records),
+        (("position", "kind", "status", "id", "postings"), transfers),
+        (("account", "currency", "version", "floor", "status"), accounts),
+    ):
+        if rows:
+            print_line("")
+            print_table(headers, rows, right="position version floor")
+
+
+def status_text(transfer: Transfer) -> str:
+    """Return a transfer's status, with the reason if it was declined."""
+    reason = transfer.reason
+    return transfer.status if reason is None else f"declined: {reason.replace('_', ' ')}"
 
 
 def parse_id(text: str, what: str) -> UUID:
@@ -297,8 +367,8 @@ def _parse_index(text: str) -> int | str:
     return int(text)
 
 
-def _read_payload(text: str) -> object:
-    """Parse `--payload` with the ledger's JSON rules. Raises CommandError."""
+def read_json_option(text: str, option: str) -> object:
+    """Parse an option's value with the ledger's JSON rules. Raises CommandError."""
     raw = text.encode("utf-8", "surrogateescape")
     with suppress(InvalidTransactionError, OverflowError, *DECODE_ERRORS):
         value: object = msgspec.json.decode(raw)
@@ -306,10 +376,10 @@ def _read_payload(text: str) -> object:
             # The round trip is exact, so there are no duplicate keys and no lost digits.
             encode_payload(value)
             return value
-    return _read_closely(raw)
+    return _read_closely(raw, option)
 
 
-def _read_closely(raw: bytes) -> object:
+def _read_closely(raw: bytes, option: str) -> object:
     """Parse a payload with the node's decoder, which gives precise errors but is slow to import."""
     import asyncio
 
@@ -322,10 +392,10 @@ def _read_closely(raw: bytes) -> object:
         probe = b'{"user_id": "u", "kind": "k", "payload": ' + raw + b"}"
         asyncio.run(read_submission(probe, new_transaction_ids))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise CommandError(f"--payload: is not JSON: {error}", ExitCode.REFUSED) from error
+        raise CommandError(f"{option}: is not JSON: {error}", ExitCode.REFUSED) from error
     except ProblemError as error:
         detail = error.problem.detail.replace("$.payload", "$", 1)
-        raise CommandError(f"--payload: {detail}", ExitCode.REFUSED) from error
+        raise CommandError(f"{option}: {detail}", ExitCode.REFUSED) from error
     return value
 
 

@@ -207,7 +207,7 @@ class ClientOptions:
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.node.cli.calls import call
 
-        return call(urls, work, timeout_s=self.timeout)
+        return call(urls, work, timeout_s=self.timeout, as_json=self.as_json)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,15 +15,17 @@ from unicodedata import combining, east_asian_width
 
 import msgspec
 
+from bitnexus.node.account_types import encode_exact
 from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Sequence
 
 _PROGRESS_STEPS: Final = 500
 """The maximum number of updates of a progress bar. Drawing costs more than one step of work."""
 _UNKNOWN_STRIDE: Final = 1_000
 """The number of steps between updates if the total is unknown."""
+_TABLE_ROWS: Final = 1_000
 _GAP: Final = "  "
 _CUT: Final = "…"
 _BOLD: Final = "\x1b[1m{}\x1b[0m"
@@ -32,7 +34,7 @@ _BOLD: Final = "\x1b[1m{}\x1b[0m"
 def write_json(document: object) -> None:
     """Write one line of JSON to stdout in UTF-8, regardless of the terminal's encoding."""
     sys.stdout.flush()
-    sys.stdout.buffer.write(msgspec.json.encode(document) + b"\n")
+    sys.stdout.buffer.write(encode_exact(document) + b"\n")
     sys.stdout.buffer.flush()
 
 
@@ -40,6 +42,11 @@ def print_line(line: str) -> None:
     """Print one line on stdout, with control characters escaped."""
     sys.stdout.write(f"{printable(line)}\n")
     sys.stdout.flush()
+
+
+def print_note(line: str) -> None:
+    """Print a hint on stderr, so that it does not mix with the output that programs read."""
+    sys.stderr.write(f"note: {printable(line)}\n")
 
 
 def print_result(document: object, *lines: str, as_json: bool) -> None:
@@ -125,11 +132,11 @@ def progress_bar(what: str, *, total: int | None) -> Iterator[Callable[[int], No
 class TextTable:
     """Formats rows as aligned columns. The columns named in `right` are right-aligned."""
 
-    def __init__(self, headers: Sequence[str], *, right: str = "") -> None:
+    def __init__(self, headers: Sequence[str], *, right: str = "", to_file: bool = False) -> None:
         self._headers = headers
         self._is_right = [header in right.split() for header in headers]
         self._widths = [0] * len(headers)
-        is_terminal = sys.stdout.isatty()
+        is_terminal = not to_file and sys.stdout.isatty()
         self._limit = shutil.get_terminal_size().columns if is_terminal else None
         self._is_styled = is_terminal and os.environ.get("TERM", "dumb") != "dumb"
 
@@ -145,6 +152,17 @@ class TextTable:
             return lines
         header = self._line(self._headers)
         return [_BOLD.format(header) if self._is_styled else header, *lines]
+
+    async def stream(self, rows: AsyncIterable[Sequence[str]]) -> AsyncIterator[list[str]]:
+        """Format any number of rows in bounded memory. Without rows, there is no header."""
+        waiting: list[Sequence[str]] = []
+        async for row in rows:
+            waiting.append(row)
+            if len(waiting) == _TABLE_ROWS:
+                yield self.lines(waiting)
+                waiting = []
+        if waiting:
+            yield self.lines(waiting)
 
     def _line(self, row: Sequence[str]) -> str:
         line = _GAP.join(starmap(_aligned, zip(row, self._widths, self._is_right, strict=True)))

@@ -1,7 +1,7 @@
 """`bitnexus statement`, `totals` and `users`.
 
-A statement is CSV with a byte-order mark, which Excel needs to detect UTF-8. Text that a
-spreadsheet would evaluate as a formula is prefixed with an apostrophe.
+A statement of a user's records is CSV with a byte-order mark, which Excel needs to detect UTF-8.
+Text that a spreadsheet would evaluate as a formula is prefixed with an apostrophe.
 """
 
 from __future__ import annotations
@@ -17,18 +17,30 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 import msgspec
 import typer
 
+from bitnexus.node.account_types import encode_exact
 from bitnexus.node.amounts import amount_of
 from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.ledger import has_account
 from bitnexus.node.cli.node_options import (
     ClientOptions,
     FilterOptions,
     with_options,
 )
-from bitnexus.node.cli.output import counted, one_line, print_line, print_table, write_json
+from bitnexus.node.cli.output import (
+    TextTable,
+    counted,
+    one_line,
+    print_line,
+    print_note,
+    print_table,
+    write_json,
+)
+from bitnexus.node.printable import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
 
+    from bitnexus.node.account_types import Entry
     from bitnexus.node.api.shapes import HistoryItem
     from bitnexus.node.client.ledger import LedgerClient
 
@@ -36,55 +48,131 @@ _PAGE_ROWS: Final = 1_000
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _SECONDS_END: Final = len("2026-12-20T14:30:00")
 COLUMNS: Final = ("time_utc", "kind", "amount", "currency", "details", "id", "block")
+_ENTRY_COLUMNS: Final = (
+    *("date", "kind", "amount", "balance", "held", "currency"),
+    *("counterparties", "memo", "reference", "transfer"),
+)
 _FORMULA: Final = re.compile(r"(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])")
 """Matches the start of a formula, also after `;` or a tab, and with full-width signs."""
 
 
 @with_options(timeout=30.0)
 def statement(
-    user: Annotated[str, typer.Argument(help="The user id.")],
+    name: Annotated[str, typer.Argument(help="The account's name, or the user id.")],
     *,
     selected: FilterOptions,
+    of_account: Annotated[
+        bool | None,
+        typer.Option(
+            "--account/--records",
+            help="List the account's entries, or the user's records. (default: the account, unless"
+            " a user with this name has records)",
+            show_default=False,
+        ),
+    ] = None,
     output: Annotated[
         Path | None,
         typer.Option("--output", "-o", help="A new file to write. (default: standard output)"),
     ] = None,
     nodes: ClientOptions,
 ) -> None:
-    """Write a user's transactions as CSV for a spreadsheet, oldest first.
+    """Show an account's entries with running balances, or write a user's records as CSV.
 
-    --json writes JSON Lines instead, which `bitnexus submit --file` can import.
+    Both start with the oldest. --json writes JSON Lines instead. `bitnexus submit --file` can
+    import those of a user's records.
     """
 
-    async def work(ledger: LedgerClient) -> int:
-        count, after = 0, None
-        with ExitStack() as opened:
-            stream: BinaryIO | None = None
-            while stream is None or after is not None:
-                page = await ledger.history_page(
-                    user,
-                    limit=_PAGE_ROWS,
-                    after=after,
-                    order="asc",
-                    since=selected.first,
-                    until=selected.last,
-                    kind=selected.kind,
-                )
-                if stream is None:  # create the file only after the first response
-                    stream = opened.enter_context(_opened(output))
-                    stream.write(b"" if nodes.as_json else _BYTE_ORDER_MARK + _csv_line(COLUMNS))
-                for item in page.transactions:
-                    stream.write(
-                        msgspec.json.encode(item) + b"\n"
-                        if nodes.as_json
-                        else _csv_line(cells_of(item))
-                    )
-                count, after = count + len(page.transactions), page.next
-        return count
+    async def work(ledger: LedgerClient) -> str:
+        if await _means_account(ledger, name) if of_account is None else of_account:
+            count = await _write_entries(ledger, name, selected, output, as_json=nodes.as_json)
+            return f"{count:,} {'entry' if count == 1 else 'entries'}"
+        count = await _write_records(ledger, name, selected, output, as_json=nodes.as_json)
+        return counted(count, "transaction")
 
-    count = nodes.call(work)
+    written = nodes.call(work)
     if output is not None and not nodes.as_json:
-        print_line(f"wrote {counted(count, 'transaction')} of {user} to {output}")
+        print_line(f"wrote {written} of {name} to {output}")
+
+
+async def _means_account(ledger: LedgerClient, name: str) -> bool:
+    """Return whether `name` is only an account, so that opening one changes no user's statement."""
+    if not await has_account(ledger, name, "linearizable"):
+        return False
+    if (await ledger.history_page(name, limit=1)).transactions:
+        print_note(f"{name} is also an account. To list its transfers instead, pass --account")
+        return False
+    return True
+
+
+async def _write_entries(
+    ledger: LedgerClient,
+    account: str,
+    selected: FilterOptions,
+    output: Path | None,
+    *,
+    as_json: bool,
+) -> int:
+    """Write an account's entries as a table or as JSON Lines, and return their number."""
+    count = 0
+
+    async def entries() -> AsyncIterator[Entry]:
+        nonlocal count
+        async for entry in ledger.entries(
+            account,
+            since=selected.first,
+            until=selected.last,
+            newest_first=False,
+            page_size=_PAGE_ROWS,
+        ):
+            if selected.kind in {None, entry.kind}:
+                count += 1
+                yield entry
+
+    table = TextTable(_ENTRY_COLUMNS, right="amount balance held", to_file=output is not None)
+    with _opened(output) as stream:
+        if as_json:
+            async for entry in entries():
+                stream.write(encode_exact(entry) + b"\n")
+            return count
+        async for lines in table.stream(_entry_row(entry) async for entry in entries()):
+            stream.write("".join(f"{line}\n" for line in lines).encode())
+        if not count:
+            stream.write(f"{printable(account)} has no matching entries\n".encode())
+    return count
+
+
+def _entry_row(entry: Entry) -> tuple[str, ...]:
+    amounts = (f"{entry.amount:f}", f"{entry.balance:f}", f"{entry.held:f}", entry.currency)
+    texts = (", ".join(entry.counterparties), entry.memo, entry.reference, entry.transfer)
+    return (entry.date, entry.kind, *amounts, *(text or "" for text in texts))
+
+
+async def _write_records(
+    ledger: LedgerClient, user: str, selected: FilterOptions, output: Path | None, *, as_json: bool
+) -> int:
+    """Write a user's records as CSV or as JSON Lines, and return their number."""
+    count, after = 0, None
+    with ExitStack() as opened:
+        stream: BinaryIO | None = None
+        while stream is None or after is not None:
+            page = await ledger.history_page(
+                user,
+                limit=_PAGE_ROWS,
+                after=after,
+                order="asc",
+                since=selected.first,
+                until=selected.last,
+                kind=selected.kind,
+            )
+            if stream is None:  # create the file only after the first response
+                stream = opened.enter_context(_opened(output))
+                stream.write(b"" if as_json else _BYTE_ORDER_MARK + _csv_line(COLUMNS))
+            for item in page.transactions:
+                stream.write(
+                    msgspec.json.encode(item) + b"\n" if as_json else _csv_line(cells_of(item))
+                )
+            count, after = count + len(page.transactions), page.next
+    return count
 
 
 @with_options(timeout=30.0)

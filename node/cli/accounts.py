@@ -1,0 +1,252 @@
+"""`bitnexus account`, `balance` and `trial-balance`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from bitnexus.node.cli.group import NamesCommand, OneLineGroup
+from bitnexus.node.cli.ledger import MAX_PAGE, NewIdOption, parse_id
+from bitnexus.node.cli.node_options import ClientOptions, with_options
+from bitnexus.node.cli.output import (
+    TextTable,
+    counted,
+    print_fields,
+    print_line,
+    print_lines,
+    print_result,
+    print_table,
+    write_json,
+)
+
+if TYPE_CHECKING:
+    from decimal import Decimal
+    from uuid import UUID
+
+    from bitnexus.node.account_types import Account
+    from bitnexus.node.client.ledger import LedgerClient
+
+_NO_FLOOR: Final = "none"
+_FLOOR_HELP: Final = "The lowest available amount that a transfer may leave, or none for no limit."
+
+account_app = typer.Typer(
+    cls=OneLineGroup, no_args_is_help=True, help="Open, show, change and close accounts."
+)
+
+AccountArgument = Annotated[str, typer.Argument(help="The account's name.")]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IdOptions:
+    """The options that make a write safe to repeat."""
+
+    given_id: NewIdOption = None
+    key: Annotated[
+        str | None,
+        typer.Option(
+            "--key",
+            metavar="TEXT",
+            help="An idempotency key, such as order-17. Repeating the command has no effect.",
+        ),
+    ] = None
+
+    @property
+    def id(self) -> UUID | None:
+        """The value of `--id`. Raises CommandError if it is invalid."""
+        return None if self.given_id is None else parse_id(self.given_id, "--id")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PastOptions:
+    """The options that select a past state."""
+
+    at: Annotated[
+        str | None,
+        typer.Option(
+            "--at", metavar="DAY", help="As of the end of this date (UTC), or an RFC 3339 time."
+        ),
+    ] = None
+    at_index: Annotated[
+        int | None, typer.Option("--at-index", metavar="N", min=0, help="As of this block.")
+    ] = None
+
+
+@account_app.command("open", cls=NamesCommand)
+@with_options(timeout=30.0)
+def open_account(
+    account: AccountArgument,
+    *,
+    currency: Annotated[
+        str, typer.Option(metavar="CODE", help="A currency such as EUR, or another asset.")
+    ],
+    floor: Annotated[str, typer.Option(metavar="AMOUNT|none", help=_FLOOR_HELP)] = "0",
+    decimals: Annotated[
+        int | None,
+        typer.Option(metavar="N", help="The number of decimals. (default: that of ISO 4217)"),
+    ] = None,
+    ids: IdOptions,
+    nodes: ClientOptions,
+) -> None:
+    """Open an account. Opening it again with the same definition changes nothing."""
+    found = nodes.call(
+        lambda ledger: ledger.open_account(
+            account,
+            currency=currency,
+            floor=_floor_of(floor),
+            decimals=decimals,
+            transaction_id=ids.id,
+            key=ids.key,
+        )
+    )
+    _print_change(found, nodes)
+
+
+@account_app.command("show", cls=NamesCommand)
+@with_options()
+def show_account(account: AccountArgument, *, past: PastOptions, nodes: ClientOptions) -> None:
+    """Show an account's balance, held amount, floor and version."""
+    found = nodes.call(lambda ledger: ledger.account(account, at=past.at, at_index=past.at_index))
+    if nodes.as_json:
+        write_json(found)
+        return
+    print_fields(
+        [
+            ("account", found.account),
+            ("status", _status(found)),
+            ("currency", found.currency),
+            ("decimals", str(found.decimals)),
+            ("balance", f"{found.balance:f}"),
+            ("held", f"{found.held:f}"),
+            ("available", f"{found.available:f}"),
+            ("floor", _floor_text(found.floor)),
+            ("version", str(found.version)),
+        ]
+    )
+
+
+@account_app.command("list", cls=NamesCommand)
+@with_options(timeout=30.0)
+def list_accounts(
+    prefix: Annotated[str, typer.Argument(help="List only accounts with this prefix.")] = "",
+    *,
+    nodes: ClientOptions,
+) -> None:
+    """List the accounts by name. --json prints one object per line."""
+    headers = ("account", "currency", "balance", "held", "available", "floor", "status")
+    table = TextTable(headers, right="balance held available floor")
+
+    async def work(ledger: LedgerClient) -> bool:
+        accounts = ledger.accounts(prefix, page_size=MAX_PAGE)
+        has_rows = False
+        if nodes.as_json:
+            async for one in accounts:
+                write_json(one)
+        else:
+            async for lines in table.stream(_account_row(one) async for one in accounts):
+                print_lines(lines)
+                has_rows = True
+        return has_rows
+
+    if not nodes.call(work) and not nodes.as_json:
+        print_line(f"there are no {'matching ' * bool(prefix)}accounts")
+
+
+@account_app.command("update", cls=NamesCommand)
+@with_options(timeout=30.0)
+def update_account(
+    account: AccountArgument,
+    *,
+    floor: Annotated[str, typer.Option(metavar="AMOUNT|none", help=_FLOOR_HELP)],
+    ids: IdOptions,
+    nodes: ClientOptions,
+) -> None:
+    """Change an account's floor."""
+    found = nodes.call(
+        lambda ledger: ledger.update_account(
+            account, floor=_floor_of(floor), transaction_id=ids.id, key=ids.key
+        )
+    )
+    _print_change(found, nodes)
+
+
+@account_app.command("close", cls=NamesCommand)
+@with_options(timeout=30.0)
+def close_account(account: AccountArgument, *, ids: IdOptions, nodes: ClientOptions) -> None:
+    """Close an account. Its balance and its held amount must be zero."""
+    _set_closed(account, ids, nodes, closed=True)
+
+
+@account_app.command("reopen", cls=NamesCommand)
+@with_options(timeout=30.0)
+def reopen_account(account: AccountArgument, *, ids: IdOptions, nodes: ClientOptions) -> None:
+    """Reopen a closed account."""
+    _set_closed(account, ids, nodes, closed=False)
+
+
+@with_options()
+def balance(account: AccountArgument, *, past: PastOptions, nodes: ClientOptions) -> None:
+    """Show an account's balance, now or in the past."""
+    found = nodes.call(lambda ledger: ledger.account(account, at=past.at, at_index=past.at_index))
+    print_result(found, _balance_text(found), as_json=nodes.as_json)
+
+
+@with_options(timeout=30.0)
+def trial_balance(
+    prefix: Annotated[str, typer.Argument(help="Include only accounts with this prefix.")] = "",
+    *,
+    past: PastOptions,
+    nodes: ClientOptions,
+) -> None:
+    """Show the balances of all accounts at one block, and their sum in each currency."""
+    found = nodes.call(
+        lambda ledger: ledger.trial_balance(prefix=prefix, at=past.at, at_index=past.at_index)
+    )
+    if nodes.as_json:
+        write_json(found)
+        return
+    rows = [(one.account, f"{one.balance:f}", one.currency) for one in found.accounts]
+    if rows:
+        sums = [("sum", f"{one.balance:f}", one.currency) for one in found.sums]
+        table = [*rows, ("", "", ""), *sums]
+        print_table(("account", "balance", "currency"), table, right="balance")
+    print_line(f"{counted(len(rows), 'account')} as of block {found.read_index}")
+
+
+def _set_closed(account: str, ids: IdOptions, nodes: ClientOptions, *, closed: bool) -> None:
+    found = nodes.call(
+        lambda ledger: ledger.update_account(
+            account, closed=closed, transaction_id=ids.id, key=ids.key
+        )
+    )
+    _print_change(found, nodes)
+
+
+def _print_change(account: Account, nodes: ClientOptions) -> None:
+    text = f"balance {_balance_text(account)}, floor {_floor_text(account.floor)}"
+    print_result(account, f"{account.account} is {_status(account)}: {text}", as_json=nodes.as_json)
+
+
+def _account_row(one: Account) -> tuple[str, ...]:
+    amounts = (f"{one.balance:f}", f"{one.held:f}", f"{one.available:f}", _floor_text(one.floor))
+    return (one.account, one.currency, *amounts, _status(one))
+
+
+def _balance_text(account: Account) -> str:
+    text = f"{account.balance:f} {account.currency}"
+    if account.held:
+        text += f" ({account.held:f} held, {account.available:f} available)"
+    return text
+
+
+def _status(account: Account) -> str:
+    return "closed" if account.closed else "open"
+
+
+def _floor_of(text: str) -> str | None:
+    return None if text.lower() == _NO_FLOOR else text
+
+
+def _floor_text(floor: Decimal | None) -> str:
+    return _NO_FLOOR if floor is None else f"{floor:f}"

@@ -1,0 +1,145 @@
+"""The commands for accounts and transfers, against a follower of a real cluster."""
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from bitnexus.node.cli.errors import ExitCode
+from tests.node.books_thread import served
+from tests.node.cli_stage import run
+
+__all__ = ["served"]
+pytestmark = pytest.mark.cluster
+
+README = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
+
+
+@pytest.fixture
+def command(served):
+    """Run a command line, and check its exit code."""
+    environment = {"BITNEXUS_NODES": served.url, "BITNEXUS_TOKEN": served.tokens["admin"]}
+
+    def run_line(line, code=0):
+        result = run(*shlex.split(line, comments=True), env=environment)
+        assert code == result.code, result.stderr
+        return result
+
+    return run_line
+
+
+def cells(result):
+    return [re.split(r" {2,}", line.strip()) for line in result.stdout.splitlines()]
+
+
+def test_the_quick_start_of_the_readme(command):
+    lines = re.findall(r"(?m)^bitnexus ((?:account|transfer|balance) .*)$", README)
+    results = [command(line, ExitCode.DECLINED * ("# declined" in line)) for line in lines]
+    *_, declined, balance = results
+    assert ("", lines[-2].partition("# ")[2] + "\n") == (declined.stdout, declined.stderr)
+    assert "80.01 EUR\n" == balance.stdout
+    assert results[-3].stdout == command(lines[-3]).stdout
+
+
+def test_a_decline_is_shown_by_every_command(served, command):
+    _, ada, shop = served.open()
+    declined = command(f"transfer {ada} {shop} 500 EUR --json", ExitCode.DECLINED)
+    facts = declined.document
+    assert ("insufficient_funds", "100.00") == (facts["reason"], facts["available"])
+    assert "declined: insufficient funds (100.00 EUR available)\n" == declined.stderr
+    assert declined == command(f"receipt {facts['id']} --json", ExitCode.DECLINED)
+    assert ["status", "declined: insufficient funds"] in cells(command(f"transfer {facts['id']}"))
+    index = command(f"transfer {facts['id']} --json").document["index"]
+    postings = f"{ada} -500.00 EUR, {shop} 500.00 EUR"
+    row = ["0", "transfer", "declined: insufficient funds", facts["id"], postings]
+    assert row == cells(command(f"block {index}"))[-1]
+
+
+def test_holds_postings_and_reversals(served, command):
+    bank, ada, shop = served.open()
+    first, second = (
+        command(f"transfer {ada} {shop} 30 EUR --hold 60 --json").document["id"] for _ in range(2)
+    )
+    assert "100.00 EUR (60.00 held, 40.00 available)\n" == command(f"balance {ada}").stdout
+    assert [shop, "25.00", "EUR", "25.00"] in cells(command(f"capture {first} --amount 25"))
+    assert ["status", "voided"] in cells(command(f"void {second}"))
+    postings = f"--posting '{ada} -10 EUR' --posting '{shop} 9 EUR' --posting '{bank} 1 EUR'"
+    details = f"--memo Tea --reference r-{ada} --date 2026-01-02 --metadata '[1]'"
+    command(f"transfer {postings} --if-version {ada}=2", ExitCode.DECLINED)
+    paid = command(f"transfer {postings} {details} --if-version {ada}=6 --json").document
+    assert ["Tea", "2026-01-02", [1]] == [paid[name] for name in ("memo", "date", "metadata")]
+    command(f"reverse {paid['id']} --key refund")
+    command(f"reverse {paid['id']}", ExitCode.DECLINED)
+    assert "reversed" == command(f"transfer --reference r-{ada} --json").document["status"]
+    assert "65.00 EUR\n" == command(f"balance {ada} --at {paid['timestamp']}").stdout
+    assert "65.00 EUR\n" == command(f"balance {ada} --at-index {paid['index']}").stdout
+    rows = cells(command(f"statement {ada}"))
+    assert ["0.00", "100.00", "100.00", "100.00", "75.00", "75.00", "65.00", "75.00"] == [
+        row[3] for row in rows[1:]
+    ]
+    assert ["sum", "0.00", "EUR"] in cells(command("trial-balance"))
+    assert [ada, "75.00", "EUR"] == cells(command(f"trial-balance {ada}"))[1]
+
+
+def test_names_and_amounts_may_start_with_a_dash(command):
+    command("account open --currency BTC --decimals 8 --floor -0.5 -- '-a b'")
+    opened = command("account open --currency BTC --decimals 8 --json -- --c").document
+    assert ["--c", "BTC", "1", "0.00000000", "open"] in cells(
+        command(f"block {opened['read_index']}")
+    )
+    command("transfer -- '-a b' --c 0.00000001 BTC")
+    assert "0.00000001" == command("account show --json -- --c").document["balance"]
+    assert "not empty" in command("account close -- --c", ExitCode.DECLINED).stderr
+    command("transfer --posting '--c -0.00000001 BTC' --posting '-a b 0.00000001 BTC'")
+    assert command("account close -- --c").stdout.startswith("--c is closed")
+    assert command("account update --floor none -- --c").stdout.endswith("floor none\n")
+    assert ["closed", "open"] == [row[-1] for row in cells(command("account list -- -"))[1:]]
+    command("account reopen -- --c")
+    assert ["status", "open"] in cells(command("account show -- --c"))
+    assert [False, False] == [
+        one["closed"] for one in command("account list --json -- -").documents
+    ]
+
+
+def test_an_account_does_not_change_the_statement_of_a_user(served, command, tmp_path):
+    _, ada, _ = served.open()
+    assert f"statement --account {ada}" in command(f"transactions {ada}").stderr
+    written = command(f"statement {ada} --kind transfer --output {tmp_path}/ada.txt")
+    assert written.stdout.startswith("wrote 1 entry of ")
+    assert 2 == len((tmp_path / "ada.txt").read_text().splitlines())
+    command(f"submit --user {ada} --kind note --payload 1")
+    records = command(f"statement {ada} --json")
+    assert ("note", True) == (records.document["kind"], "--account" in records.stderr)
+    entries = command(f"statement {ada} --account --json").documents
+    assert ["0.00", "100.00"] == [one["balance"] for one in entries]
+    command(f"statement unknown --account --output {tmp_path}/none.txt", ExitCode.NOT_FOUND)
+    assert not (tmp_path / "none.txt").exists()
+
+
+def test_submit_with_a_condition(command):
+    submit = "submit --user order-1 --kind event --payload 1 --json --if-last"
+    placed = command(f"{submit} none").document["id"]
+    assert placed == command(f"{submit} none", ExitCode.DECLINED).document["last"]
+    command(f"{submit} {placed}")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("transfer a b 5", ExitCode.USAGE, "specify FROM TO AMOUNT CURRENCY"),
+        ("transfer a b 5 EUR --posting 'a 1 EUR'", ExitCode.USAGE, "specify FROM"),
+        ("transfer --reference r --memo tea", ExitCode.USAGE, "specify FROM"),
+        ("transfer --posting 'a 1'", ExitCode.USAGE, "three parts"),
+        ("transfer a b 5 EUR --if-version a", ExitCode.USAGE, "such as ada=7"),
+        ("transfer a b -5 EUR", ExitCode.USAGE, "No such option: -5. To pass it"),
+        ("transfer a b 5,00 EUR", ExitCode.REFUSED, "amount: "),
+        ("transfer a b 5 EUR --metadata {", ExitCode.REFUSED, "--metadata: is not JSON"),
+        ("transfer --reference unknown", ExitCode.NOT_FOUND, "no transfer has"),
+        ("capture 17", ExitCode.USAGE, "is not a UUID"),
+        ("balance unknown", ExitCode.NOT_FOUND, "'unknown' does not exist"),
+        ("submit --file - --if-last none", ExitCode.USAGE, "cannot be combined with --if-last"),
+    ],
+)
+def test_invalid_input_is_one_line(command, line, code, message):
+    assert message in command(line, code).error
