@@ -1,4 +1,7 @@
-"""Runs every example of docs/python.md as it stands, but for the addresses of the nodes."""
+"""Runs every example of docs/python.md as it stands, but for the addresses of the nodes.
+
+The example about accounts needs a real node, so test_wallet_guide.py runs it.
+"""
 
 import re
 import signal
@@ -14,7 +17,7 @@ from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/python.md").read_text(encoding="utf-8")
-SCRIPT, PAYMENT, BATCH, EVENTS, QUESTIONS, PROOF, FAULT_TEST = re.findall(
+SCRIPT, _ACCOUNTS, PAYMENT, BATCH, EVENTS, QUESTIONS, PROOF, FAULT_TEST = re.findall(
     r"```python\n(.*?)```", PAGE, re.DOTALL
 )
 DEADLINE_S = 30.0
