@@ -102,10 +102,17 @@ class Teller:
         return self._random.choices(draws, (3, 6, 6, 3, 2, 2))[0]()
 
     def _batch(self) -> list[BankRequest]:
-        """Return a deposit, followed by the payments that it funds."""
+        """Return a deposit, followed by the payments that it funds.
+
+        A long memo can make the deposit too large for a queue that has space for the payments.
+        """
         path, amount = ("bank", *self._random.sample(CUSTOMERS, 3)), self._amount()
         steps = list(pairwise(path))[: self._random.randint(2, 3)]
-        return [self._transfer(_postings(source, target, amount)) for source, target in steps]
+        memos = self._random.choice((None, "deposit " * 125)), None, None
+        return [
+            self._transfer(_postings(source, target, amount), memo=memo)
+            for (source, target), memo in zip(steps, memos, strict=False)
+        ]
 
     def _payment(self) -> list[BankRequest]:
         random = self._random
@@ -124,7 +131,7 @@ class Teller:
         if random.getrandbits(1):
             fields["hold_s"] = random.choice((1, 1, 2, 5, 600))
         if not random.randrange(5):
-            fields["if_version"] = {source: self.versions.get(source, 1)}
+            fields["if_version"] = {source: self.versions.get(source, 1) + random.randrange(3) // 2}
         return [self._transfer(postings, **fields)]
 
     def _follow_up(self) -> list[BankRequest]:

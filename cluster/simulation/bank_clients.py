@@ -27,23 +27,26 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState
 
 SWITCH_WITHIN: Final = 0.2
-"""The share of the run within which the clients start to request the format switch."""
+"""The share of the run within which the clients start to request the format switch.
+
+Most runs start early, because the switch waits until all members respond.
+"""
 SWITCH_AGAIN_US: Final = 100_000
 HEDGED: Final = 0.25
 HEDGE_US: Final = 100_000
 """The longest delay of a hedged copy."""
 DETACHED: Final = 1_000_000
-"""The client number of operations. No client waits for them, so they pile up during a fault."""
+"""The client number of all calls. No client waits for them, so they pile up during a fault."""
 
 
 class BankClients(Clients):
-    think_s = 0.1
+    think_s = 0.15
 
     def __init__(self, world: Cluster) -> None:
         super().__init__(world)
         self._teller = Teller(world.scenario.stream("teller"))
         self._sent: deque[list[BankRequest]] = deque(maxlen=REMEMBERED)
-        switch_s = self.random.uniform(0, SWITCH_WITHIN * world.scenario.seconds)
+        switch_s = SWITCH_WITHIN * world.scenario.seconds * self.random.random() ** 3
         self.queue.after(int(switch_s * MICROS_PER_SECOND), self._request_switch)
 
     def _request_switch(self) -> None:
@@ -53,15 +56,16 @@ class BankClients(Clients):
 
     def _act(self, client: int) -> None:
         draw = self.random.random()
-        if self._stopped or not self._watch.has_accounts or draw < 0.1:  # noqa: PLR2004 - a share
-            super()._act(client)
+        if self._stopped:
+            return
+        self._think(client)
+        if not self._watch.has_accounts or draw < 0.1:  # noqa: PLR2004 - the share of plain calls
+            super()._act(DETACHED)
         elif draw < 0.3:  # noqa: PLR2004 - the share of balance reads
             read = partial(self._read_balance, client, self.queue.now_us)
             self.queue.after(TRAVEL_US, partial(self.call, self._anyone(), read))
-            self._think(client)
         else:
             self._operate()
-            self._think(client)
 
     def _operate(self) -> None:
         self._learn()

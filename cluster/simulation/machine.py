@@ -90,13 +90,12 @@ class Cluster(Protocol):
     trace: Trace
     genesis: Block
     limits: QueueLimits
-    books_limits: tuple[int, int]
-    """The size of each node's account cache, and its budget of reads per pump."""
     machines: list[Machine]
     numbers: dict[MemberId, int]
     network: Network
     watch: Watch
 
+    def booted(self, machine: Machine) -> None: ...
     def admitted(self, machine: Machine, peer: MemberId) -> None: ...
     def send(
         self, source: Machine, target: MemberId, address: str, channel: Channel, raw: bytes
@@ -216,8 +215,7 @@ class Machine:
             seeds=self.seeds,
             seeds_index=self.seeds_index,
         )
-        books = self.replica.books.applied
-        books.max_cached, books.reads_per_pump = self._world.books_limits
+        self._world.booted(self)
         self.driver = Driver(self.replica, self, Admission(wait_us=QUEUE_WAIT_US))
         self.driver.start()
         self._connect_peers()

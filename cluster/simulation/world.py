@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Final
 from nacl.signing import SigningKey
 
 from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS
+from bitnexus.cluster.chaos.teller import ACCOUNTS
 from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
 from bitnexus.cluster.simulation.bank_clients import BankClients
 from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
 from bitnexus.cluster.simulation.forgery import forge_blocks
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.nemesis import Nemesis
@@ -30,6 +31,7 @@ from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.member.books import CACHED_ACCOUNTS, READS_PER_PUMP
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.storage.errors import StorageError
+from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
     from bitnexus.cluster.simulation.faults import Scenario
@@ -53,6 +55,8 @@ SETTLE_S: Final = 2
 SPARES: Final = 2
 """The number of spare machines in addition to the initial members."""
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
+SHORT_OF_BYTES: Final = QueueLimits(size_bytes=1_600)
+"""A queue that often has space for a payment, but not for the deposit that precedes it."""
 FAILURES: Final = (
     AssertionError,
     ArithmeticError,
@@ -108,15 +112,16 @@ class World:
         self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.watch = Watch(self.genesis, self.machines, self.queue, self.trace)
         # Some seeds use a queue small enough for clients to fill.
-        choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE)
+        has_accounts = scenario.workload == "accounts"
+        choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE, *[SHORT_OF_BYTES] * has_accounts)
         self.limits = scenario.stream("world").choice(choices)
         # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
-        random, has_accounts = scenario.stream("books"), scenario.workload == "accounts"
+        random = scenario.stream("books")
         cached, reads = (
             random.choice((CACHED_ACCOUNTS, 4, 0)),
             random.choice((READS_PER_PUMP, 3, 1)),
         )
-        self.books_limits = cached, reads
+        self._books_limits, self._books_random = (cached, reads), random
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         sites = self._make_machines()
         self._forgeries = scenario.stream("forgeries")
@@ -197,6 +202,21 @@ class World:
         else:
             self.trace.coverage["messages to an address without a listener"] += 1
 
+    def booted(self, machine: Machine) -> None:
+        """Apply this seed's limits to a new replica, and sometimes damage an account's result.
+
+        Random damage would rarely hit a block that is read for a decision.
+        """
+        books, random = machine.running.books.applied, self._books_random
+        books.max_cached, books.reads_per_pump = self._books_limits
+        is_healed = self.queue.now_us >= self.scenario.seconds * MICROS_PER_SECOND
+        if self.scenario.rates().get(SimulatedFault.CORRUPT_READ) and not is_healed:
+            subject = ACCOUNT + random.choice(list(ACCOUNTS))
+            for place in machine.index.history(subject, after=None, limit=1, newest_first=True):
+                if place.index < machine.chain.last_index and random.getrandbits(1):
+                    self.trace.coverage["account results damaged"] += 1
+                    machine.chain.damaged.add(place.index)
+
     def admitted(self, machine: Machine, peer: MemberId) -> None:
         """Notify a peer that was already dialing `machine` that it can now connect."""
         other = self.machines[self.numbers[peer]]
@@ -246,8 +266,9 @@ class World:
     def _settle_accounts(self) -> None:
         """Check that the format is switched, and that the due holds expire without any client."""
         watch, queue = self.watch, self.queue
-        due_us = max(WALL_US + queue.now_us, watch.committed[-1].timestamp_us)
-        end_us = queue.now_us + self._flush_us + EXPIRY_S * MICROS_PER_SECOND
+        idle_us = queue.now_us + SETTLE_S * MICROS_PER_SECOND
+        due_us = max(WALL_US + idle_us, watch.committed[-1].timestamp_us)
+        end_us = idle_us + self._flush_us + EXPIRY_S * MICROS_PER_SECOND
         self._flush_us = FLUSH_US // 4  # the indexer writes a random part of the last blocks
         while queue.now_us < end_us and (watch.replay.overdue(due_us) or not watch.has_accounts):
             queue.run_until(queue.now_us + FLUSH_US)

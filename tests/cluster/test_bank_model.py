@@ -35,8 +35,11 @@ class Comparison:
 
     def seal(self, requests, due_holds=()):
         """Returns the requests that did not fit into the block."""
-        transactions = self.books.decide(*requests, due_holds=due_holds)
-        self.books.follow(transactions)
+        # A cache enables the C library. The leader and the follower take turns to use it.
+        caches = [None, lambda names: [None] * len(names)]
+        leader, follower = caches if self.index % 2 else caches[::-1]
+        transactions = self.books.decide(*requests, due_holds=due_holds, cache=leader)
+        self.books.follow(transactions, cache=follower)
         self.index += 1
         for raw in transactions:
             if is_decision(raw):
@@ -94,7 +97,7 @@ def compare(seed, draw, blocks):
     random, run, queue = Random(seed), Comparison(), []
     teller = Teller(random)
     for _ in range(blocks):
-        for _ in range(random.randrange(6)):
+        for _ in range(random.randrange(10)):
             queue += draw(random, teller, run.replay.bank)
         run.books.now_us += random.choice((0, 1, 499_999, 500_000, 500_000))
         due = run.replay.overdue(run.books.now_us) if random.getrandbits(1) else []
@@ -111,7 +114,7 @@ def compare(seed, draw, blocks):
 @pytest.mark.parametrize("draw", [workload_request, extreme_request])
 @pytest.mark.parametrize("seeds", [60, pytest.param(3_000, marks=pytest.mark.thorough)])
 def test_the_rules_agree_with_the_model(draw, seeds):
-    seen = sum((compare(seed, draw, blocks=50) for seed in range(seeds)), Counter())
+    seen = sum((compare(seed, draw, blocks=30) for seed in range(seeds)), Counter())
     assert set() == set(DeclineReason) - seen.keys()
     assert ACTIONS == {action for action in ACTIONS if seen[action, "accepted"]}
 

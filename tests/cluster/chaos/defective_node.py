@@ -111,11 +111,19 @@ def sync_off():
     _use_disk(sync=False)
 
 
+def no_floors():
+    """Floors are not checked."""
+    from bitnexus.consensus.accounts import rules  # noqa: PLC0415 - a node's own modules load under its own clock
+
+    _replace(rules, "_check_floors", lambda _changes: None)
+
+
 DEFECTS = {
     "none": lambda: None,
     "stale-reads": stale_reads,
     "early-acknowledgement": early_acknowledgement,
     "no-dedup": no_dedup,
+    "no-floors": no_floors,
     "crash": crash,
     "power-cut": power_cut,
     "sync-off": sync_off,

@@ -19,6 +19,7 @@ from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import FaultSpec, Mix, Scenario, Workload
+from bitnexus.cluster.checker.bank import BankRule
 from tests.cluster.chaos.driver import among_clients
 
 pytestmark = pytest.mark.cluster
@@ -27,6 +28,7 @@ ROOT = Path(__file__).resolve().parents[3]
 LOAD = [
     Workload(kind="registers", clients=4, via="both"),
     Workload(kind="bank", clients=2),
+    Workload(kind="accounts", clients=2),
     Workload(kind="retries", clients=2, via="both"),
     Workload(kind="events", clients=1),
     Workload(kind="hot", clients=1),
@@ -76,6 +78,7 @@ def test_short_mixed_run_breaks_no_rule(tmp_path):
     assert verdict.transactions > 200
     assert len(verdict.faults) > 10
     looked = {rule.rule: rule.looked_at for rule in verdict.rules}
+    assert looked[BankRule.OUTCOME] > 0, "operations were decided"
     assert looked[RunRule.PROOF] > 20, "nodes proved what they had acknowledged"
     assert looked[RunRule.EVENTS_ORDER] > 20, "a stream of blocks was followed"
     assert problems_of(tmp_path / "out", "queue-full"), "bursts reach the queue's limit"

@@ -121,6 +121,20 @@ def test_a_run_that_is_repeated_takes_the_next_free_folder(tmp_path, monkeypatch
     assert names == sorted(path.name for path in tmp_path.iterdir())
 
 
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        (["--workload", "acounts"], "--workload must be one of registers, bank, accounts"),
+        (["--workload", "accounts", "--join", "nowhere"], "accounts cannot be used with --join"),
+    ],
+)
+def test_an_impossible_workload_is_rejected(words, cause):
+    result = run("chaos", "run", *words)
+
+    assert 2 == result.code
+    assert cause in result.error
+
+
 def test_a_folder_that_cannot_be_made_is_named(good):
     result = run("chaos", "run", "--out", str(good / "out"))
 

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from bitnexus.cluster.chaos.history import ChainBlock, Header
 from bitnexus.cluster.chaos.judge import judge
+from bitnexus.cluster.checker.bank import BankRule
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import MUTATIONS, check_excerpts, lied
 
@@ -54,6 +55,7 @@ def test_the_model_makes_what_the_rules_are_about():
     idle = {rule.rule for rule in verdict.rules if not rule.looked_at}
     # The times of the one would be those of a longer run, and the other has breaches alone.
     assert idle <= {
+        *BankRule,  # the model of this test has no accounts
         "a leader's end is overcome in time",
         "the harness sees nothing that must not be",
     }

@@ -18,6 +18,7 @@ from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario, Workload
+from bitnexus.cluster.chaos.teller import ACCOUNTS, BankRequest
 from tests.cluster.chaos.driver import TIMEOUT_S, among_clients
 
 pytestmark = pytest.mark.cluster
@@ -53,6 +54,17 @@ async def retry(driver):
     await driver.record(offer, *driver.context.site.names)
     for node in driver.context.site.names:
         await driver.caller.write(node, offer)
+
+
+async def overdraft(driver):
+    """An empty account pays another account."""
+    (node,), postings = driver.context.site.names, [("ada", "-1", "EUR"), ("bob", "1", "EUR")]
+    requests = [("open", name, ACCOUNTS[name]) for name in ("ada", "bob")]
+    for request in (*requests, ("transfer", "", {"postings": postings})):
+        operation = [BankRequest(driver.offer().id, *request)]
+        async with asyncio.timeout(TIMEOUT_S):
+            while (await driver.caller.operate(node, operation))[0].verdict is None:
+                await driver.context.observer.look()
 
 
 async def crash(driver):
@@ -99,6 +111,7 @@ def verdict_of(folder, defect, story):
         ("stale-reads", partition, "a read is not stale"),
         ("early-acknowledgement", power_cut, "acknowledged means present"),
         ("no-dedup", retry, "ids are unique"),
+        ("no-floors", overdraft, "no debit breaks a floor"),
         ("sync-off", power_cut, "acknowledged means present"),
         ("crash", crash, "the harness sees nothing that must not be"),
     ],

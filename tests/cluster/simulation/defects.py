@@ -91,6 +91,7 @@ class Defect:
     seconds: float = 30.0
     first_seed: int = 0
     """Where to begin: what takes a rare course of events is looked for near one that has it."""
+    workload: str = "records"
 
     @contextmanager
     def planted(self):

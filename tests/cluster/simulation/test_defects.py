@@ -1,7 +1,6 @@
 """The simulator is able to fail: it finds every planted defect, by the check that is meant for it.
 
-Relies on the tables in `defects.py` and `membership_defects.py` beside it; without a plant the same
-seeds are clean.
+The defects are listed in the `*defects.py` files. Without the defect, the same seed passes.
 """
 
 import re
@@ -11,6 +10,7 @@ import pytest
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
 from bitnexus.cluster.simulation.world import simulate
+from tests.cluster.simulation.account_defects import ACCOUNT_DEFECTS
 from tests.cluster.simulation.defects import DEFECTS
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 
@@ -23,6 +23,7 @@ def find(defect):
             nodes=defect.nodes,
             seconds=defect.seconds,
             profile=defect.profile,
+            workload=defect.workload,
         )
         result = simulate(scenario)
         if result.violation is not None:
@@ -30,7 +31,9 @@ def find(defect):
     return None
 
 
-@pytest.mark.parametrize("defect", [*DEFECTS, *MEMBERSHIP_DEFECTS], ids=lambda defect: defect.name)
+@pytest.mark.parametrize(
+    "defect", [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS], ids=lambda defect: defect.name
+)
 def test_a_planted_defect_is_found(defect):
     """Within its seeds the defect breaks a rule, and the words say which."""
     with defect.planted():

@@ -71,6 +71,7 @@ MEMBERSHIP_FAULTS = (
 
 SAME_EVERYWHERE = (
     Scenario(seed=5, nodes=5, seconds=20.0),
+    Scenario(seed=0, nodes=3, seconds=5.0, profile="disk", workload="accounts"),
     # Both go another way with another order of hashes where calls expire in that order.
     Scenario(seed=41, nodes=3, seconds=20.0),
     Scenario(seed=31, nodes=5, seconds=20.0, profile="network"),
@@ -101,7 +102,7 @@ def hashes_in_order(count):
     return done.stdout.split()
 
 
-@pytest.mark.parametrize("count", [3, pytest.param(len(SAME_EVERYWHERE), marks=THOROUGH)])
+@pytest.mark.parametrize("count", [4, pytest.param(len(SAME_EVERYWHERE), marks=THOROUGH)])
 def test_a_seed_gives_the_same_trace_in_every_process(count):
     """Neither the process nor the order of its hashes, here another each time, changes an event."""
     here = [simulate(scenario).trace_hash for scenario in SAME_EVERYWHERE[:count]]

@@ -25,19 +25,19 @@ class MemoryBooks:
         raw = self.decisions.get(operation_id)
         return raw and decode_decision(raw)
 
-    def decide(self, *requests, due_holds=()):
+    def decide(self, *requests, due_holds=(), cache=None):
         """Returns the transactions of the next block, without applying them."""
         salts = SEALER.salts(PARENT, len(self.decisions))
         changes = decide_block(
-            requests, self, timestamp_us=self.now_us, due_holds=due_holds, salts=salts
+            requests, self, timestamp_us=self.now_us, due_holds=due_holds, salts=salts, cache=cache
         )
         return [*changes.records, *changes.decisions.values()]
 
-    def follow(self, transactions, chain_format=2):
+    def follow(self, transactions, chain_format=2, cache=None):
         """Verifies a block of these transactions like a follower, and applies it."""
         block = SEALER.seal(PARENT, term=1, transactions=transactions, wall_us=self.now_us)
         check_content(block)
-        changes = check_decisions(block, self, chain_format=chain_format)
+        changes = check_decisions(block, self, chain_format=chain_format, cache=cache)
         self.accounts.update(changes.accounts)
         self.decisions.update(changes.decisions)
         self.status_changes.update(changes.status_changes)

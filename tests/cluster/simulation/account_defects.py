@@ -1,0 +1,297 @@
+"""Planted defects in the account rules, in a member's books and in ordered batches.
+
+A defect in the rules affects all members alike, so only the model can detect it. A defect in one
+member's state shows as a rejected block, a wrong read or a difference from the model.
+"""
+
+import dataclasses
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from bitnexus.cluster.simulation.watch import Watch
+from bitnexus.consensus.accounts import rules
+from bitnexus.consensus.accounts.blocks import BlockState
+from bitnexus.consensus.accounts.results import AccountState, TransferStatus
+from bitnexus.consensus.accounts.tail import Tail
+from bitnexus.consensus.block import decode_transaction, transaction_id
+from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is_decision
+from bitnexus.consensus.messages import Forward
+from bitnexus.consensus.payload import ENCODER
+from bitnexus.node.input.operations import simple_postings, transfer_operation
+from bitnexus.node.member import books
+from bitnexus.node.member.books import IndexedBooks, MemberBooks
+from bitnexus.node.member.replica import Replica
+from bitnexus.storage.errors import DamagedBlockError
+from tests.cluster.simulation.defects import Defect, replaced
+
+INVALID_EVERY = 50
+"""A faulty leader seals an invalid block when the length of its log is a multiple of this."""
+DROPPED = []
+"""The declines that `drops_declines` has removed from a block."""
+
+# A faulty leader
+
+
+def recorded_again(raft):
+    blocks = filter(None, map(raft.log.recent_block, range(raft.log.last_index, 0, -1)))
+    records = (raw for block in blocks for raw in block.transactions if not is_decision(raw))
+    return next((raw for raw in records if decode_transaction(raw).kind == "note"), None)
+
+
+def accepted_without_results(raft):
+    if raft.log.roster.format_at(raft.log.last_index) < 2:
+        return None
+    identifier = raft.random.randbytes(16)
+    payment = transfer_operation(simple_postings("ada", "bob", "9", "EUR"), operation_id=identifier)
+    return ENCODER.encode((identifier, ACCEPTED, [bytes(SALT_BYTES) + payment]))
+
+
+def faulty_leader(forge):
+    """Returns the plants for leaders that seal invalid blocks, which followers may then reject."""
+
+    def make(right):
+        def seal(self):
+            raft = self.raft
+            is_due = raft.may_propose and raft.log.last_index % INVALID_EVERY == 0
+            if is_due and self._mempool and (invalid := forge(raft)):
+                raft.propose([invalid])
+            return right(self)
+
+        return seal
+
+    def count(self, machine, raft):
+        if raft.rejections.unresolved is not None:
+            self._trace.coverage["blocks rejected"] = 1
+            self.contacts.forget(machine)  # it no longer trusts its leader
+
+    return (Replica, "_seal", make), (Watch, "_check_no_rejection", replaced(count))
+
+
+SKIPS_THE_CHECK = (MemberBooks, "verify", replaced(lambda _self, _block: True))
+
+# A member's state
+
+
+def keeps_truncated_accounts(right):
+    def move_to(self, index):
+        before = dict(self._accounts)
+        last = self._blocks[-1].block if self._blocks else None
+        is_truncated = last and (last.index > index or self._log.hash_at(last.index) != last.hash)
+        has_moved = right(self, index)
+        if is_truncated:
+            self._accounts.update(before)
+        return has_moved
+
+    return move_to
+
+
+def resumes_with_old_cache(right):
+    """A member that leads again continues with the cache that it had when it last led."""
+
+    def note_leader(self):
+        led, cache = self._leadership, self.books.applied._accounts
+        right(self)
+        if led is not None and self._leadership is None:
+            self.old_cache = dict(cache)
+        elif led is not self._leadership:
+            cache.update(getattr(self, "old_cache", {}))
+
+    return note_leader
+
+
+def keeps_reads(right):
+    def apply(self, states):
+        found = dict(self._found)
+        right(self, states)
+        self._found.update(found)
+
+    return apply
+
+
+def reads_damage_as_absent(right):
+    def account(self, name):
+        with suppress(DamagedBlockError):
+            return right(self, name)
+
+    return account
+
+
+def skips_unapplied(method):
+    return Tail, method, replaced(lambda self, key: getattr(self._applied, method)(key))
+
+
+def drops_declines(right):
+    """The leader removes the declined operations from its queue without recording them."""
+
+    def decide_block(*given, **named):
+        changes = right(*given, **named)
+        for key, raw in list(changes.decisions.items()):
+            if decode_stored(raw).verdict == "insufficient_funds":
+                DROPPED.append(changes.decisions.pop(key))
+        return changes
+
+    return decide_block
+
+
+def reports_dropped_declines(right):
+    def seal(self):
+        more = right(self)
+        while DROPPED:
+            raw = DROPPED.pop()
+            last = self.raft.log.block(self.applied_index)
+            block = dataclasses.replace(last, transactions=(raw,))
+            self._mempool.remove([transaction_id(raw)])
+            self._pending.settle_block(block, [transaction_id(raw)])
+        return more
+
+    return seal
+
+
+# Ordered batches
+
+
+def singly(forward):
+    return [replace(forward, transactions=(raw,)) for raw in forward.transactions]
+
+
+def forwards_singly(right):
+    def send(self, envelope):
+        is_batch = isinstance(envelope.message, Forward)
+        for message in singly(envelope.message) if is_batch else [envelope.message]:
+            right(self, envelope._replace(message=message))
+
+    return send
+
+
+def admits_singly(right):
+    def on_forward(self, source, forward):
+        for single in singly(forward):
+            right(self, source, single)
+
+    return on_forward
+
+
+# The rules
+
+
+def forgets(status):
+    def make(right):
+        def status_change(self, transfer_id):
+            change = right(self, transfer_id)
+            return None if change and change.status is status else change
+
+        return status_change
+
+    return BlockState, "status_change", make
+
+
+def ignores_versions(right):
+    return lambda key, terms, *rest: right(key, replace(terms, if_version=()), *rest)
+
+
+def ignores_deadline(right):
+    return lambda terms, state, _now_us: right(terms, state, 0)
+
+
+def keeps_the_rest_held(right):
+    def changed(account, *, amount=0, held=0):
+        return right(account, amount=amount, held=amount if held < amount < 0 else held)
+
+    return changed
+
+
+def rounds_credits_down(right):
+    def changed(account, *, amount=0, held=0):
+        return right(account, amount=amount // 10 * 10 if amount > 0 else amount, held=held)
+
+    return changed
+
+
+DIFFERS = "rejects block|the model gives|creates|below its floor"
+account_defect = partial(Defect, workload="accounts", seconds=10.0, profile="network")
+rule_defect = partial(account_defect, profile="calm")
+
+ACCOUNT_DEFECTS = (
+    account_defect(
+        "accounts are not rolled back on truncation",
+        ((Tail, "move_to", keeps_truncated_accounts),),
+        DIFFERS,
+        first_seed=3,
+    ),
+    account_defect(
+        "a leader resumes with a stale cache",
+        ((Replica, "_note_leader", resumes_with_old_cache),),
+        DIFFERS,
+        profile="membership",
+    ),
+    rule_defect("reads outlive their block", ((IndexedBooks, "apply", keeps_reads),), DIFFERS),
+    account_defect(
+        "a damaged result is read as no account",
+        ((IndexedBooks, "account", reads_damage_as_absent),),
+        "rejects block.*unknown_account",
+        profile="disk",
+    ),
+    account_defect("unapplied balances are ignored", (skips_unapplied("account"),), DIFFERS),
+    account_defect("unapplied records are ignored", (skips_unapplied("last_record"),), DIFFERS),
+    account_defect("unapplied holds are ignored", (skips_unapplied("decision"),), DIFFERS),
+    rule_defect(
+        "followers skip the check of decisions",
+        (*faulty_leader(accepted_without_results), SKIPS_THE_CHECK),
+        "the model gives",
+    ),
+    rule_defect(
+        "followers skip the check of ids",
+        (*faulty_leader(recorded_again), SKIPS_THE_CHECK),
+        "committed twice|raised an alarm",
+    ),
+    rule_defect(
+        "a decline is reported but not recorded",
+        ((books, "decide_block", drops_declines), (Replica, "_seal", reports_dropped_declines)),
+        "a receipt points",
+    ),
+    account_defect(
+        "a batch is forwarded singly",
+        ((Replica, "_send", forwards_singly),),
+        "overtook",
+        first_seed=3,
+    ),
+    account_defect(
+        "a batch is refused singly",
+        ((Replica, "_on_forward", admits_singly),),
+        "overtook",
+        first_seed=2,
+    ),
+    rule_defect(
+        "an idle leader expires no hold",
+        ((Replica, "_has_unsealed", replaced(lambda self: bool(self._mempool))),),
+        "is due, but still open",
+        seconds=3.0,
+        first_seed=2,
+    ),
+    rule_defect("a hold is captured twice", (forgets(TransferStatus.CAPTURED),), "not_held"),
+    rule_defect(
+        "a transfer is reversed twice", (forgets(TransferStatus.REVERSED),), "already_reversed"
+    ),
+    rule_defect(
+        "held money can be spent",
+        ((AccountState, "available", replaced(property(lambda self: self.balance))),),
+        "below its floor",
+        first_seed=1,
+    ),
+    rule_defect(
+        "if_version is ignored", ((rules, "_transfer", ignores_versions),), "condition_failed"
+    ),
+    rule_defect(
+        "a hold is captured after its deadline",
+        ((rules, "_capture", ignores_deadline),),
+        "hold_expired",
+    ),
+    rule_defect(
+        "a partial capture releases nothing",
+        ((rules, "_changed", keeps_the_rest_held),),
+        "capture .* has the results",
+    ),
+    rule_defect("credits are rounded", ((rules, "_changed", rounds_credits_down),), "creates"),
+)

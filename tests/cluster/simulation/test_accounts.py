@@ -1,0 +1,55 @@
+"""The accounts workload in virtual time: it reaches the hard states, and violates no rule."""
+
+import secrets
+
+import pytest
+
+from bitnexus.cluster.simulation.faults import Scenario
+from bitnexus.cluster.simulation.world import simulate
+from bitnexus.consensus.accounts.results import DeclineReason
+from tests.cluster.simulation import account_defects
+from tests.cluster.simulation.defects import Defect
+from tests.cluster.simulation.test_simulation import not_reached
+
+FRESH = secrets.randbits(32)
+
+
+@pytest.mark.parametrize("profile", ["chaos", "disk", "network", "membership"])
+def test_a_fresh_seed_passes(profile):
+    scenario = Scenario(FRESH, (3, 5)[FRESH % 2], 8.0, profile, workload="accounts")
+    assert simulate(scenario).violation is None, f"{scenario}"
+
+
+def test_the_workload_reaches_every_decision_and_damaged_results():
+    actions = "open", "update", "transfer", "capture", "void", "expire", "reverse", "condition"
+    wanted = {
+        *(f"decided: {outcome}" for outcome in (*actions, *DeclineReason)),
+        "account results damaged",
+        "dropped: needs a damaged block",
+        "balances read",
+        "operations hedged",
+        "operations repeated later",
+        "conflicts answered",
+        "tails truncated",
+    }
+    scenario = Scenario(0, 3, 10.0, "disk", workload="accounts")
+    assert set() == not_reached(wanted, scenario, seeds=range(30))
+
+
+@pytest.mark.parametrize(
+    "forge", [account_defects.recorded_again, account_defects.accepted_without_results]
+)
+@pytest.mark.parametrize(
+    ("profile", "seeds"), [("calm", 1), pytest.param("network", 20, marks=pytest.mark.thorough)]
+)
+def test_the_cluster_survives_leaders_that_seal_invalid_blocks(forge, profile, seeds):
+    """Followers reject the blocks, elect another leader, and every request has one outcome."""
+    rejections = elections = 0
+    with Defect("a faulty leader", account_defects.faulty_leader(forge), "").planted():
+        for seed in range(seeds):
+            result = simulate(Scenario(seed, (3, 5)[seed % 2], 6.0, profile, workload="accounts"))
+            assert result.violation is None, f"seed {seed}"
+            rejections += result.coverage.get("blocks rejected", 0)
+            elections += result.coverage["leaders elected"] - 1
+    assert rejections > 0
+    assert elections > 0
