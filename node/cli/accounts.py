@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import NamesCommand, OneLineGroup
 from bitnexus.node.cli.ledger import MAX_PAGE, NewIdOption, parse_id
 from bitnexus.node.cli.node_options import ClientOptions, with_options
@@ -20,6 +22,8 @@ from bitnexus.node.cli.output import (
     print_table,
     write_json,
 )
+from bitnexus.node.cli.proof import keep_file
+from bitnexus.node.cli.proof_report import report_statement
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -27,9 +31,16 @@ if TYPE_CHECKING:
 
     from bitnexus.node.account_types import Account
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.proofs.statements import ProvedStatement
 
 _NO_FLOOR: Final = "none"
 _FLOOR_HELP: Final = "The lowest available amount that a transfer may leave, or none for no limit."
+ProofOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--proof", metavar="FILE", help="Verify the result, and save its proof to a new file."
+    ),
+]
 
 account_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="Open, show, change and close accounts."
@@ -186,8 +197,16 @@ def reopen_account(account: AccountArgument, *, ids: IdOptions, nodes: ClientOpt
 
 
 @with_options()
-def balance(account: AccountArgument, *, past: PastOptions, nodes: ClientOptions) -> None:
+def balance(
+    account: AccountArgument, *, past: PastOptions, proof: ProofOption = None, nodes: ClientOptions
+) -> None:
     """Show an account's balance, now or in the past."""
+    if proof is not None:
+        if past.at_index is not None:
+            raise CommandError("--proof works with --at, but not with --at-index", ExitCode.USAGE)
+        proved = nodes.call(lambda ledger: ledger.balance_proof(account, at=past.at))
+        save_proof(proved, proof, as_json=nodes.as_json)
+        return
     found = nodes.call(lambda ledger: ledger.account(account, at=past.at, at_index=past.at_index))
     print_result(found, _balance_text(found), as_json=nodes.as_json)
 
@@ -212,6 +231,14 @@ def trial_balance(
         table = [*rows, ("", "", ""), *sums]
         print_table(("account", "balance", "currency"), table, right="balance")
     print_line(f"{counted(len(rows), 'account')} as of block {found.read_index}")
+
+
+def save_proof(proved: ProvedStatement, file: Path, *, as_json: bool) -> None:
+    """Write the proof of a statement or a balance to a new file, and print what it proves."""
+    keep_file(file, proved.document)
+    report_statement(proved, is_known=True, as_json=as_json)
+    if not as_json:
+        print_line(f"Saved to {file}. `bitnexus proof verify` checks that file offline.")
 
 
 def _set_closed(account: str, ids: IdOptions, nodes: ClientOptions, *, closed: bool) -> None:

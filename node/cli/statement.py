@@ -19,6 +19,7 @@ import typer
 
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.amounts import amount_of
+from bitnexus.node.cli.accounts import ProofOption, save_proof
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.ledger import has_account
 from bitnexus.node.cli.node_options import (
@@ -74,13 +75,23 @@ def statement(
         Path | None,
         typer.Option("--output", "-o", help="A new file to write. (default: standard output)"),
     ] = None,
+    proof: ProofOption = None,
     nodes: ClientOptions,
 ) -> None:
     """Show an account's entries with running balances, or write a user's records as CSV.
 
     Both start with the oldest. --json writes JSON Lines instead. `bitnexus submit --file` can
-    import those of a user's records.
+    import those of a user's records. --proof proves that an account's statement is complete.
     """
+    if proof is not None:
+        if of_account is False or selected.kind is not None or output is not None:
+            detail = "--proof cannot be combined with --records, --kind or --output"
+            raise CommandError(detail, ExitCode.USAGE)
+        proved = nodes.call(
+            lambda ledger: ledger.statement_proof(name, since=selected.first, until=selected.last)
+        )
+        save_proof(proved, proof, as_json=nodes.as_json)
+        return
 
     async def work(ledger: LedgerClient) -> str:
         if await _means_account(ledger, name) if of_account is None else of_account:

@@ -143,3 +143,31 @@ def test_submit_with_a_condition(command):
 )
 def test_invalid_input_is_one_line(command, line, code, message):
     assert message in command(line, code).error
+
+
+def test_saved_proofs_verify_offline(served, command, tmp_path):
+    _, ada, shop = served.open()
+    paid = command(f"transfer {ada} {shop} 19.99 EUR --json").document["id"]
+    declined = command(f"transfer {ada} {shop} 500 EUR --json", ExitCode.DECLINED).document["id"]
+    for number, (line, code, field, value) in enumerate(
+        [
+            (f"proof {paid} --account {shop} --out", 0, "outcome", "posted"),
+            (f"proof {declined} --out", ExitCode.NOT_A_PAYMENT, "outcome", "declined"),
+            (f"balance {ada} --proof", 0, "closing_balance", "80.01"),
+            (f"balance {ada} --at 2001-01-01 --proof", 0, "version", None),
+            (
+                f"statement {ada} --from 2001-01-01 --proof",
+                0,
+                "from",
+                "2001-01-01T00:00:00.000000Z",
+            ),
+            (f"statement {shop} --proof", 0, "closing_balance", "19.99"),
+        ]
+    ):
+        file = tmp_path / str(number)
+        command(f"{line} {file}", code)
+        assert value == command(f"proof verify {file} --json", code).document[field]
+    command(f"balance {ada} --proof {file}", ExitCode.ALREADY_THERE)
+    command(f"statement nobody --proof {file}", ExitCode.NOT_FOUND)
+    command(f"statement {ada} --from soon --proof {file}", ExitCode.USAGE)
+    command(f"statement {ada} --kind hold --proof {file}", ExitCode.USAGE)
