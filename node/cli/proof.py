@@ -21,6 +21,7 @@ from bitnexus.node.cli.proof_report import (
     AllowOption,
     allowed_outcomes,
     conclude,
+    recovery_fields,
     report_decision,
     report_statement,
     require_outcome,
@@ -240,6 +241,7 @@ def _facts(proved: ProvedTransaction) -> list[tuple[str, object]]:
         ("root", proved.head.root.hex()),
         ("signer", proved.signer.name),
         ("signer_key", proved.signer.public_key.hex()),
+        *recovery_fields(proved.recoveries).items(),
     ]
 
 
@@ -247,9 +249,14 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
     rows = [
         (name.replace("_", " "), one_line(value) if name == "payload" else str(value))
         for name, value in _facts(proved)
+        if name != "recoveries"
     ]
     print_fields(rows)
-    conclude("The proof is valid: the transaction is in this cluster's chain.", is_known=is_known)
+    conclude(
+        "The proof is valid: the transaction is in this cluster's chain.",
+        proved.recoveries,
+        is_known=is_known,
+    )
 
 
 @head_app.command("get")

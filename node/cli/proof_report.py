@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -17,8 +18,9 @@ from bitnexus.node.cli.output import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
+    from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.decisions import ProvedBalance, ProvedDecision
     from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
 
@@ -75,7 +77,7 @@ def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) ->
         withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
         hidden = {"withheld": " and ".join(withheld) or None}
         _print_rows(summary, proved.facts, operation, state or {}, hidden, place)
-        conclude(_CONCLUSIONS[proved.outcome], is_known=is_known)
+        conclude(_CONCLUSIONS[proved.outcome], proved.recoveries, is_known=is_known)
 
 
 def require_outcome(proved: ProvedDecision, allowed: Collection[str]) -> None:
@@ -120,13 +122,23 @@ def report_statement(proved: ProvedStatement, *, is_known: bool, as_json: bool) 
         if proved.attested_by is None
         else f" Blocks after {proved.head.size - 1} are not covered."
     )
-    conclude(f"The proof is valid: {claim} {summary['through']}.{end}", is_known=is_known)
+    conclude(
+        f"The proof is valid: {claim} {summary['through']}.{end}",
+        proved.recoveries,
+        is_known=is_known,
+    )
 
 
-def conclude(sentence: str, *, is_known: bool) -> None:
-    """Print the result of a verification, with a warning if no cluster id was specified."""
+def conclude(sentence: str, recoveries: Sequence[Recovery], *, is_known: bool) -> None:
+    """Print the result of a verification, the recoveries, and a warning for an unchecked id."""
     print_line("")
     print_line(sentence)
+    for one in recoveries:
+        means = " with the recovery key" if one.with_recovery_key else ""
+        print_line(
+            f"Block {one.index} is a forced recovery{means}, which left only {one.member}. "
+            "Transactions that were acknowledged before that block may be missing."
+        )
     if not is_known:
         print_line(
             "Check that the cluster id is the expected one, or pass --cluster-id or --genesis."
@@ -149,7 +161,12 @@ def _head_fields(proved: ProvedDecision | ProvedStatement) -> dict[str, object]:
         "root": proved.head.root.hex(),
         "signer": proved.signer.name,
         "signer_key": proved.signer.public_key.hex(),
-    }
+    } | recovery_fields(proved.recoveries)
+
+
+def recovery_fields(recoveries: Sequence[Recovery]) -> dict[str, object]:
+    """Return the field that lists a proof's forced recoveries, or no field if there is none."""
+    return {"recoveries": [asdict(one) for one in recoveries]} if recoveries else {}
 
 
 def _state_fields(state: ProvedBalance | None) -> dict[str, object] | None:

@@ -4,6 +4,7 @@ The only trusted input is the cluster id, the hash of block 0, which lists the i
 later membership change must be valid and sealed by an eligible member, and every block in the proof
 must be a leaf of the head's tree. This shows that the block's sealer and the head's signer are
 current or former members. Omitting a change can hide a removal but cannot add a member.
+The same holds for the recovery key, whose replacement a proof can hide.
 
 The signer is still trusted. A malicious member can sign a different chain, which is detected only
 by comparing two heads that turn out to be inconsistent.
@@ -26,7 +27,7 @@ from bitnexus.consensus.block import (
     check_signature,
 )
 from bitnexus.consensus.errors import PicklableError
-from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.membership.changes import ChangeKind, is_membership_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
@@ -34,7 +35,7 @@ from bitnexus.node.input.identifiers import HashLike, to_hash
 from bitnexus.node.proofs.signed_head import HeadError, origin_of, parse_head
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
@@ -57,12 +58,30 @@ class ProofError(PicklableError, ValueError):
 
 
 @dataclass(frozen=True, slots=True)
+class Recovery:
+    """A forced recovery. Transactions that were acknowledged before its block may be missing."""
+
+    index: int
+    member: str
+    """The name of the member with which the chain continued."""
+    with_recovery_key: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Anchor:
     """A cluster id, a head of that cluster, and the members as of that head."""
 
     cluster_id: bytes
     signed: SignedHead
     roster: Roster
+
+    @property
+    def recoveries(self) -> tuple[Recovery, ...]:
+        """The forced recoveries that the proof shows, oldest first."""
+        return tuple(
+            Recovery(index, member.name, kind is ChangeKind.RECOVER_WITH_KEY)
+            for index, kind, member in self.roster.recoveries
+        )
 
     def signer_of(self, field: str, signed: SignedHead) -> Member:
         """Return the current or former member that signed a note. Raises ProofError."""
@@ -82,7 +101,7 @@ class Anchor:
             if any(block.signature):
                 raise ProofError(f"{field}.signature", "block 0 must not have a signature")
         else:
-            _check_seal(field, block, self.cluster_id, self.roster)
+            _check_seal(field, block, self.cluster_id, self.roster.electors(block.index))
         return block
 
 
@@ -170,10 +189,10 @@ def _check_members(proof: AnyProof, cluster_id: bytes, head: Head) -> Roster:
             else:
                 if block.index <= roster.latest_index:
                     raise ProofError(f"{field}.index", "the membership changes are out of order")
-                _check_seal(field, block, cluster_id, roster)
+                _check_seal(field, block, cluster_id, roster.sealers(block))
                 if not is_membership_change(block):
                     raise ProofError(f"{field}.transaction", "is not a membership change")
-                roster.verify(block)
+                roster.verify(block, has_switches=False)
                 roster.append(block)
         except InvalidBlockError as error:
             raise ProofError(field, str(error)) from None
@@ -202,12 +221,12 @@ def _block_of(field: str, each: SealedHeader, transactions: Sequence[bytes]) -> 
     return block
 
 
-def _check_seal(field: str, block: Block, cluster_id: bytes, roster: Roster) -> None:
+def _check_seal(field: str, block: Block, cluster_id: bytes, sealers: Collection[bytes]) -> None:
     """Check that the block belongs to the cluster and is signed by an eligible member."""
     header = block.header
     if header.cluster_id != cluster_id:
         raise ProofError(f"{field}.header", "the block belongs to another cluster")
-    if header.sealer not in roster.electors(block.index):
+    if header.sealer not in sealers:
         raise ProofError(f"{field}.header", f"the sealer {header.sealer.hex()} was not a member")
     try:
         check_signature(block)

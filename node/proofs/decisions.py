@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.shapes import Disclosure
     from bitnexus.node.proofs.signed_head import Head
 
@@ -187,6 +188,7 @@ class ProvedDecision:
     signer: Member
     note: str
     members: Mapping[bytes, Member]
+    recoveries: tuple[Recovery, ...]
 
 
 def verify_decision(
@@ -233,6 +235,7 @@ def verify_decision(
         signer=signer,
         note=anchor.signed.note,
         members=signers_of(anchor.roster),
+        recoveries=anchor.recoveries,
     )
 
 

@@ -19,7 +19,7 @@ import msgspec
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.consensus.decisions import decode_stored, is_decision
-from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.membership.changes import ChangeKind, change_kind, is_membership_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.node.outcomes import LedgerError
 from bitnexus.node.proofs.disclosure import BlockTree
@@ -262,14 +262,24 @@ class ProofBuilder:
         return sign_note(text, self._signing_key)
 
     def _changes(self, size: int) -> list[Block]:
-        """Return block 0 and the membership changes, which must include this node's key."""
+        """Return block 0 and the membership changes, which must include this node's key.
+
+        Registrations of a recovery key are omitted unless a later recovery used such a key, because
+        the verifier of version 0.2 rejects them.
+        """
         indexes = (index for index in self._chain.change_indexes() if index < size)
         genesis, *changes = [self._chain.block(index) for index in (0, *indexes)]
-        changes = list(filter(is_membership_change, changes))
-        if bytes(self._signing_key.verify_key) not in signers_of(Roster(genesis, changes)):
+        roster = Roster(genesis, changes)
+        if bytes(self._signing_key.verify_key) not in signers_of(roster):
             detail = f"this node was not yet a member when the chain had {size} blocks"
             raise UnprovenError(f"{detail}; try another node or request a larger size")
-        return [genesis, *changes]
+        uses = (one for one, kind, _ in roster.recoveries if kind is ChangeKind.RECOVER_WITH_KEY)
+        last_use = max(uses, default=0)
+        return [genesis] + [
+            block
+            for block in filter(is_membership_change, changes)
+            if block.index < last_use or change_kind(block) is not ChangeKind.SET_RECOVERY_KEY
+        ]
 
     def _compare(self, old_size: int, new_size: int) -> Consistency:
         return Consistency(

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
-    from bitnexus.node.proofs.anchor import Anchor
+    from bitnexus.node.proofs.anchor import Anchor, Recovery
     from bitnexus.node.proofs.decisions import Outcome
     from bitnexus.node.proofs.shapes import Disclosure
     from bitnexus.node.proofs.signed_head import Head
@@ -81,6 +81,7 @@ class ProvedStatement:
     """The member that signed the head of the last page."""
     attested_by: Member | None
     """The member that signed that no later entry exists, or None if a later entry is shown."""
+    recoveries: tuple[Recovery, ...]
 
 
 def verify_statement(
@@ -161,6 +162,7 @@ class StatementVerifier:
             entries=self._entries,
             head=anchor.signed.head,
             signer=signer,
+            recoveries=anchor.recoveries,
             attested_by=self._attested_by,
         )
 

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Transaction
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.decisions import ProvedDecision
     from bitnexus.node.proofs.signed_head import Head, SignedHead
 
@@ -73,6 +74,7 @@ class ProvedTransaction:
     """The signed text of the head."""
     members: Mapping[bytes, Member]
     """All current and former members as of the head, by public key."""
+    recoveries: tuple[Recovery, ...] = ()
 
 
 def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> ProvedTransaction:
@@ -108,6 +110,7 @@ def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> Pro
         signer=anchor.signer_of("head", anchor.signed),
         note=anchor.signed.note,
         members=signers_of(anchor.roster),
+        recoveries=anchor.recoveries,
     )
 
 
@@ -129,6 +132,7 @@ def record_of(proved: ProvedDecision) -> ProvedTransaction:
         signer=proved.signer,
         note=proved.note,
         members=proved.members,
+        recoveries=proved.recoveries,
     )
 
 

@@ -15,6 +15,7 @@ const MAX_CHANGES = 100;
 const CHANGES = new Map([
   ["add", "joined as a learner"], ["promote", "was promoted to voter"], ["remove", "was removed"],
   ["move", "changed its address"], ["recover", "became the only member in a forced recovery"],
+  ["recover-with-key", "became the only member in a forced recovery with the recovery key"],
 ]);
 
 export function ChainView({ filters, clusterState, access }) {
@@ -55,6 +56,7 @@ function MemberHistory() {
 
 function describeChange({ kind, payload }) {
   if (kind === "genesis") return `The cluster was created with ${payload.members.map((member) => member.name).join(", ")}`;
+  if (payload.change === "set-recovery-key") return "A recovery key was registered";
   return `${payload.member?.name} ${CHANGES.get(payload.change) ?? "was changed"}`;
 }
 

@@ -158,22 +158,27 @@ async function readMembers(proof, head) {
       events.push(`Block 0, whose hash is the cluster id, lists ${list(roster.latest.members.map(({ name }) => name))}.`);
     } else {
       if (block.index <= roster.latest.index) fail(`${field}.index`, "The membership changes are out of order.");
-      await checkSeal(field, block, proof.cluster_id, roster);
       const recorded = readChange(field, part.transaction);
+      const sealers = recorded.change === WITH_KEY ? new Set([roster.latest.recoveryKey]) : roster.electors(block.index);
+      await checkSeal(field, block, proof.cluster_id, sealers);
       roster.take(field, block, recorded);
-      events.push(`Block ${block.index} ${CHANGE_VERBS[recorded.change]} ${recorded.member.name}.`);
+      events.push(`Block ${block.index} ${CHANGE_VERBS[recorded.change]} ${recorded.member?.name ?? recorded.key}.`);
     }
     await checkInclusion(field, part, block, head);
   }
   return [events.join(" "), roster];
 }
 
+const WITH_KEY = "recover-with-key";
+const SET_KEY = "set-recovery-key";
 const CHANGE_VERBS = {
   add: "added",
   promote: "promoted",
   remove: "removed",
   move: "changed the address of",
   recover: "is a forced recovery that kept only",
+  [WITH_KEY]: "is a forced recovery with the recovery key, which replaced all members with",
+  [SET_KEY]: "registered the recovery key",
 };
 
 async function readBlock(field, part, proof, head, roster) {
@@ -184,8 +189,8 @@ async function readBlock(field, part, proof, head, roster) {
     if (!isZero(part.signature)) fail(`${field}.signature`, "Block 0 must not have a signature.");
     return [`It is the genesis block, created on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName: null }];
   }
-  await checkSeal(field, block, proof.cluster_id, roster);
-  const sealerName = roster.allMembers.get(toHex(block.sealer)).name;
+  await checkSeal(field, block, proof.cluster_id, roster.electors(block.index));
+  const sealerName = roster.allMembers.get(toHex(block.sealer))?.name ?? "the recovery key";
   return [`It is block ${block.index}, which ${sealerName} sealed on ${showTime(isoOf(block.timestamp))}.`, { ...block, sealerName }];
 }
 
@@ -215,10 +220,10 @@ async function openBlock(field, { index, header, signature }) {
   return { ...block, hash: await sha256(header), signature };
 }
 
-async function checkSeal(field, block, clusterId, roster) {
+async function checkSeal(field, block, clusterId, sealers) {
   const sealer = toHex(block.sealer);
   if (!isEqual(block.clusterId, clusterId)) fail(`${field}.header`, `Block ${block.index} belongs to a different cluster.`);
-  if (!roster.electors(block.index).has(sealer)) {
+  if (!sealers.has(sealer)) {
     fail(`${field}.header`, `Block ${block.index} was sealed by key ${sealer}, which was not a member at that time.`);
   }
   if (!(await isSigned(block.sealer, block.hash, block.signature))) {
@@ -253,6 +258,8 @@ class Roster {
 
   /** Return the keys allowed to seal block `index`: the members before it, and those before the preceding change. */
   electors(index) {
+    const own = this.entries.find((entry) => entry.index === index);
+    if (own?.change === WITH_KEY) return new Set([own.recoveryKey]);
     const position = this.entries.findLastIndex((entry) => entry.index < index);
     const { members, isFresh } = this.entries[position];
     const before = position > 0 && !isFresh ? this.entries[position - 1].members : [];
@@ -260,14 +267,21 @@ class Roster {
   }
 
   /** Validate and apply a membership change. */
-  take(field, { index, sealer }, { change, member, text }) {
-    const before = this.latest.members;
+  take(field, { index, sealer }, { change, member, key, text }) {
+    const { members: before, recoveryKey } = this.latest;
+    const isUnused = (given) => ![...this.allMembers.keys()].some((known) => bareKey(known) === bareKey(given));
+    if (change === SET_KEY) {
+      const expected = JSON.stringify({ change, members: before.map(showMember), recovery_key: key });
+      if (text !== expected || !isPoint(key) || !isUnused(key)) fail(field, `Block ${index} contains an invalid recovery key.`);
+      this.entries.push({ index, members: before, isFresh: false, change, recoveryKey: key });
+      return;
+    }
     const after = membersAfter(change, { ...member, since: Number(index), until: null }, before);
     const isValid = after !== null && text === describeChange(change, member, change === "remove" ? before : after, after);
-    const isNew = change !== "add" || ![...this.allMembers.keys()].some((key) => bareKey(key) === bareKey(member.public_key));
+    const isNew = !["add", WITH_KEY].includes(change) || (isUnused(member.public_key) && member.public_key !== recoveryKey);
     const isOwn = change !== "recover" || toHex(sealer) === member.public_key;
     if (!isValid || !isNew || !isOwn) fail(field, `Block ${index} contains an invalid membership change.`);
-    this.entries.push({ index, members: after, isFresh: change === "recover" });
+    this.entries.push({ index, members: after, isFresh: ["recover", WITH_KEY].includes(change), change, recoveryKey });
     const stays = new Set(after.map((one) => one.public_key));
     for (const gone of before.filter((one) => !stays.has(one.public_key))) {
       this.former.set(gone.public_key, { ...gone, until: Number(index) });
@@ -283,6 +297,7 @@ function membersAfter(change, member, before) {
   const others = before.filter((one) => one !== named);
   const checked = (members) => (areMembers(members) ? members.sort(byName) : null);
   if (change === "add") return isPoint(member.public_key) ? checked([...before, { ...member, role: "learner" }]) : null;
+  if (change === WITH_KEY) return isPoint(member.public_key) ? checked([{ ...member, role: "voter" }]) : null;
   if (change === "move") {
     return isSameKey && !isKnown ? checked([...others, { ...named, peer: member.peer, http: member.http }]) : null;
   }
@@ -292,22 +307,23 @@ function membersAfter(change, member, before) {
   return change === "recover" ? [{ ...named, role: "voter" }] : null;
 }
 
+const showMember = ({ http, name, peer, public_key, role }) => ({ http, name, peer, public_key, role });
 const byName = (one, other) => (one.name < other.name ? -1 : 1);
 
 /** Return the expected payload of a change as JSON with sorted keys. The member's role is taken from `described`. */
 function describeChange(change, member, described, after) {
-  const show = ({ http, name, peer, public_key, role }) => ({ http, name, peer, public_key, role });
   const { role } = described.find((one) => one.public_key === member.public_key);
-  return JSON.stringify({ change, member: show({ ...member, role }), members: after.map(show) });
+  return JSON.stringify({ change, member: showMember({ ...member, role }), members: after.map(showMember) });
 }
 
 function readChange(field, raw) {
   const isChange = isEqual(raw.subarray(CHANGE_AT, CHANGE_AT + CHANGE.length), CHANGE);
   if (!isChange) fail(`${field}.transaction`, "The transaction is not a membership change.");
   const { payload } = decodeTransaction(field, raw);
-  const { change, member } = toPlain(payload) ?? {};
+  const { change, member, recovery_key: key } = toPlain(payload) ?? {};
+  if (change === SET_KEY && typeof key === "string") return { change, key, text: toJson(payload) };
   const isMember = member && [member.name, member.public_key, member.peer, member.http].every((one) => typeof one === "string");
-  if (!isMember) fail(field, "The membership change does not specify a member.");
+  if (!isMember || change === SET_KEY) fail(field, "The membership change does not specify a member.");
   return { change, member, text: toJson(payload) };
 }
 

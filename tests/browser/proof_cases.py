@@ -43,7 +43,10 @@ if TYPE_CHECKING:
 
 VECTORS = Path(__file__).parents[1] / "vectors"
 GOLDEN = json.loads((VECTORS / "proof.json").read_text(encoding="utf-8"))["proof"]
-KEYS = {name: SigningKey(name.encode().ljust(32, b".")) for name in ("node1", "node2", "node3")}
+KEYS = {
+    name: SigningKey(name.encode().ljust(32, b"."))
+    for name in ("node1", "node2", "node3", "recovery", "replacement")
+}
 START_US = 1_766_000_000_000_000
 
 
@@ -134,6 +137,13 @@ class Chain:
         self.changes.append(len(self.blocks))
         raw = encode(payload, kind="membership", user="cluster", number=number)
         return self.seal(raw, by=by)
+
+    def register(self, key, *members):
+        """Append a block that registers a recovery key."""
+        payload = {"change": "set-recovery-key", "members": list(members), "recovery_key": key}
+        self.changes.append(len(self.blocks))
+        number = 100 + len(self.blocks)
+        return self.seal(encode(payload, kind="membership", user="cluster", number=number))
 
     def head(self, size=None, *, by="node1"):
         """A signed head of so many blocks, or all."""
@@ -424,6 +434,44 @@ def member_cases():
     hidden = Chain().change("add", learner, one, two, learner).seal(money, by="node3")
     hidden.changes.pop()
     yield case_of("members: a change left out", hidden)
+    yield from (case for case, _ in recovery_cases())
+
+
+def recovery_cases():
+    """Yield proofs with a recovery key, each with whether it is valid."""
+    one, two, new = (member(name, role="voter") for name in ("node1", "node2", "node3"))
+    key, other = (bytes(KEYS[name].verify_key).hex() for name in ("recovery", "replacement"))
+
+    def recovered(*keys, sealer="recovery", heir=new):
+        chain = Chain().seal(encode({"amount": "1.00"}))
+        for each in keys:
+            chain.register(each, one, two)
+        return chain.change("recover-with-key", heir, heir, by=sealer)
+
+    def later(sealer):
+        return recovered(key).seal(encode(1), by=sealer)
+
+    hidden = recovered(key)
+    del hidden.changes[1]
+    for name, chain, index, is_valid in (
+        ("an earlier record", recovered(key), 1, True),
+        ("the recovery itself", recovered(key), -1, True),
+        ("a later record", later("node3"), -1, True),
+        ("the replacement key", recovered(key, other, sealer="replacement"), 1, True),
+        ("a later record by a lost member", later("node1"), -1, False),
+        ("a later record by the key", later("recovery"), -1, False),
+        ("a replaced key", recovered(key, other), 1, False),
+        ("no registration", recovered(), 1, False),
+        ("a hidden registration", hidden, 1, False),
+        ("sealed by a member", recovered(key, sealer="node1"), 1, False),
+        ("sealed by the new member", recovered(key, sealer="node3"), 1, False),
+        ("a member's key", recovered(two["public_key"], sealer="node2"), 1, False),
+        ("an old member as the heir", recovered(key, heir=one), 1, False),
+        ("an upper-case key", recovered(key.upper()), 1, False),
+        ("a short key", recovered("00", key), 1, False),
+    ):
+        yield case_of(f"recovery: {name}", chain, index=index, by="node3"), is_valid
+    yield case_of("recovery: a head of the key", recovered(key), index=1, by="recovery"), False
 
 
 ADDRESSES = (

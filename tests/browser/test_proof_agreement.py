@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.browser.account_cases import account_cases, javascript_verdict, python_verdict
-from tests.browser.proof_cases import Chain, all_cases, encode
+from tests.browser.proof_cases import Chain, all_cases, encode, recovery_cases
 from tests.node.proofs.tampering import BANK
 
 WEB = Path(__file__).parents[2] / "node" / "web"
@@ -92,6 +92,14 @@ def test_every_proof_is_judged_as_the_ledger_judges_it(check):
     }
     assert {} == differing
     assert {True, False} == {"field" in verdict for verdict in verdicts.values()}
+
+
+def test_only_the_registered_recovery_key_appoints_a_member_and_the_recovery_is_shown(check):
+    cases, expected = zip(*recovery_cases(), strict=True)
+    results = check("checkProof", [[case.text, case.ledger_id] for case in cases])
+
+    assert list(expected) == [result["ok"] for result in results]
+    assert "with the recovery key, which replaced all members with node3" in str(results[0])
 
 
 def test_a_chain_has_only_grown_since_a_head_was_kept(check):
