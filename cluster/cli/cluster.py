@@ -11,9 +11,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from bitnexus.node.cli.app import IgnorePostgresOption, InsistOption
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.node_options import JsonOption, with_options
-from bitnexus.node.cli.repository import LOCATION, FromBackupOption
+from bitnexus.node.cli.node_options import (
+    ClientOptions,
+    JsonOption,
+    ReadReplicaOption,
+    with_options,
+)
+from bitnexus.node.cli.output import print_result
+from bitnexus.node.cli.repository import LOCATION, FromBackupOption, UntilOption
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,7 +29,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
 
 cluster_app = typer.Typer(
-    no_args_is_help=True, help="Set up a secured cluster on your own machines."
+    no_args_is_help=True, help="Set up, upgrade and restore a secured cluster."
 )
 
 DirectoryArgument = Annotated[
@@ -45,6 +52,14 @@ PostgresOption = Annotated[
         metavar="DSN",
         help="libpq connection string of the PostgreSQL database for checkpoints. Use env:NAME or "
         "file:/PATH to read it from a variable or file. (default: no checkpoints)",
+        show_default=False,
+    ),
+]
+InheritedPostgresOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DSN",
+        help="PostgreSQL connection string for checkpoints. (default: same as the other nodes)",
         show_default=False,
     ),
 ]
@@ -97,7 +112,89 @@ class NewCluster:
     folder: Annotated[
         Path | None, typer.Option(help="The directory to create. (default: the cluster name)")
     ] = None
+    no_recovery_key: Annotated[
+        bool,
+        typer.Option(
+            "--no-recovery-key",
+            help="Create no recovery key, so that the chain keeps the format that 0.2 reads.",
+        ),
+    ] = False
     as_json: JsonOption = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoredCluster:
+    """Options of `bitnexus cluster restore`."""
+
+    directory: Annotated[Path, typer.Argument(metavar="DIRECTORY", help="The directory to create.")]
+    from_backup: Annotated[str, typer.Option(metavar=LOCATION, help="The repository or backup.")]
+    recovery_key: Annotated[Path, typer.Option(metavar="FILE", help="The cluster's recovery key.")]
+    node: Annotated[
+        str, typer.Option(metavar="HOST", help="Host name or IP address of the first node.")
+    ]
+    unsafe: Annotated[
+        bool,
+        typer.Option("--unsafe", help="Required. Accept that newer transactions are lost."),
+    ] = False
+    name: Annotated[str, typer.Option(help="The node's name.")] = "node1"
+    peer_port: PeerPortOption = "7001"
+    http_port: HttpPortOption = "8001"
+    cluster_id: Annotated[
+        str | None, typer.Option(metavar="HEX", help="The expected cluster id.")
+    ] = None
+    until: UntilOption = None
+    backup_repository: Annotated[
+        str | None,
+        typer.Option(metavar=LOCATION, help="Continue backups here. (default: no backups)"),
+    ] = None
+    postgres: PostgresOption = None
+    ignore_postgres: IgnorePostgresOption = False
+    insist: InsistOption = False
+    tls_san: TlsSanOption = None
+    as_json: JsonOption = False
+
+
+@cluster_app.command()
+@with_options()
+def restore(*, options: RestoredCluster) -> None:
+    """Continue a lost cluster on a new node, from a backup and the recovery key alone.
+
+    The cluster id and the receipts in the backup stay valid, and the chain records the recovery.
+    The new directory has a new CA and a new administrator token. Add more nodes with `cluster add`.
+    """
+    if not options.unsafe:
+        detail = "transactions after the backup's last block are lost. Read docs/backups.md"
+        raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
+    from bitnexus.cluster.new.machines import plan_machines
+    from bitnexus.cluster.new.restore import restore_cluster
+
+    (machine,) = plan_machines(
+        [options.node],
+        names=[options.name],
+        peer_ports=_ports(options.peer_port, "--peer-port"),
+        http_ports=_ports(options.http_port, "--http-port"),
+    )
+    restore_cluster(options, machine, shared_hosts=_hosts(options.tls_san or ""))
+
+
+@cluster_app.command("new-authority")
+def new_authority(directory: DirectoryArgument, *, as_json: JsonOption = False) -> None:
+    """Start rotating the certificate authority, and print the next steps.
+
+    Replaces authority.key and the node certificates in DIRECTORY. Afterwards ca.crt contains the
+    new and the old CA, and ca.new.crt contains only the new CA.
+    """
+    from bitnexus.cluster.new.directories import CA_FILE, NEW_CA_FILE, replace_authority
+
+    names = replace_authority(directory)
+    print_result(
+        {"renewed": names, "ca_file": str((directory / CA_FILE).absolute())},
+        f"created a new CA and certificates for {', '.join(names)}; next:",
+        f"    1. give every client {directory / CA_FILE}, which contains both CAs",
+        f"    2. bitnexus cluster renew {directory} --copy-to TARGET",
+        f"    3. mv {directory / NEW_CA_FILE} {directory / CA_FILE}, and give it to every client",
+        as_json=as_json,
+    )
 
 
 @cluster_app.command()
@@ -124,7 +221,7 @@ def new(*, options: NewCluster) -> None:
 
 
 @cluster_app.command()
-def add(
+def add(  # noqa: PLR0913 - one parameter for each option
     directory: DirectoryArgument,
     *,
     node: Annotated[
@@ -146,15 +243,9 @@ def add(
             metavar="PORT", help="HTTPS port for clients. (default: based on the other members)"
         ),
     ] = None,
-    postgres: Annotated[
-        str | None,
-        typer.Option(
-            metavar="DSN",
-            help="PostgreSQL connection string for checkpoints. (default: same as the other nodes)",
-            show_default=False,
-        ),
-    ] = None,
+    postgres: InheritedPostgresOption = None,
     from_backup: FromBackupOption = None,
+    read_replica: ReadReplicaOption = False,
     ca_key: CaKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -176,7 +267,13 @@ def add(
         )[0]
 
     add_new_node(
-        directory, plan, postgres_dsn=postgres, backup=from_backup, ca_key=ca_key, as_json=as_json
+        directory,
+        plan,
+        postgres_dsn=postgres,
+        backup=from_backup,
+        is_read_replica=read_replica,
+        ca_key=ca_key,
+        as_json=as_json,
     )
 
 
@@ -205,6 +302,42 @@ def renew(
         ca_key=ca_key,
         shared_hosts=None if tls_san is None else _hosts(tls_san),
         as_json=as_json,
+    )
+
+
+@cluster_app.command()
+@with_options(timeout=30.0)
+def upgrade(*, nodes: ClientOptions) -> None:
+    """Switch the chain to the newest format. Older releases can then no longer be members.
+
+    Every member must be running and accept the format. The switch cannot be undone.
+    """
+    number = nodes.call(lambda ledger: ledger.upgrade_chain())
+    print_result({"chain_format": number}, f"the chain has format {number}", as_json=nodes.as_json)
+
+
+@cluster_app.command("recovery-key")
+@with_options(timeout=30.0)
+def recovery_key(
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="The key file. It is created if it is missing.")
+    ],
+    *,
+    nodes: ClientOptions,
+) -> None:
+    """Register the key that can continue the ledger from a backup, replacing any earlier key.
+
+    Keep the file offline. This switches the chain to format 2, like `cluster upgrade`.
+    """
+    from bitnexus.node.identity import create_key, load_identity
+
+    key = (load_identity(file) if file.exists() else create_key(file)).public_key
+    index = nodes.call(lambda ledger: ledger.set_recovery_key(key)).index
+    print_result(
+        {"recovery_key": key.hex(), "index": index, "file": str(file.absolute())},
+        f"registered the recovery key {key.hex()} in block {index}",
+        f"next: take a backup, and move {file} to offline storage",
+        as_json=nodes.as_json,
     )
 
 

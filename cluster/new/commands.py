@@ -14,6 +14,7 @@ from bitnexus.cluster.new.directories import (
     CA_FILE,
     CERTIFICATE_FILE,
     README,
+    RECOVERY_KEY,
     TOKEN_FILE,
     add_node,
     copy_host,
@@ -59,7 +60,7 @@ def make_new_cluster(
     Raises:
         CommandError: a value is invalid or the directory exists. Nothing is created.
     """
-    _check_postgres(new.postgres)
+    check_postgres(new.postgres)
     place = new.folder or Path(new.name)
     authority = None
     if new.ca_certificate is not None and new.ca_key is not None:
@@ -74,6 +75,7 @@ def make_new_cluster(
         backups={}
         if new.backup_repository is None
         else {"backup_repository": new.backup_repository},
+        has_recovery_key=not new.no_recovery_key,
     )
     if new.as_json:
         directory = place.absolute()
@@ -84,6 +86,7 @@ def make_new_cluster(
                 "folder": str(directory),
                 "ca_file": str(directory / CA_FILE),
                 "token_file": str(directory / TOKEN_FILE),
+                "recovery_key_file": None if new.no_recovery_key else str(directory / RECOVERY_KEY),
                 "nodes": [_node_document(place, one) for one in machines],
             }
         )
@@ -92,6 +95,8 @@ def make_new_cluster(
     print_line("next:")
     for line in start_commands(machines, directory=f"{place}/"):
         print_line(f"    {line}")
+    if not new.no_recovery_key:
+        print_line(f"move {place / RECOVERY_KEY} to offline storage: it restores a lost cluster")
     print_line(f"see {place / README} for how to run the nodes as services and use the cluster")
 
 
@@ -102,6 +107,7 @@ def add_new_node(
     *,
     postgres_dsn: str | None,
     backup: str | None = None,
+    is_read_replica: bool = False,
     ca_key: Path | None,
     as_json: bool,
 ) -> None:
@@ -115,7 +121,7 @@ def add_new_node(
         CommandError: a value is invalid or conflicts with several members, or no node responds.
             Nothing is created.
     """
-    _check_postgres(postgres_dsn)
+    check_postgres(postgres_dsn)
     authority = load_authority(directory, ca_key)
     postgres_dsn = postgres_dsn or postgres_of(directory)
     source = None if backup is None else open_source(backup)
@@ -130,7 +136,13 @@ def add_new_node(
         cluster = replace(cluster, invitation=replace(cluster.invitation, members=others))
     refuse_taken(new, cluster.invitation)
     add_node(
-        directory, machine, cluster, authority=authority, postgres_dsn=postgres_dsn, source=source
+        directory,
+        machine,
+        cluster,
+        authority=authority,
+        postgres_dsn=postgres_dsn,
+        source=source,
+        is_read_replica=is_read_replica,
     )
     if as_json:
         write_json(_node_document(directory, machine))
@@ -141,6 +153,11 @@ def add_new_node(
     if source is not None:
         what += f", with blocks 0 to {source.head.index} from {source.where}"
     print_line(f"{what}; next:")
+    _print_joining(directory, machine, lost)
+
+
+def _print_joining(directory: Path, machine: Machine, lost: Member | None) -> None:
+    """Print the commands that start a new node and add it, in place of `lost` if that is set."""
     for line in start_commands([machine], directory=f"{directory}/"):
         print_line(f"    {line}")
     if not is_loopback(machine.host):
@@ -264,7 +281,8 @@ def _as_administrator(directory: Path) -> Iterator[None]:
                 os.environ[name] = value
 
 
-def _check_postgres(dsn: str | None) -> None:
+def check_postgres(dsn: str | None) -> None:
+    """Raise CommandError if the value of `--postgres` is malformed."""
     if dsn is None or dsn.startswith(_INDIRECT_PREFIXES):
         return
     try:

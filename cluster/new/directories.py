@@ -3,6 +3,7 @@
     ledger/                 stays with the administrator and can be moved
       README.md             setup instructions
       authority.key         signs the node certificates; absent with an external CA
+      recovery.key          continues the ledger from a backup; to be moved offline
       ca.crt                the CA certificate that clients trust
       administrator.token   grants all rights
       .gitignore            keeps the whole directory out of git
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts
-from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis
+from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, load_genesis
 from bitnexus.node.access import add_client
 from bitnexus.node.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
 from bitnexus.node.cli.errors import CommandError, ExitCode
@@ -45,11 +46,11 @@ from bitnexus.node.config import (
     split_address,
 )
 from bitnexus.node.files.staged import staged_directory, write_atomically
-from bitnexus.node.identity import IdentityError, create_identity, unused_file
+from bitnexus.node.identity import IdentityError, create_identity, create_key, unused_file
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.node.cli.init import Introduction
@@ -64,12 +65,14 @@ CERTIFICATE_FILE: Final = "tls.pem"
 """The file with both a node's certificate and its key, so that they are replaced atomically."""
 GITIGNORE: Final = ".gitignore"
 README: Final = "README.md"
+NEW_CA_FILE: Final = "ca.new.crt"
+RECOVERY_KEY: Final = "recovery.key"
 TOKEN_FILE: Final = f"{ADMINISTRATOR}.token"
 _COPIED: Final = ("bitnexus.service", "install-service.sh", "compose.yaml")
 _UNUSED_FILE: Final = unused_file(Path(IDENTITY_FILE)).name
 _CLUSTER_FILES: Final = (
     *(ACCESS_FILE, f"{ACCESS_FILE}.lock", AUTHORITY_KEY, CA_FILE, CLIENT_SCRIPT),
-    *(GENESIS_FILE, GITIGNORE, README, TOKEN_FILE),
+    *(GENESIS_FILE, GITIGNORE, README, RECOVERY_KEY, TOKEN_FILE),
 )
 _NODE_FILES: Final = (
     *(IDENTITY_FILE, _UNUSED_FILE, MEMBER_FILE, NODE_FILE, JOIN_FILE),
@@ -98,8 +101,8 @@ class NodeFiles:
     postgres_dsn: str | None
     shared_hosts: Sequence[str]
     """Additional subject alternative names for every node, such as a load balancer's."""
-    backups: Mapping[str, object]
-    """The `backup_*` settings of node.toml."""
+    settings: Mapping[str, object]
+    """Further settings of node.toml, such as `backup_repository`."""
     is_strict: bool = False
     """Whether strict TLS clients must accept the certificate. A cluster that already runs with a
     lax authority must still be able to add nodes."""
@@ -119,8 +122,12 @@ def make_cluster(
     postgres_dsn: str | None,
     shared_hosts: Sequence[str] = (),
     backups: Mapping[str, object] | None = None,
+    has_recovery_key: bool = False,
+    restore: tuple[Genesis, Callable[[Path], None]] | None = None,
 ) -> Genesis:
     """Create the directories of a new cluster. If `authority` is None, create a new CA.
+
+    With `restore`, the cluster has that genesis, and that function fills the first node directory.
 
     Raises:
         CommandError: the directory exists or cannot be written, or a setting is invalid. Nothing is
@@ -135,22 +142,28 @@ def make_cluster(
             authority = Authority.create(name)
             write_new(building / AUTHORITY_KEY, authority.key_pem, mode=_SECRET)
         access = (building / ACCESS_FILE).read_text(encoding="utf-8")
+        settings = dict(backups or {})
+        if has_recovery_key:
+            settings["initial_recovery_key"] = create_key(building / RECOVERY_KEY).public_key.hex()
         files = NodeFiles(
             authority=authority,
             access=access,
             postgres_dsn=postgres_dsn,
             shared_hosts=shared_hosts,
-            backups=backups or {},
+            settings=settings,
             is_strict=True,
         )
         members = tuple(_make_node(building / one.name, one, files) for one in machines)
         genesis = Genesis(name=name, created_us=time.time_ns() // 1_000, members=members)
+        genesis = genesis if restore is None else restore[0]
         for place in (building, *(building / one.name for one in machines)):
             write_new(place / GENESIS_FILE, dump_genesis(genesis), mode=_PUBLIC)
         write_new(building / CA_FILE, authority.certificate_pem, mode=_PUBLIC)
         write_new(building / TOKEN_FILE, f"{token}\n", mode=_SECRET)
         write_new(building / CLIENT_SCRIPT, client_script(members), mode=_PUBLIC)
         write_new(building / README, readme(genesis, machines, days=NODE_DAYS), mode=_PUBLIC)
+        if restore is not None:
+            restore[1](building / machines[0].name)
     return genesis
 
 
@@ -162,6 +175,7 @@ def add_node(
     authority: Authority,
     postgres_dsn: str | None,
     source: Source | None = None,
+    is_read_replica: bool = False,
 ) -> Member:
     """Create the directory of a node that joins a running cluster, and return its Member.
 
@@ -178,7 +192,7 @@ def add_node(
             access=access,
             postgres_dsn=postgres_dsn,
             shared_hosts=_shared_hosts(directory, authority),
-            backups=_backups_of(directory),
+            settings=_backups_of(directory) | ({"read_replica": True} if is_read_replica else {}),
         )
         if source is not None:
             with restore_errors(source):
@@ -198,9 +212,7 @@ def load_authority(directory: Path, key_file: Path | None) -> Authority:
     Raises:
         CommandError: the directory is not a cluster directory, or the key is missing.
     """
-    if not (directory / CA_FILE).is_file() or not (directory / GENESIS_FILE).is_file():
-        detail = f"{directory} is not a directory created by `bitnexus cluster new`"
-        raise CommandError(detail, ExitCode.FOLDER_FOREIGN)
+    _check_directory(directory)
     own = directory / AUTHORITY_KEY
     if key_file is None and not own.exists():
         raise CommandError(f"{own} does not exist: pass the CA key with --ca-key", ExitCode.INPUT)
@@ -272,6 +284,37 @@ def renew_certificates(
     return hosts, others
 
 
+def replace_authority(directory: Path) -> list[str]:
+    """Create a new CA, add it to `ca.crt`, and reissue the local copy of every node certificate.
+
+    Returns the names of the nodes. The old CA's key is not needed. Raises CommandError.
+    """
+    _check_directory(directory)
+    with reading(directory / CA_FILE, "is not a PEM certificate: "):
+        trusted = (directory / CA_FILE).read_text(encoding="utf-8")
+    with reading(directory / GENESIS_FILE, "is not a genesis file: "):
+        name = load_genesis((directory / GENESIS_FILE).read_text(encoding="utf-8")).name
+    authority, members = Authority.create(name), member_files(directory)
+    shared = {place: certified_hosts(place / CERTIFICATE_FILE)[1:] for place in members}
+    try:
+        (directory / AUTHORITY_KEY).touch(mode=_SECRET)  # `write_atomically` keeps the mode
+        write_atomically(directory / AUTHORITY_KEY, authority.key_pem)
+        write_atomically(directory / NEW_CA_FILE, authority.certificate_pem)
+        write_atomically(directory / CA_FILE, authority.certificate_pem + trusted)
+        for place, member in members.items():
+            pem = authority.certify(member.name, split_address(member.http)[0], *shared[place])
+            write_atomically(place / CERTIFICATE_FILE, pem)
+    except OSError as error:
+        raise _unusable(directory, error) from error
+    return [place.name for place in members]
+
+
+def _check_directory(directory: Path) -> None:
+    if not (directory / CA_FILE).is_file() or not (directory / GENESIS_FILE).is_file():
+        detail = f"{directory} is not a directory created by `bitnexus cluster new`"
+        raise CommandError(detail, ExitCode.FOLDER_FOREIGN)
+
+
 def _shared_hosts(directory: Path, authority: Authority) -> list[str]:
     """Return the additional subject alternative names of the existing node certificates."""
     for place in member_files(directory):
@@ -298,7 +341,7 @@ def _make_node(directory: Path, machine: Machine, files: NodeFiles) -> Member:
         settings["peer_bind"] = join_address(EVERYWHERE, machine.peer_port)
     if files.postgres_dsn is not None:
         settings["postgres_dsn"] = files.postgres_dsn
-    settings |= files.backups
+    settings |= files.settings
     write_new(directory / MEMBER_FILE, dump_member(member), mode=_PUBLIC)
     write_new(directory / ACCESS_FILE, files.access, mode=_SECRET)
     certificate = files.authority.certify(machine.name, machine.host, *files.shared_hosts)

@@ -18,7 +18,9 @@ from bitnexus.node.api.changes import (
     move_member,
     promote_member,
     remove_member,
+    set_recovery_key,
     transfer_leadership,
+    upgrade_chain,
 )
 from bitnexus.node.api.event_position import LAST_EVENT_ID
 from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, follow_blocks
@@ -714,6 +716,23 @@ ROUTES: Final[tuple[Route, ...]] = (
         method="POST",
         body=(shapes.Handover,),
         is_body_required=False,
+    ),
+    _change_route(
+        "/api/v1/cluster/upgrade",
+        "upgradeChain",
+        "Switch the chain to the newest format. Older releases can then no longer be members",
+        upgrade_chain,
+        _changed(ResponseSpec(200, "The chain's format", (shapes.ChainFormat,)), _NEEDLESS_BODY),
+        method="POST",
+    ),
+    _change_route(
+        "/api/v1/cluster/recovery-key",
+        "setRecoveryKey",
+        "Register or replace the recovery key. This switches the chain to format 2 if necessary",
+        set_recovery_key,
+        _changed(_MADE, _BAD_BODY),
+        method="POST",
+        body=(shapes.NewRecoveryKey,),
     ),
     _open_route(
         "/livez",

@@ -8,6 +8,7 @@ from bitnexus.consensus.membership.changes import (
     ChangeError,
     ChangeKind,
     ChangeRefusal,
+    RecoveryKeyChange,
     change_transaction,
 )
 from bitnexus.consensus.membership.members import Member
@@ -49,6 +50,13 @@ class FakeAdministration:
         before = self._node.membership.named(name)
         after = Member(name, before.public_key, peer or before.peer, http or before.http)
         return self._seal(Change(ChangeKind.MOVE, after))
+
+    async def upgrade(self, *, timeout_s, client=""):
+        self._begin("upgrade", timeout_s, client)
+        return 2
+
+    async def set_recovery_key(self, public_key, *, timeout_s, client=""):
+        return self._make("set-recovery-key", RecoveryKeyChange(public_key), timeout_s, client)
 
     async def transfer_leadership(self, to=None, *, timeout_s, client=""):
         """Hand over to a member, or to the next one by name."""

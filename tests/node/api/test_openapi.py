@@ -19,6 +19,8 @@ BATCHES = BATCH_ROUTE.path
 MEMBERS = "/api/v1/cluster/members"
 TOTALS = "/api/v1/ledger/totals"
 TRANSFER = "/api/v1/cluster/transfer-leadership"
+RECOVERY_KEY = "/api/v1/cluster/recovery-key"
+OFFLINE_KEY = bytes(SigningKey(b"r" * 32).verify_key).hex().encode()
 NODE2 = Member("node2", bytes(SigningKey(b"2" * 32).verify_key), "h:7002", "h:8002")
 MEMBER = b'{"name":"node4","public_key":"%s","peer":"h:1","http":"h:2"}' % (
     bytes(SigningKey(b"4" * 32).verify_key).hex().encode()
@@ -99,6 +101,8 @@ CALLS = [
     ("GET", "/api/v1/ledger/consistency", "/api/v1/ledger/consistency?from=1", b"", 200),
     ("GET", "/api/v1/ledger/head", "/api/v1/ledger/head?size=0", b"", 400),
     ("GET", "/api/v1/cluster", "/api/v1/cluster", b"", 200),
+    ("POST", "/api/v1/cluster/upgrade", "/api/v1/cluster/upgrade", b"", 200),
+    ("POST", RECOVERY_KEY, RECOVERY_KEY, b'{"public_key":"%s"}' % OFFLINE_KEY, 200),
     ("GET", MEMBERS, MEMBERS, b"", 200),
     ("GET", "/api/v1/access", "/api/v1/access", b"", 200),
     ("GET", "/livez", "/livez", b"", 200),

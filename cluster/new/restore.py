@@ -1,0 +1,103 @@
+"""`bitnexus cluster restore`: continues a lost cluster from a backup and its recovery key.
+
+The result is a cluster directory as `cluster new` creates it, with a new CA, a new administrator
+token and one node, whose chain ends with the recovery block.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from bitnexus.cluster.new.commands import check_postgres
+from bitnexus.cluster.new.directories import copy_host, make_cluster
+from bitnexus.consensus.membership.members import genesis_of
+from bitnexus.node.cli.errors import cleaning_up
+from bitnexus.node.cli.output import print_line, write_json
+from bitnexus.node.cli.recover import (
+    RecoveryRequest,
+    load_recovery_key,
+    print_plan,
+    recovery_document,
+    run_recovery,
+)
+from bitnexus.node.cli.repository import checked_location
+from bitnexus.node.cli.restore import (
+    BackupSource,
+    open_source,
+    refuse_other_cluster,
+    restore_errors,
+)
+from bitnexus.node.config import is_loopback
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from bitnexus.cluster.cli.cluster import RestoredCluster
+    from bitnexus.cluster.new.machines import Machine
+    from bitnexus.consensus.membership.members import Genesis
+    from bitnexus.node.cli.recover import RecoveryResult
+    from bitnexus.node.offline.repository_source import RepositorySource
+
+
+@cleaning_up()
+def restore_cluster(
+    options: RestoredCluster, machine: Machine, *, shared_hosts: Sequence[str]
+) -> None:
+    """Create the directory and print the next steps. After an error, nothing is created."""
+    check_postgres(options.postgres)
+    load_recovery_key(options.recovery_key)
+    backups = {}
+    if options.backup_repository is not None:
+        location = checked_location(options.backup_repository, option="--backup-repository")
+        backups["backup_repository"] = location
+    source = open_source(options.from_backup, options.until)
+    refuse_other_cluster(source, options.cluster_id)
+    genesis = _genesis_in(source)
+    request = RecoveryRequest(
+        is_confirmed=True,
+        ignores_responding=options.insist,
+        backup=options.from_backup,
+        until=options.until,
+        ignores_postgres=options.ignore_postgres,
+        recovery_key=options.recovery_key,
+    )
+    results: list[RecoveryResult] = []
+    make_cluster(
+        options.directory,
+        genesis.name,
+        [machine],
+        authority=None,
+        postgres_dsn=options.postgres,
+        shared_hosts=shared_hosts,
+        backups=backups,
+        restore=(genesis, lambda place: results.append(run_recovery(place, request, source))),
+    )
+    cluster_id = source.head.cluster_id.hex()
+    if options.as_json:
+        place = {"cluster_id": cluster_id, "folder": str(options.directory.absolute())}
+        write_json(place | recovery_document(results[0]))
+        return
+    print_plan(results[0], request)
+    print_line(f"created {options.directory} for {genesis.name} with cluster id {cluster_id}")
+    _print_next_steps(options, machine)
+
+
+def _genesis_in(source: BackupSource | RepositorySource) -> Genesis:
+    with restore_errors(source):
+        if isinstance(source, BackupSource):
+            with source.open() as chain:
+                return genesis_of(chain.block(0))
+        return genesis_of(source.repository.block(0))
+
+
+def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
+    place = options.directory / machine.name
+    print_line("next:")
+    if is_loopback(machine.host):
+        print_line(f"    bitnexus node run --data-dir {place}")
+    else:
+        print_line(f"    scp -rp {place} root@{copy_host(machine.host)}: && rm -r {place}/chain")
+        print_line(f"    ssh root@{machine.host} sh {machine.name}/install-service.sh")
+    print_line(
+        "then add nodes with `bitnexus cluster add`, and give clients the new ca.crt and tokens"
+    )

@@ -1,0 +1,125 @@
+"""A new node continues a ledger from its backup repository and its recovery key alone."""
+
+import json
+import shutil
+import time
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import pytest
+
+from bitnexus import verify_proof
+from bitnexus.node.cli.errors import ExitCode
+from tests.cluster.old_release import unpack_old_release
+from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, TIMEOUT_S, Site, running
+from tests.cluster.test_upgrade_real import bitnexus
+from tests.node.cli_stage import run
+from tests.node.real_nodes import free_ports
+
+pytestmark = pytest.mark.cluster
+
+WAIT = ("--timeout", TIMEOUT_S)
+
+
+@pytest.fixture(scope="module")
+def lost(tmp_path_factory):
+    """A lost cluster's repository, its replaced and its current key, a receipt and its proof."""
+    base = tmp_path_factory.mktemp("lost")
+    site = Site(base / "shop")
+    lost = SimpleNamespace(repository=base / "backups", proof=base / "proof.json")
+    lost.first_key, lost.key = base / "first.key", base / "second.key"
+    shutil.move(site.folder / "recovery.key", lost.first_key)
+    with ExitStack() as stack:
+        for name in NAMES:
+            stack.enter_context(running(site.folder / name))
+        site.run(*SUBMIT, *WAIT)
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while (status := site.run("status", "--json").document)["recovery_key"] is None:
+            assert time.monotonic() < deadline_s, status
+        lost.cluster_id = status["cluster_id"]
+        lost.replaced_at = site.run("cluster", "recovery-key", lost.key, "--json").document["index"]
+        lost.receipt = site.run(*SUBMIT, "--json").document
+        site.run("proof", "get", lost.receipt["id"], "--out", lost.proof)
+        site.run(*SUBMIT)  # a backup may lack the newest block
+        source = ("--data-dir", site.folder / "node1")
+        assert "" == site.run("backup", *source, "--repository", lost.repository).stderr
+        lost.while_running = restore(lost, base / "early", lost.key)
+    shutil.rmtree(site.folder)
+    return lost
+
+
+def restore(lost, directory, key, *options):
+    peer, http = free_ports(2)
+    place = ("--node", "127.0.0.1", "--peer-port", peer, "--http-port", http)
+    source = ("--from-backup", lost.repository, "--recovery-key", key)
+    return run("cluster", "restore", directory, "--unsafe", *source, *place, *options)
+
+
+def test_the_restored_cluster_keeps_its_id_and_receipts_and_shows_the_recovery(lost, tmp_path):
+    made = restore(lost, tmp_path / "new", lost.key, "--cluster-id", lost.cluster_id, "--json")
+    assert 0 == made.code, made.stderr
+    site = Site.__new__(Site)
+    site.folder, proof = tmp_path / "new", tmp_path / "proof.json"
+    node = site.folder / "node1"
+    site.run("export", "--data-dir", node, "--output", tmp_path / "all.jsonl")
+    site.run("verify", "--export", tmp_path / "all.jsonl", "--cluster-id", lost.cluster_id)
+    with ExitStack() as stack:
+        stack.enter_context(running(node))
+        site.run(*SUBMIT, *WAIT)
+        site.run("cluster", "add", site.folder, "--node", "127.0.0.1", *ports(), "--read-replica")
+        stack.enter_context(running(site.folder / "node2"))
+        added = site.run("member", "add", "--file", site.folder / "node2/member.json", "--wait")
+        assert "node2 has caught up and is now a read replica" in added.stdout
+        assert "read replica" in site.run("status").stdout
+        site.run("proof", "get", lost.receipt["id"], "--out", proof)
+
+    proved = verify_proof(proof.read_bytes(), cluster_id=lost.cluster_id)
+    assert lost.receipt["block_hash"] == proved.block_hash.hex()
+    assert [(made.document["index"], True)] == [
+        (one.index, one.with_recovery_key) for one in proved.recoveries
+    ]
+    shown = site.run("proof", "verify", proof, "--cluster-id", lost.cluster_id).stdout
+    assert "recovery key" in shown
+    verified = site.run("verify", "--data-dir", site.folder / "node2").stdout
+    assert "node1 forced a recovery with the recovery key" in verified
+
+
+def ports():
+    peer, http = free_ports(2)
+    return "--peer-port", peer, "--http-port", http
+
+
+@pytest.mark.asyncio
+async def test_release_0_2_accepts_proofs_after_a_registration(lost, tmp_path):
+    assert [0] == [one["index"] for one in json.loads(lost.proof.read_text())["members"]]
+    command = ("proof", "verify", lost.proof, "--cluster-id", lost.cluster_id)
+    code, output = await bitnexus(unpack_old_release(tmp_path), *command)
+    assert 0 == code, output
+
+
+def test_a_restore_is_refused_while_the_cluster_runs(lost):
+    assert "other members still respond" in lost.while_running.stderr
+    assert 0 != lost.while_running.code
+
+
+def test_only_the_key_of_the_last_restored_block_is_accepted(lost, tmp_path):
+    refused = restore(lost, tmp_path / "new", lost.first_key)
+    assert "but the given key is" in refused.stderr
+    assert "no recovery key" in restore(lost, tmp_path / "new", lost.key, "--until", 0).stderr
+    other = restore(lost, tmp_path / "new", lost.key, "--cluster-id", "0" * 64)
+    assert ExitCode.OTHER_CLUSTER == other.code
+    assert [] == list(tmp_path.iterdir())
+
+    earlier = restore(lost, tmp_path / "new", lost.first_key, "--until", lost.replaced_at - 1)
+    assert 0 == earlier.code, earlier.stderr
+
+
+def test_node_recover_accepts_the_key_for_a_node_without_a_cluster_directory(lost, tmp_path):
+    node = ("--data-dir", tmp_path / "solo")
+    place = ("--name", "solo", "--peer", "127.0.0.1:1", "--http", "127.0.0.1:2")
+    assert 0 == run("node", "init", *node, *place, "--from-backup", lost.repository).code
+    command = ("node", "recover", "--unsafe", *node, "--recovery-key", lost.key)
+    assert f"--recovery-key {lost.key}" in run(*command).stdout
+
+    assert "solo" == run(*command, "--yes", "--json").document["member"]
+    assert "solo forced a recovery with the recovery key" in run("verify", *node).stdout

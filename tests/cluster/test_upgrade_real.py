@@ -1,0 +1,225 @@
+"""A cluster of release 0.2.0 is upgraded, downgraded, upgraded and switched, under load."""
+
+import asyncio
+import json
+import sys
+from contextlib import asynccontextmanager
+from hashlib import sha256
+from pathlib import Path
+
+import httpx
+import psycopg
+import pytest
+
+from bitnexus.cluster.local.directory import Shape
+from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
+from bitnexus.node import VERSION
+from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.client.ledger import LedgerClient
+from tests.cluster.old_release import unpack_old_release
+from tests.cluster.test_client_port_real import Callers
+from tests.cluster.test_rolling_restart import call
+from tests.node.real_nodes import free_ports
+from tests.postgres_fixture import database, postgres
+
+__all__ = ["database", "postgres"]
+
+pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.asyncio]
+
+NEW = (sys.executable, "-P")
+DEADLINE_S = 60.0
+
+
+async def run(python, *arguments):
+    """Run Python, and return its exit code and its output."""
+    process = await asyncio.create_subprocess_exec(
+        *python,
+        *map(str, arguments),
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    try:
+        output, _ = await asyncio.wait_for(process.communicate(), DEADLINE_S)
+    finally:
+        if process.returncode is None:
+            process.kill()
+    return process.returncode, output.decode()
+
+
+async def bitnexus(python, *arguments):
+    return await run(python, "-m", "bitnexus.cluster", *arguments)
+
+
+async def until(condition):
+    """Poll an async condition, which depends on another process."""
+    async with asyncio.timeout(DEADLINE_S):
+        while not (result := await condition()):  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(0.05)
+    return result
+
+
+class Releases:
+    """A local cluster in which each node runs the old or the new release."""
+
+    def __init__(self, base, dsn):
+        (base / "old").mkdir()
+        self.base, self.old = base, unpack_old_release(base / "old")
+        self.reports = []
+        options = ClusterOptions(
+            data_dir=base / "data",
+            shape=Shape(nodes=3, http_port=0),
+            postgres=dsn,
+            command=self._command,
+        )
+        self.cluster = LocalCluster(options, report=self.reports.append)
+
+    def _command(self, data_dir):
+        self._link(data_dir.name, self.old)
+        return ("/bin/sh", f"{self.base}/{data_dir.name}.sh", "--data-dir", str(data_dir))
+
+    def _link(self, name, python):
+        (self.base / f"{name}.sh").write_text(f'exec {" ".join(python)} -m bitnexus.node "$@"\n')
+
+    async def restart(self, python, *names):
+        """Restart nodes with a release, one at a time, as the upgrade recipe does."""
+        for name in names or self.cluster.names:
+            await self.cluster.stop_node(name)
+            self._link(name, python)
+            await self.cluster.start_node(name)
+            code, output = await bitnexus(
+                NEW, "node", "wait", "--data-dir", self.cluster.data_dirs[name]
+            )
+            assert 0 == code, output
+            async with LedgerClient(self.cluster.urls[self.cluster.names.index(name)]) as ledger:
+                assert (VERSION if python == NEW else "0.2.0") == (await ledger.cluster()).version
+
+    async def upgrade(self):
+        return await bitnexus(NEW, "cluster", "upgrade", "--node", self.cluster.urls[0])
+
+
+@asynccontextmanager
+async def transfers(url):
+    """Send transfers until the block ends, and yield the list of their block indexes."""
+    indexes, is_over = [], asyncio.Event()
+
+    async def post(http, path, body):
+        response = await http.post(f"{url}/api/v1/ledger/{path}", json=body)
+        assert 201 == response.status_code, response.text
+        return response.json()
+
+    async def send(http):
+        while not is_over.is_set():
+            body = {"from": "bank", "to": "ada", "amount": "1.00", "currency": "EUR"}
+            indexes.append((await post(http, "transfers", body))["index"])
+
+    async with httpx.AsyncClient(trust_env=False, timeout=DEADLINE_S) as http:
+        await post(http, "accounts", {"account": "bank", "currency": "EUR", "floor": None})
+        await post(http, "accounts", {"account": "ada", "currency": "EUR"})
+        async with asyncio.TaskGroup() as group:
+            group.create_task(send(http))
+            yield indexes
+            is_over.set()
+
+
+async def check_switch_is_refused(releases):
+    """The last 0.2.0 member prevents the switch, as a follower and as the leader."""
+    async with LedgerClient(releases.cluster.urls) as ledger:
+        for leader in ("node1", "node3"):
+            if await releases.cluster.leader() != leader:
+                await ledger.transfer_leadership(leader)
+            code, output = await releases.upgrade()
+            assert ExitCode.CHANGE_REFUSED == code, output
+            assert "node3 accepts only format 1" in output
+
+
+async def check_old_client(releases):
+    async with transfers(releases.cluster.urls[1]) as indexes:
+        program = Path(__file__).with_name("run_old_client.py")
+        code, output = await run(releases.old, program, *releases.cluster.urls)
+    assert 0 == code, output
+    seen = json.loads(output)
+    assert ("0.2.0", 10) == (seen["version"], len(seen["recorded"]))
+    assert seen["recorded"] == seen["read"] == seen["subscribed"] == seen["proved"]
+    assert any(seen["indexes"][0] <= index <= seen["indexes"][-1] for index in indexes)
+
+
+async def check_receipts(releases, receipts, dsn):
+    """Every node and PostgreSQL have each acknowledged transaction at its acknowledged place."""
+    expected = {one.id: (one.index, one.position) for one in receipts}
+    for url in releases.cluster.urls:
+        async with LedgerClient(url) as ledger:
+            rows = [row async for user in ledger.users() async for row in ledger.transactions(user)]
+        assert expected.items() <= {row.id: (row.index, row.position) for row in rows}.items()
+        assert len(rows) == len({row.id for row in rows})
+
+    async def is_copied():
+        async with await psycopg.AsyncConnection.connect(dsn) as connection:
+            found = await connection.execute("SELECT id::text FROM bitnexus.transactions")
+            return expected.keys() <= {one for (one,) in await found.fetchall()}
+
+    await until(is_copied)
+
+
+async def check_old_joiner(releases):
+    """A 0.2.0 node that joins after the switch never votes, and the cluster reports the cause."""
+    place, url = releases.base / "node4", releases.cluster.urls[0]
+    peer, http = (f"127.0.0.1:{port}" for port in free_ports(2))
+    addresses = ("--name", "node4", "--peer", peer, "--http", http)
+    for python, *command in (
+        (releases.old, "node", "init", "--data-dir", place, "--join", url, *addresses),
+        (NEW, "member", "add", "--file", place / "member.json", "--node", url),
+    ):
+        code, output = await bitnexus(python, *command)
+        assert 0 == code, output
+    node = await asyncio.create_subprocess_exec(
+        *releases.old, "-m", "bitnexus.node", "--data-dir", place, stderr=asyncio.subprocess.DEVNULL
+    )
+    try:
+        async with LedgerClient(url) as ledger:
+
+            async def alarms():
+                return [one for one in (await ledger.cluster()).alarms if one.startswith("FORMAT")]
+
+            assert "node4 accepts only chain format 1" in (await until(alarms))[0]
+            assert "learner" == (await ledger.members()).members[-1].role
+    finally:
+        node.terminate()
+        await node.wait()
+
+
+def checksums(data_dir):
+    files = (file for file in data_dir.rglob("*") if file.is_file())
+    return {file: sha256(file.read_bytes()).hexdigest() for file in files if file.name != "lock"}
+
+
+async def check_old_release_refuses(releases, data_dir):
+    before = checksums(data_dir)
+    code, output = await run(releases.old, "-m", "bitnexus.node", "--data-dir", data_dir)
+    assert 7 == code, output
+    assert "format version 2" in output
+    assert before == checksums(data_dir)
+
+
+@pytest.mark.timeout(600)
+async def test_upgrade_from_0_2_under_load(tmp_path, database):
+    releases, callers = Releases(tmp_path, database), Callers()
+    async with releases.cluster as cluster:
+        async with asyncio.TaskGroup() as group:
+            for number in range(3):
+                group.create_task(call(callers, cluster.urls, number))
+            await releases.restart(NEW)
+            await releases.restart(releases.old)
+            await releases.restart(NEW, "node1", "node2")
+            await check_switch_is_refused(releases)
+            await releases.restart(NEW, "node3")
+            assert (0, "the chain has format 2\n") == await releases.upgrade()
+            await check_old_client(releases)
+            callers.is_over = True
+        assert callers.sent == callers.receipts.keys()
+        assert [] == releases.reports
+        await check_receipts(releases, callers.receipts.values(), database)
+        await check_old_joiner(releases)
+        data_dir = cluster.data_dirs["node1"]
+    await check_old_release_refuses(releases, data_dir)
+    code, output = await bitnexus(NEW, "verify", "--data-dir", data_dir, "--postgres", database)
+    assert 0 == code, output
