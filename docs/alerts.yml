@@ -22,6 +22,10 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} has an active alarm: run `bitnexus status` for details"
+      - alert: LedgerBlockRejected
+        expr: bitnexus_blocks_rejected > 0
+        annotations:
+          summary: "{{ $labels.instance }} disagrees with another member about a block: run `bitnexus status` for the reason"
       - alert: LedgerStalled
         expr: bitnexus_dependencies_stalled > 0
         for: 30s

@@ -77,10 +77,11 @@ spec:
           ports:
             - {name: peers, containerPort: 7001}
             - {name: https, containerPort: 8001}
-          startupProbe: # rebuilding the index can take minutes
-            httpGet: {path: /livez, port: https, scheme: HTTPS}
-            periodSeconds: 5
-            failureThreshold: 720
+          startupProbe: # an index rebuild can take hours, so fail only if progress stops
+            exec:
+              command: [bitnexus, node, wait, --live, --data-dir, /volume/node]
+            timeoutSeconds: 604800
+            failureThreshold: 3
           livenessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 10

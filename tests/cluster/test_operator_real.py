@@ -45,7 +45,6 @@ environment/bin/pip install --quiet --no-deps ./source
 SUBMIT = (
     """bitnexus submit --user alice --kind deposit --payload '{"amount": "1.00"}' --timeout 60"""
 )
-READY = "curl -s --fail --retry 60 --retry-delay 1 --retry-all-errors"
 ADDRESSES = ("10.77.0.1", "10.77.0.2", "10.77.0.3")
 ENTER = """
 disk=$1
@@ -85,6 +84,7 @@ stop() {
 start() {
     command=$(sed -n s/^ExecStart=//p /etc/systemd/system/bitnexus.service)
     chown -R bitnexus: /var/lib/bitnexus
+    [ ! -e /etc/bitnexus/backup.env ] || { set -a; . /etc/bitnexus/backup.env; set +a; }
     setsid setpriv --reuid=bitnexus --regid=bitnexus --clear-groups \\
         --inh-caps=+dac_read_search --ambient-caps=+dac_read_search \\
         $command < /dev/null >> /var/lib/journal 2>&1 &
@@ -227,10 +227,10 @@ def old_release(tmp_path_factory):
     return place / "environment"
 
 
-def begin(machines, desk, name):
+def begin(machines, desk, name, options=""):
     """The seven commands, and the one by which others use the cluster."""
     with machines.step("three secured nodes from nothing"):
-        desk.type(f"bitnexus cluster new {name} --nodes {','.join(ADDRESSES)}")
+        desk.type(f"bitnexus cluster new {name} --nodes {','.join(ADDRESSES)} {options}")
         for number, address in enumerate(ADDRESSES, 1):
             copy = f"{name}/node{number}"
             desk.type(f"scp -rp {copy} root@{address}: && rm {copy}/identity.key.unused")
@@ -333,8 +333,8 @@ def test_no_request_fails_while_versions_change(base, old_release):
     with ExitStack() as stack:
         machines = Machines(stack, base, {"bitnexus": old_release, "bitnexus-0.2": TODAY})
         desk = Terminal(stack, machines)
-        begin(machines, desk, "ledger")
-        ready = f"{READY} --cacert /var/lib/bitnexus/node/ca.crt"
+        begin(machines, desk, "ledger", "--no-recovery-key")
+        ready = "/opt/bitnexus-0.2/bin/bitnexus node wait --data-dir /var/lib/bitnexus/node"
         own = {address: Terminal(stack, machines, address) for address in ADDRESSES}
         for terminal in own.values():
             terminal.ask(f"cd {ROOT}")
@@ -342,17 +342,17 @@ def test_no_request_fails_while_versions_change(base, old_release):
             terminal.ask(f"git show {OLD_COMMIT}:docs/bitnexus.service > {unit}")
         with load(machines, desk) as recorded:
             with machines.step("from 0.1 to 0.2, once installed"):
-                for address, terminal in own.items():
+                for terminal in own.values():
                     terminal.type("ln -sfn /opt/bitnexus-0.2/bin/bitnexus /usr/local/bin/bitnexus")
                     terminal.type("cp docs/bitnexus.service /etc/systemd/system/")
                     terminal.type("systemctl daemon-reload && systemctl restart bitnexus")
-                    terminal.type(f"{ready} https://{address}:8001/readyz")
+                    terminal.type(ready)
             assert f'"version":"{VERSION}"' in desk.ask(version_of(ADDRESSES[-1]))
             with machines.step("back to 0.1"):
-                for address, terminal in own.items():
+                for terminal in own.values():
                     terminal.type("ln -sfn /opt/bitnexus/bin/bitnexus /usr/local/bin/bitnexus")
                     terminal.type("systemctl restart bitnexus")
-                    terminal.type(f"{ready} https://{address}:8001/readyz")
+                    terminal.type(ready)
             assert "version" not in desk.ask(version_of(ADDRESSES[-1]))
         check(desk, recorded)
         say(f"\n{machines.table()}")

@@ -1,0 +1,149 @@
+"""The manual's recipes for rotating keys and for a total loss, on three network namespaces.
+
+Each test types the commands of its recipe as the manual prints them. Run it as root:
+
+    ./tools/dev test tests/cluster/test_recipes_real.py --thorough -s
+"""
+
+import ctypes
+import json
+import re
+import shlex
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.test_host_names_real import NAMES
+from tests.cluster.test_host_names_real import pytestmark as needs_namespaces
+from tests.cluster.test_new_cluster_real import base
+from tests.cluster.test_operator_real import (
+    ADDRESSES,
+    SUBMIT,
+    TODAY,
+    Machines,
+    Terminal,
+    begin,
+    check,
+    load,
+    say,
+)
+from tests.house_rules import ROOT
+from tests.s3_fixture import BUCKET, KEY, SECRET, S3Proxy, s3_port
+
+__all__ = ["base", "s3_port"]
+
+pytestmark = [*needs_namespaces, pytest.mark.thorough, pytest.mark.timeout(1_800)]
+
+REPOSITORY = f"s3://{BUCKET}/ledger"
+WRITER = shlex.join((sys.executable, str(Path(__file__).with_name("run_payer.py"))))
+
+
+def recipe(page, heading):
+    """Return the commands of the first shell block under a heading, with the test's addresses."""
+    section = (ROOT / "docs" / page).read_text().partition(f"# {heading}\n")[2]
+    block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
+    block = block.replace("\\\n", "").replace("10.0.0.", "10.77.0.")
+    return block.replace("s3://acme-backups/ledger", REPOSITORY).splitlines()
+
+
+def follow(machines, desk, page, heading):
+    with machines.step(heading):
+        return "\n".join(desk.type(command) for command in recipe(page, heading))
+
+
+def keys(desk):
+    members = json.loads(desk.ask("bitnexus member list --json"))["members"]
+    return {one["name"]: one["public_key"] for one in members if one["role"] != "learner"}
+
+
+def test_a_node_key_and_the_authority_are_rotated_under_load(base):
+    with ExitStack() as stack:
+        machines = Machines(stack, base, {"bitnexus": TODAY})
+        desk = Terminal(stack, machines)
+        begin(machines, desk, "ledger")
+        before = keys(desk)
+        with load(machines, desk) as recorded:
+            follow(machines, desk, "operating.md", "Rotate a node's key")
+        after = keys(desk)
+        assert ["node2"] == [name for name in NAMES if before[name] != after[name]]
+
+        desk.ask("cp ca.crt old.crt")
+        first, *rest = recipe("new-cluster.md", "Rotate the certificate authority")
+        with machines.step("Rotate the certificate authority"):
+            desk.type(first)
+            with load(machines, desk) as more:  # this client has loaded both authorities
+                for command in rest:
+                    desk.type(command)
+                for address in ADDRESSES:
+                    fetch = f"curl -s --fail https://{address}:8001/livez --cacert"
+                    desk.ask(f"until {fetch} ca.crt; do :; done; ! {fetch} old.crt")
+                desk.ask(SUBMIT)
+        check(desk, recorded + more)
+
+
+def serve_s3(stack, namespace, upstream):
+    """Serve the test's S3 server on the loopback of a namespace, and return the settings."""
+
+    def listen():  # a socket stays in the namespace of the thread that created it
+        with Path("/run/netns", namespace).open("rb") as file:
+            assert 0 == ctypes.CDLL(None).setns(file.fileno(), 0)
+        return S3Proxy(upstream)
+
+    with ThreadPoolExecutor(1) as pool:
+        proxy = stack.enter_context(pool.submit(listen).result())
+    threading.Thread(target=proxy.serve_forever, args=(0.05,)).start()
+    stack.callback(proxy.shutdown)
+    endpoint = f"AWS_ENDPOINT_URL=http://127.0.0.1:{proxy.server_port}"
+    return [endpoint, f"AWS_ACCESS_KEY_ID={KEY}", f"AWS_SECRET_ACCESS_KEY={SECRET}"]
+
+
+def install_fresh_machines(machines, s3):
+    for name, address in zip(NAMES, ADDRESSES, strict=True):
+        machines.make_fresh(name)
+        directory = machines.base / "disks" / address / "etc/bitnexus"
+        directory.mkdir(exist_ok=True)
+        (directory / "backup.env").write_text("\n".join(s3[name]) + "\n")
+
+
+def await_backup(desk, beyond):
+    """Wait until the repository has a block after `beyond`, and return its last block."""
+    while True:
+        nodes = json.loads(desk.ask("bitnexus status --json --timeout 20"))["nodes"]
+        through = max(node["backup"]["index"] for node in nodes if node["reachable"])
+        if through > beyond:
+            return through
+        time.sleep(1)
+
+
+def test_the_ledger_survives_the_loss_of_all_machines(base, s3_port):
+    with ExitStack() as stack:
+        machines = Machines(stack, base, {"bitnexus": TODAY})
+        s3 = {name: serve_s3(stack, ns, s3_port) for name, ns in machines.hosts.places.items()}
+        install_fresh_machines(machines, s3)
+        desk = Terminal(stack, machines)
+        every_2_s = "for n in ledger/*/node.toml; do echo 'backup_interval_s = 2' >> $n; done"
+        begin(machines, desk, "ledger", f"--backup-repository {REPOSITORY} && {every_2_s}")
+        cluster_id = json.loads(desk.ask("bitnexus status --json"))["cluster_id"]
+        desk.ask(f"{{ {WRITER} pay ../receipts.jsonl & }} > ../writer.log 2>&1")
+        backed_up = await_backup(desk, 300)
+
+        machines.end_processes()
+        install_fresh_machines(machines, s3)
+        desk = Terminal(stack, machines)
+        desk.ask(f"mv ledger/recovery.key . && rm -r ledger && export {' '.join(s3['client0'])}")
+        assert cluster_id in follow(machines, desk, "backups.md", "Restore a lost cluster")
+
+        assert "All 3 nodes in sync" in desk.ask("bitnexus status --timeout 60")
+        found = json.loads(desk.ask(f"{WRITER} check ../receipts.jsonl {cluster_id}"))
+        say(f"\n{found}\n{machines.table()}")
+        assert found["recovered_at"] > backed_up
+        assert found["receipts_proved"] > 100
+        assert found["lost_s"] < 30
+        await_backup(desk, found["recovered_at"])
+        report = desk.ask(f"bitnexus verify --repository {REPOSITORY} --cluster-id {cluster_id}")
+        assert "forced a recovery with the recovery key" in report
