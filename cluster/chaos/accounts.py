@@ -11,21 +11,20 @@ from bitnexus.cluster.checker.check import NEVER_US, Write, WriteOutcome, known_
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.case import Case
-    from bitnexus.cluster.checker.check import Entry, Tally
+    from bitnexus.cluster.checker.check import Id, Tally
 
 EXPIRY_US: Final = 4_000_000
 """The time without faults within which a due hold must expire."""
 
 
-def submitted_entries(case: Case) -> list[Entry]:
-    """Return the chain's records, and the other decisions that the history shows as submitted.
+def unrecorded_ids(case: Case) -> set[Id]:
+    """Return the ids of the decisions whose requests the history does not show in full.
 
-    The leader creates expiries, and the clients of a fault test do not record their operations.
+    The leader creates expiries. The clients of a fault test record no account operations, and
+    record a conditional record without its condition.
     """
-    if not case.decided:
-        return case.chain
-    submitted = {one.id for one in case.operations if isinstance(one, Write) and not one.user}
-    return [entry for entry in case.chain if entry.user or entry.row.id in submitted]
+    decided = {entry.row.id for entry in case.chain if entry.row.place in case.decided}
+    return decided - {one.id for one in case.operations if isinstance(one, Write) and not one.user}
 
 
 def check_accounts(tally: Tally, case: Case) -> None:

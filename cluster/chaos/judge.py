@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from bitnexus.cluster.bench.timings import no_collection
-from bitnexus.cluster.chaos.accounts import check_accounts, submitted_entries
+from bitnexus.cluster.chaos.accounts import check_accounts, unrecorded_ids
 from bitnexus.cluster.chaos.case import Numbered, RunRule, rule_title, sort_lines
 from bitnexus.cluster.chaos.chains import check_chains, check_events, check_money
 from bitnexus.cluster.chaos.growth import Trend, check_growth
@@ -95,8 +95,9 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
         ledger = checker.tally_history(
             tally,
             case.operations,
-            submitted_entries(case),
+            case.chain,
             has_all_writes=not case.end.has_unrecorded_clients,
+            unrecorded=unrecorded_ids(case),
         )
         check_accounts(tally, case)
         check_chains(tally, case)

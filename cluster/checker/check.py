@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Container, Iterable, Iterator, Sequence
 
 NEVER_US: Final = 1 << 62
 """The completion time of an operation that never received a response."""
@@ -183,11 +183,13 @@ def tally_history(
     chain: Sequence[Entry],
     *,
     has_all_writes: bool = True,
+    unrecorded: Container[Id] = (),
 ) -> Ledger:
     """Check a history, add the results to `tally`, and return the indexed chain.
 
     If `has_all_writes` is false, an unrecorded client may have submitted any transaction at any
-    time. The rules that depend on a transaction's first submission are then skipped.
+    time. The rules that depend on a transaction's first submission are then skipped. They are also
+    skipped for the `unrecorded` ids, whose submitted content is unknown.
     """
     every = list(operations)
     writes = [each for each in every if isinstance(each, Write)]
@@ -195,10 +197,11 @@ def tally_history(
     lookups = [each for each in every if isinstance(each, Lookup)]
     sights = [each for each in every if isinstance(each, CommitObservation)]
     ledger = Ledger(chain, tally)
-    conflicts = check_writes(tally, ledger, writes)
+    known = [w for w in writes if w.outcome is not WriteOutcome.CONFLICT or w.id not in unrecorded]
+    conflicts = check_writes(tally, ledger, known)
     if has_all_writes:
         _check_conflicts(tally, ledger, conflicts)
-        _check_offered(tally, ledger, writes)
+        _check_offered(tally, ledger, writes, unrecorded)
         check_order(tally, ledger)
     else:
         ledger.offers = [None] * len(chain)
@@ -326,12 +329,14 @@ def _check_conflicts(tally: Tally, ledger: Ledger, conflicts: list[tuple[Write, 
             tally.breach(Rule.CONFLICT_FUTURE, detail, write, offer)
 
 
-def _check_offered(tally: Tally, ledger: Ledger, writes: Sequence[Write]) -> None:
+def _check_offered(
+    tally: Tally, ledger: Ledger, writes: Sequence[Write], unrecorded: Container[Id]
+) -> None:
     tally.looked[Rule.OFFERED] += len(ledger.chain)
     unexplained = {
         entry.row.id: entry.row.place
         for entry, offer in zip(ledger.chain, ledger.offers, strict=True)
-        if offer is None
+        if offer is None and entry.row.id not in unrecorded
     }
     if not unexplained:
         return

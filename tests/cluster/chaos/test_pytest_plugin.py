@@ -20,6 +20,7 @@ from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.recording import RecordingClient
 from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
+from bitnexus.cluster.checker.bank import BankRule
 from bitnexus.cluster.checker.check import Rule
 from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient, NewTransaction
@@ -331,3 +332,32 @@ def test_blocking_client_in_a_forked_server_does_not_fail_the_test(ledger_cluste
         server.start()
         server.join()
         assert 1 == len(list(ledger.transactions("ada")))
+
+
+WALLET = """
+import pytest
+from bitnexus import ConflictError, DeclinedError
+
+def test_it(ledger_cluster):
+    with ledger_cluster.blocking_client() as ledger:
+        ledger.open_account("bank", currency="EUR", floor=None)
+        ledger.open_account("ada", currency="EUR")
+        deposit = ledger.transfer("bank", "ada", "5", "EUR")
+        assert ledger.receipt(deposit.id).status == "committed"
+        order = {"user_id": "ada", "kind": "order", "payload": "tea"}
+        first = ledger.record_transaction(**order, if_last=None)
+        with pytest.raises(DeclinedError):
+            ledger.record_transaction(**order, key="second", if_last=None)
+        with pytest.raises(ConflictError):
+            ledger.record_transaction(**order, key="second", if_last=first.id)
+        assert len(list(ledger.transactions("ada"))) == 1
+"""
+
+
+@pytest.mark.cluster
+def test_transfers_and_conditional_records_are_replayed_and_violate_no_rule(tmp_path):
+    keep = tmp_path / "keep"
+    code, output = run_pytest(tmp_path, "--ledger-keep", str(keep), code=WALLET)
+    assert 0 == code, output
+    verdict = judge(HistoryReader(*keep.glob("*/history.jsonl")))
+    assert 5 == next(rule.looked_at for rule in verdict.rules if rule.rule == BankRule.SUMS)
