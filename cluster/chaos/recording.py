@@ -5,10 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from msgspec.structs import replace
+
 from bitnexus.cluster.chaos.evidence import page_fields, place_of
 from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, Write, digest
 from bitnexus.cluster.chaos.history import Receipt as ReceiptLine
 from bitnexus.cluster.chaos.workloads import transfer_of
+from bitnexus.cluster.checker.bank import ACCEPTED
 from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.client.blocking import Ledger
 from bitnexus.node.client.http_calls import as_uuid
@@ -94,7 +97,9 @@ class RecordingClient(LedgerClient):
             outcome = error
             raise
         finally:
-            self._add(self._write(new, raw, start_us, outcome))
+            write = self._write(new, raw, start_us, outcome)
+            is_decided = if_last is not UNCHANGED and write.outcome is Outcome.OK
+            self._add(replace(write, verdict=ACCEPTED) if is_decided else write)
         return outcome
 
     async def record_transactions(
