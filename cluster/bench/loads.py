@@ -11,15 +11,16 @@ import asyncio
 import json
 import os
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
-from itertools import cycle, islice
+from itertools import cycle, islice, repeat
 from typing import TYPE_CHECKING, Final
 
 import uvloop
 
+from bitnexus.cluster.bench import bank
 from bitnexus.cluster.bench.connection import Connection, make_post
 from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
 from bitnexus.cluster.bench.plan import LEDGER
@@ -29,6 +30,7 @@ from bitnexus.cluster.bench.stage import (
     SUBMIT_PATH,
     USER,
     batch_body,
+    exchange_for,
     single_body,
     submit_for,
     transaction,
@@ -50,6 +52,11 @@ if TYPE_CHECKING:
 
 PAGE_ROWS: Final = 100
 BATCHES_IN_FLIGHT: Final = 8
+STALLS: Final = {
+    Workload.BATCHED: Workload.STALL,
+    Workload.TRANSFER_BATCHED: Workload.TRANSFER_STALL,
+}
+"""The stall that is measured during each of these workloads."""
 _UNTIL_INDEXED: Final = "until they are indexed"
 _CURVE_KEY_BYTES: Final = 32
 _TIMEOUT_MS: Final = 10_000
@@ -61,8 +68,9 @@ Call = Callable[[], Awaitable[object]]
 
 async def measure_loads(stage: Stage, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
     """Measure each workload of `LOADS` that the plan includes. Raises BenchError."""
-    if plan.wants(Workload.STALL) and not plan.wants(Workload.BATCHED):
-        await _measure(stage, plan, recorder, wrk, Workload.BATCHED)
+    for workload, stall in STALLS.items():
+        if plan.wants(stall) and not plan.wants(workload):
+            await _measure(stage, plan, recorder, wrk, workload)
     for workload in recorder.wanted(plan, LOADS):
         await _measure(stage, plan, recorder, wrk, workload)
 
@@ -74,6 +82,8 @@ async def _measure(
     trials: list[Trial] = []
     stalls_ms = []
     for _ in range(plan.rounds):
+        if load.prepare is not None:
+            await load.prepare(stage)
         await stage.rest()
         used_s = cpu_s(stage.all_processes())
         timings = await load.run(stage, wrk, plan.seconds)
@@ -90,9 +100,9 @@ async def _measure(
         trials.append({measure: values[measure] for measure in load.measures})
     if plan.wants(workload):
         recorder.add_median(LEDGER, workload, trials, load.note)
-    if workload is Workload.BATCHED and plan.wants(Workload.STALL):
+    if workload in STALLS and plan.wants(STALLS[workload]):
         note = "the latest tick of any node's loop; ticks are 10 ms apart"
-        recorder.add(LEDGER, Workload.STALL, {Measure.WORST_MS: max(stalls_ms)}, note)
+        recorder.add(LEDGER, STALLS[workload], {Measure.WORST_MS: max(stalls_ms)}, note)
 
 
 async def _worst_stall_ms(stage: Stage) -> float:
@@ -150,12 +160,64 @@ def _sequential(url_of: Callable[[Stage], Awaitable[str]]) -> Run:
     return run
 
 
-async def _submit_batches(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timings:
-    started = time.perf_counter()
-    submit = partial(submit_for, await stage.leader_url(), batch_body(), seconds)
-    loads = await asyncio.gather(*(asyncio.to_thread(submit) for _ in range(BATCHES_IN_FLIGHT)))
-    latencies_s = [one for load in loads for one in load]
-    return Timings.of(latencies_s, elapsed_s=time.perf_counter() - started)
+def _plain_batches(url: str, _accounts: int) -> Iterator[bytes]:
+    return repeat(make_post(url + SUBMIT_PATH, batch_body()))
+
+
+def _random_id_batches(url: str, _accounts: int) -> Iterator[bytes]:
+    one = json.dumps({"id": "%s"} | transaction())
+    template = f'{{"transactions":[{",".join([one] * BATCH)}]}}'
+    while True:
+        ids = os.urandom(TRANSACTION_ID_BYTES * BATCH).hex(" ", TRANSACTION_ID_BYTES).split()
+        texts = [f"{i[:8]}-{i[8:12]}-{i[12:16]}-{i[16:20]}-{i[20:]}" for i in ids]
+        yield make_post(url + SUBMIT_PATH, (template % tuple(texts)).encode())
+
+
+def _mixed_batches(url: str, accounts: int) -> Iterator[bytes]:
+    for pair in zip(
+        _plain_batches(url, accounts), bank.transfer_requests(url, accounts), strict=True
+    ):
+        yield from pair
+
+
+def _exchange(requests_of: Callable[[str, int], Iterable[bytes]], clients: int = 1) -> Run:
+    """Return a load of threads that each send `requests_of(url, accounts)` to the leader."""
+
+    async def run(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timings:
+        url = await stage.leader_url()
+        loads = [requests_of(url, stage.accounts) for _ in range(clients)]
+        started = time.perf_counter()
+        done = await asyncio.gather(
+            *(asyncio.to_thread(exchange_for, url, load, seconds) for load in loads)
+        )
+        latencies_s = [one for load in done for one in load]
+        return Timings.of(latencies_s, elapsed_s=time.perf_counter() - started)
+
+    return run
+
+
+def _bank_script(shape: str, path: str) -> Run:
+    """Return a load of 64 clients that run `bank.SCRIPT` against the leader."""
+
+    async def run(stage: Stage, wrk: Wrk | None, seconds: float) -> Timings:
+        if wrk is None:
+            raise BenchError(MISSING)
+        url = await stage.leader_url() + path
+        environment = {"BENCH_ACCOUNTS": str(stage.accounts), "BENCH_SHAPE": shape}
+        return await wrk.run(
+            url, clients=64, seconds=seconds, script=bank.SCRIPT, environment=environment
+        )
+
+    return run
+
+
+async def _restart_follower(stage: Stage, _wrk: Wrk | None, _seconds: float) -> Timings:
+    return Timings.of([(await stage.restart_follower())[1]])
+
+
+async def _restart_all(stage: Stage) -> None:
+    await bank.open_accounts(stage)
+    await stage.cluster.restart_all()
 
 
 async def _call_client(stage: Stage, _wrk: Wrk | None, seconds: float) -> Timings:
@@ -242,6 +304,22 @@ class Load:
         Measure.P99_MS,
         Measure.CPU_MS_PER_1000,
     )
+    prepare: Callable[[Stage], Awaitable[None]] | None = None
+    """Runs before each round, and is not measured."""
+
+
+def _batches(
+    requests_of: Callable[[str, int], Iterable[bytes]],
+    prepare: Callable[[Stage], Awaitable[None]] | None = None,
+) -> Load:
+    note = f"{BATCH:,} a request, 8 under way, {_UNTIL_INDEXED}"
+    measures = Measure.PER_S, Measure.CPU_MS_PER_1000
+    return Load(_exchange(requests_of, BATCHES_IN_FLIGHT), note, BATCH, measures, prepare)
+
+
+def _reads(suffix: str, note: str = "") -> Load:
+    run = _exchange(partial(bank.read_requests, suffix=suffix))
+    return Load(run, note, measures=(Measure.P50_MS, Measure.P99_MS), prepare=bank.open_accounts)
 
 
 def _singly(callers: int, connections: int) -> Load:
@@ -278,12 +356,8 @@ LOADS: Final = {
     Workload.PORT_READY: Load(
         _in_thread(_submit_encoded), f"{_BATCHES}, encoded beforehand, {_UNTIL_INDEXED}", BATCH
     ),
-    Workload.BATCHED: Load(
-        _submit_batches,
-        f"{BATCH:,} a request, 8 under way, {_UNTIL_INDEXED}",
-        BATCH,
-        (Measure.PER_S, Measure.CPU_MS_PER_1000),
-    ),
+    Workload.BATCHED: _batches(_plain_batches),
+    Workload.BATCHED_RANDOM: _batches(_random_id_batches),
     Workload.READ_64: Load(_get("receipts/{}"), "receipts", measures=_NO_CPU),
     Workload.LOCAL_READ_64: Load(
         _get("receipts/{}?consistency=local"), "receipts", measures=_NO_CPU
@@ -293,4 +367,29 @@ LOADS: Final = {
         f"{PAGE_ROWS} rows, 64 clients",
         measures=_NO_CPU,
     ),
+    Workload.TRANSFER_SEQUENTIAL: Load(
+        _exchange(partial(bank.transfer_requests, size=1)),
+        measures=_OF_ONE,
+        prepare=bank.open_accounts,
+    ),
+    Workload.TRANSFER_64: Load(
+        _bank_script("spread", bank.TRANSFERS_PATH), prepare=bank.open_accounts
+    ),
+    Workload.TRANSFER_HOT: Load(
+        _bank_script("hot", bank.TRANSFERS_PATH), prepare=bank.open_accounts
+    ),
+    Workload.TRANSFER_BATCHED: _batches(bank.transfer_requests, bank.open_accounts),
+    Workload.TRANSFER_SKEWED: _batches(
+        partial(bank.transfer_requests, is_skewed=True), bank.open_accounts
+    ),
+    Workload.MIXED: _batches(_mixed_batches, bank.open_accounts),
+    Workload.BALANCE_64: Load(
+        _bank_script("balance", bank.ACCOUNTS_PATH), measures=_NO_CPU, prepare=bank.open_accounts
+    ),
+    Workload.BALANCE: _reads(""),
+    Workload.STATEMENT: _reads(
+        f"/entries?limit={bank.STATEMENT_ROWS}", f"{bank.STATEMENT_ROWS} entries"
+    ),
+    Workload.RESTART: Load(_restart_follower, "until it is ready", measures=(Measure.P50_MS,)),
+    Workload.TRANSFER_COLD: _batches(bank.transfer_requests, _restart_all),
 }

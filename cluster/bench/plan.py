@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from collections import defaultdict
 from dataclasses import dataclass, field, replace
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -9,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bench.figures import Figure, LoadPoint, Measure, Skipped, Subject, Workload
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     Trial = Mapping[Measure, float]
     """The values measured in one round."""
@@ -32,13 +34,22 @@ class Plan:
     """Chain size for the memory, catch-up, verification and checkpoint workloads."""
     multiples: tuple[float, ...] = (0.25, 0.5, 1.0, 2.0, 10.0)
     """Multiples of the measured capacity to offer, in this order."""
+    file_rows: int = 400_000
+    """Transactions in an imported file."""
+    python: str = sys.executable
+    """The interpreter whose installation runs the three-node loads and the commands."""
 
     def wants(self, *workloads: Workload) -> bool:
         return not self.workloads.isdisjoint(workloads)
 
 
 QUICK: Final = Plan(
-    seconds=1.0, rounds=1, failovers=3, transactions=10_000, multiples=(0.5, 1.0, 2.0)
+    seconds=1.0,
+    rounds=1,
+    failovers=3,
+    transactions=10_000,
+    multiples=(0.5, 1.0, 2.0),
+    file_rows=10_000,
 )
 """A smoke test. It is too short for meaningful results."""
 
@@ -82,6 +93,11 @@ class Recorder:
         values = {measure: median(trial[measure] for trial in trials) for measure in trials[0]}
         self.add(subject, workload, values, note)
 
+    def add_as(self, subject: str, figures: Iterable[Figure]) -> None:
+        """Add the figures of another run of this ledger under the name `subject`."""
+        for one in figures:
+            self.add(subject, one.workload, {one.measure: one.value}, one.note)
+
     def skip(self, what: str, why: str) -> None:
         self.report(f"{what}: skipped: {why}")
         self.skipped.append(Skipped(what, why))
@@ -92,3 +108,14 @@ class Recorder:
             if plan.wants(workload):
                 self.report(workload.value)
                 yield workload
+
+
+def merge(figures: Iterable[Figure]) -> list[Figure]:
+    """Combine each figure's rounds into their median, or their maximum for a worst-case measure."""
+    rounds: defaultdict[tuple[str, Workload, Measure, str], list[float]] = defaultdict(list)
+    for one in figures:
+        rounds[one.subject, one.workload, one.measure, one.note].append(one.value)
+    return [
+        Figure(*key[:3], max(values) if key[2] is Measure.WORST_MS else median(values), key[3])
+        for key, values in rounds.items()
+    ]

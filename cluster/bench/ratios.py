@@ -9,6 +9,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.limits import Bound, bound_of
 from bitnexus.cluster.bench.plan import LEDGER, MACHINE
@@ -26,6 +28,15 @@ AT_THE_PORT: Final = {
     Workload.BATCHED: Workload.PORT_READY,
 }
 """The client port equivalent of each HTTP workload. All stores use pre-encoded batches."""
+AS_PLAIN: Final = {
+    Workload.TRANSFER_SEQUENTIAL: Workload.SEQUENTIAL,
+    Workload.TRANSFER_64: Workload.SINGLE_64,
+    Workload.TRANSFER_HOT: Workload.SINGLE_64,
+    Workload.TRANSFER_BATCHED: Workload.BATCHED,
+    Workload.MIXED: Workload.BATCHED,
+}
+"""The workload of plain records with which each transfer workload is compared."""
+PLAIN_RECORDS: Final = "our plain records"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,10 +83,17 @@ def shares_of(result: Result) -> list[Share]:
 
 
 def peers_of(result: Result) -> list[PeerRatio]:
-    """Compare this ledger with each other store, sorted by workload and measure."""
+    """Compare this ledger with each other store, and its transfers with its plain records.
+
+    The ratios are sorted by workload and measure.
+    """
     ours = {(one.workload, one.measure): one for one in result.figures if one.subject == LEDGER}
     own_protocol = {one.name: one.own_protocol for one in result.subjects}
     ratios = []
+    for (workload, measure), transfers in ours.items():
+        if workload in AS_PLAIN and (plain := ours.get((AS_PLAIN[workload], measure))):
+            ratio = times_better(transfers, transfers.value, plain.value)
+            ratios.append(PeerRatio(transfers, replace(plain, subject=PLAIN_RECORDS), ratio))
     for theirs in result.figures:
         if theirs.subject in {LEDGER, MACHINE}:
             continue

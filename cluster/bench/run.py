@@ -12,11 +12,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.bench.commands import COMMANDS, measure_commands
 from bitnexus.cluster.bench.failover import measure_failovers
 from bitnexus.cluster.bench.figures import BenchError, Measure, Result, Subject, Workload
 from bitnexus.cluster.bench.growth import measure_archive, measure_catch_up, measure_memory
 from bitnexus.cluster.bench.limits import measure_limits
-from bitnexus.cluster.bench.loads import LOADS, measure_loads
+from bitnexus.cluster.bench.loads import LOADS, STALLS, measure_loads
 from bitnexus.cluster.bench.machine import describe_commit, describe_machine, describe_versions
 from bitnexus.cluster.bench.overload import measure_overload
 from bitnexus.cluster.bench.plan import LEDGER, Recorder
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from collections.abc import Set as AbstractSet
 
+    from bitnexus.cluster.bench.figures import Machine
     from bitnexus.cluster.bench.plan import Plan
     from bitnexus.cluster.bench.stage import Stage
     from bitnexus.cluster.bench.wrk import Wrk
@@ -51,16 +53,13 @@ _ON_CLUSTERS_OF_THEIR_OWN: Final = (
     {Workload.FAILOVER_TUNED},
     {Workload.CATCH_UP},
     {Workload.VERIFY, Workload.CHECKPOINT, Workload.BARE_COPY},
+    COMMANDS,
 )
 """Each set of workloads shares one cluster."""
 _ON_THREE_NODES: Final = (
     {Workload.IDLE},
     {Workload.MEMORY},
-    *(
-        {load, Workload.STALL} if load is Workload.BATCHED else {load}
-        for load in LOADS
-        if load not in _OTHER_SIZES
-    ),
+    *({load, STALLS.get(load, load)} for load in LOADS if load not in _OTHER_SIZES),
     {Workload.OVERLOAD},
 )
 """Workloads that run in this order on one cluster. The first two need an empty chain."""
@@ -84,6 +83,11 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
         for workloads in _ON_CLUSTERS_OF_THEIR_OWN:
             part = _only(plan, workloads)
             await _try(part, partial(_measure_alone, directory, part, recorder, wrk), recorder)
+    return result_of(plan, machine, recorder)
+
+
+def result_of(plan: Plan, machine: Machine, recorder: Recorder) -> Result:
+    """Return the result of a finished run."""
     if any(one.subject == LEDGER for one in recorder.figures):
         recorder.subjects.append(
             Subject(LEDGER, VERSION, "on the disks of a majority, fsynced", is_durable=True)
@@ -127,7 +131,7 @@ def _leaves(group: BaseExceptionGroup[Exception]) -> list[BaseException]:
 
 
 async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
-    async with running(options_for(directory, nodes=3)) as stage:
+    async with running(options_for(directory, nodes=3, python=plan.python)) as stage:
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)
             await _try(part, partial(_measure_stage, stage, part, recorder, wrk), recorder)
@@ -152,3 +156,4 @@ async def _measure_alone(directory: Path, plan: Plan, recorder: Recorder, wrk: W
     await measure_failovers(directory, plan, recorder)
     await measure_catch_up(directory / "catch-up", plan, recorder)
     await measure_archive(directory / "archive", plan, recorder)
+    await measure_commands(directory / "commands", plan, recorder)

@@ -14,7 +14,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
-from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from random import Random
@@ -36,7 +35,6 @@ from bitnexus.cluster.bench.stage import (
     running,
     transaction,
     wait_applied,
-    wait_until,
 )
 from bitnexus.cluster.bench.timings import Timings
 from bitnexus.cluster.local.directory import free_ports
@@ -62,7 +60,6 @@ _LAST: Final = 500_000
 """The number of most recent transactions over which throughput is measured at each size."""
 _LOOKUPS: Final = 400
 _PAGE: Final = 100
-_POLL_S: Final = 0.005
 CONNECTIONS: Final = 8
 USERS: Final = 100_000
 REGULARS: Final = 40
@@ -140,8 +137,8 @@ async def _measure_size(grown: _Ledger, count: int, directory: Path) -> SizeFigu
             small_s, _ = await small.load(half)
             second_s, second_cpu_s = await grown.load(count - half)
             figures = _sizes_of(grown)
-            small_url, _ = await _restart_follower(small.stage)
-            grown_url, restart_s = await _restart_follower(grown.stage)
+            small_url, _ = await small.stage.restart_follower()
+            grown_url, restart_s = await grown.stage.restart_follower()
             asked = (small_url, small.loader), (grown_url, grown.loader)
             small_found, found = await asyncio.to_thread(_look_up, *asked)
     del small_found["bare"]
@@ -221,22 +218,6 @@ def _ask(connection: Connection, url: str, target: str) -> float:
     if response.status != HTTPStatus.OK:
         raise BenchError(f"{target} returned status {response.status}: {response.body[:200]!r}")
     return latency
-
-
-async def _restart_follower(stage: Stage) -> tuple[str, float]:
-    """Kill a follower. Return its URL and the seconds from its restart until it was ready."""
-    leader = await stage.leader()
-    name = next(name for name in stage.urls if name != leader)
-    before = stage.cluster.node(name).pid
-    await stage.cluster.kill(name)
-
-    async def is_back() -> bool:
-        return stage.cluster.node(name).pid not in {None, before}
-
-    await wait_until(is_back, what=f"{name} to restart", poll_s=_POLL_S)
-    started = time.perf_counter()
-    await wait_until(partial(stage.is_ready, name), what=f"{name} to be ready", poll_s=_POLL_S)
-    return stage.urls[name], time.perf_counter() - started
 
 
 def raw_bytes() -> int:

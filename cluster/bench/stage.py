@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
+import sys
+import time
 from contextlib import asynccontextmanager
+from functools import partial
 from http import HTTPStatus
+from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bench.connection import Connection, make_get, make_post
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import with_children
-from bitnexus.cluster.bench.timings import repeat
 from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.process import Backoff
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
+from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster, node_command
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
     from pathlib import Path
 
 SUBMIT_PATH: Final = "/api/v1/ledger/transactions"
 USER: Final = "user-4711"
 BATCH: Final = 1_000
+ACCOUNTS: Final = 10_000
+_POLL_S: Final = 0.005
 _METRIC_PREFIX: Final = "bitnexus_"
 _REQUEST_TIMEOUT_S: Final = 5.0
 _REST_TIMEOUT_S: Final = 60.0
@@ -49,6 +55,9 @@ class Stage:
         self.cluster = cluster
         self.urls = dict(zip(cluster.names, cluster.urls, strict=True))
         self.client_urls = dict(zip(cluster.names, cluster.client_urls, strict=True))
+        self.accounts = ACCOUNTS
+        """The number of accounts that the transfer workloads use."""
+        self.has_accounts = False
 
     async def leader(self) -> str:
         return (await self.cluster.wait_for_leader(timeout_s=_REST_TIMEOUT_S)).node
@@ -112,6 +121,21 @@ class Stage:
         await wait_until(is_at_rest, what=f"{name} to become idle", timeout_s=_REST_TIMEOUT_S)
         return indexed
 
+    async def restart_follower(self) -> tuple[str, float]:
+        """Kill a follower. Return its URL and the seconds from its restart until it was ready."""
+        leader = await self.leader()
+        name = next(name for name in self.urls if name != leader)
+        before = self.cluster.node(name).pid
+        await self.cluster.kill(name)
+
+        async def is_back() -> bool:
+            return self.cluster.node(name).pid not in {None, before}
+
+        await wait_until(is_back, what=f"{name} to restart", poll_s=_POLL_S)
+        started = time.perf_counter()
+        await wait_until(partial(self.is_ready, name), what=f"{name} to be ready", poll_s=_POLL_S)
+        return self.urls[name], time.perf_counter() - started
+
     async def fill(self, transactions: int) -> None:
         url = await self.leader_url() + SUBMIT_PATH
         await asyncio.to_thread(_fill, url, transactions)
@@ -130,6 +154,7 @@ def options_for(
     nodes: int,
     heartbeat_ms: int | None = None,
     election_timeout_ms: tuple[int, int] | None = None,
+    python: str = sys.executable,
 ) -> ClusterOptions:
     """Return options for a cluster on free ports, with quick restarts and no PostgreSQL."""
     return ClusterOptions(
@@ -138,6 +163,7 @@ def options_for(
         client_port=FREE_PORT,
         heartbeat_ms=heartbeat_ms,
         election_timeout_ms=election_timeout_ms,
+        command=lambda node_dir: (python, *node_command(node_dir)[1:]),
         backoff=lambda: Backoff(first_s=0.1, limit_s=0.1),
     )
 
@@ -194,15 +220,28 @@ def post(url: str, body: bytes) -> None:
 
 def submit_for(url: str, body: bytes, seconds: float) -> list[float]:
     """Submit `body` sequentially for `seconds`, and return the latency of each request."""
-    request = make_post(url + SUBMIT_PATH, body)
+    return exchange_for(url, repeat(make_post(url + SUBMIT_PATH, body)), seconds)
+
+
+def exchange_for(url: str, requests: Iterable[bytes], seconds: float = math.inf) -> list[float]:
+    """Send requests sequentially for `seconds`, and return the latency of each.
+
+    Raises BenchError if a request fails, or if a transfer in a batch is not posted.
+    """
+    latencies_s: list[float] = []
     with Connection(url) as connection:
-
-        def submit() -> None:
+        deadline = time.perf_counter() + seconds
+        for request in requests:
+            started = time.perf_counter()
+            if started >= deadline:
+                break
             response = connection.exchange(request)
-            if response.status != HTTPStatus.CREATED:
-                raise BenchError(f"a submit returned status {response.status}")
-
-        return repeat(submit, seconds)
+            latencies_s.append(time.perf_counter() - started)
+            body = response.body
+            is_short = body.startswith(b'{"results"') and body.count(b'"posted"') < BATCH
+            if is_short or response.status not in {HTTPStatus.OK, HTTPStatus.CREATED}:
+                raise BenchError(f"a request returned status {response.status}: {body[:200]!r}")
+    return latencies_s
 
 
 def _fill(url: str, transactions: int) -> None:

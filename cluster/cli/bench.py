@@ -169,6 +169,44 @@ def growth(
     _finish(found, output=output, pictures=None, as_json=as_json)
 
 
+@bench_app.command()
+def accounts(
+    *,
+    count: Annotated[
+        int,
+        typer.Option("--accounts", min=2, max=9_999_999, metavar="N", help="Number of accounts."),
+    ] = 1_000_000,
+    transfers: Annotated[
+        int, typer.Option(min=0, max=1_000_000_000, metavar="N", help="Number of transfers.")
+    ] = 10_000_000,
+    seconds: SecondsOption = None,
+    rounds: RoundsOption = None,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Compare a ledger of many accounts and transfers with a ledger of 10,000 accounts.
+
+    The default sizes need about 15 GB in TMPDIR.
+    """
+    import asyncio
+
+    from bitnexus.cluster.bench.figures import BenchError
+    from bitnexus.cluster.bench.many_accounts import measure_many_accounts
+    from bitnexus.cluster.bench.plan import make_plan
+
+    run = measure_many_accounts(
+        make_plan(seconds=seconds, rounds=rounds, quick=False),
+        accounts=count,
+        transfers=transfers,
+        report=lambda line: typer.echo(line, err=True),
+    )
+    try:
+        found = asyncio.run(run)
+    except (BenchError, OSError) as error:
+        raise CommandError(str(error), ExitCode.FAILED) from error
+    _finish(found, output=output, pictures=None, as_json=as_json)
+
+
 def _measure(plan: Plan) -> Result:
     import asyncio
 

@@ -1,7 +1,7 @@
 """`python -m tools.bench`: benchmarks this ledger, its peers and the machine's limits in one run.
 
     python -m tools.bench [--quick] [--only SUBJECT]... [--workload NAME]...
-                          [--output FILE.json] [--pictures DIRECTORY]
+                          [--transfers] [--baseline PYTHON] [--output FILE.json] [--pictures DIRECTORY]
 
 It prints all figures and the ratios between this ledger and each peer. `bitnexus bench show` prints
 a saved result again. A peer that is not installed is skipped, with installation instructions. A
@@ -20,7 +20,8 @@ from bitnexus.cluster.bench.figures import BenchError, Workload, write_result
 from bitnexus.cluster.bench.plan import LEDGER, make_plan
 from bitnexus.cluster.bench.report import print_result, write_pictures
 from bitnexus.cluster.local.process import raise_file_limit
-from tools.bench.run import PEERS, run_all
+from tools.bench.double_entry import DoubleEntry
+from tools.bench.run import PEERS, TRANSFERS, run_all
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,7 +47,7 @@ def choose(words: Sequence[str]) -> tuple[bool, tuple[type[Store], ...]]:
     return LEDGER in chosen, tuple(peer for peer in PEERS if peer.name in chosen)
 
 
-def main() -> int:
+def make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tools.bench", description="Benchmark this ledger against other stores."
     )
@@ -64,11 +65,29 @@ def main() -> int:
         metavar="NAME",
         help="run only this workload, named as in the results table",
     )
+    parser.add_argument(
+        "--transfers",
+        action="store_true",
+        help="compare transfers with SQL and with plain records, and time the commands",
+    )
+    parser.add_argument(
+        "--baseline",
+        type=Path,
+        metavar="PYTHON",
+        help="also measure plain records and the commands in the release that PYTHON has installed",
+    )
     parser.add_argument("--seconds", type=float, help="duration of each round")
     parser.add_argument("--rounds", type=int, help="rounds to take the median of")
     parser.add_argument("--output", type=Path, help="save the results to this JSON file")
     parser.add_argument("--pictures", type=Path, help="write SVG charts to this directory")
-    arguments = parser.parse_args()
+    return parser
+
+
+def main() -> int:
+    arguments = make_parser().parse_args()
+    if arguments.transfers:
+        arguments.only = arguments.only or [LEDGER, DoubleEntry.name]
+        arguments.workload = arguments.workload or TRANSFERS
     plan = make_plan(
         quick=arguments.quick,
         seconds=arguments.seconds,
@@ -78,7 +97,9 @@ def main() -> int:
     raise_file_limit()  # servers inherit the limit, which caps their client connections
     try:
         with_ledger, peers = choose(arguments.only)
-        result = asyncio.run(run_all(plan, peers, with_ledger=with_ledger, report=_say))
+        result = asyncio.run(
+            run_all(plan, peers, with_ledger=with_ledger, report=_say, baseline=arguments.baseline)
+        )
         print_result(result)
         if arguments.output is not None:
             write_result(result, arguments.output)

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
-from statistics import median
 from typing import TYPE_CHECKING, Final
 
 import httpx
 import msgspec
 import psycopg
 
-from bitnexus.cluster.bench.figures import BenchError, Figure, Measure, Result, Workload
-from bitnexus.cluster.bench.plan import Recorder
-from bitnexus.cluster.bench.ratios import AT_THE_PORT
+from bitnexus.cluster.bench.commands import COMMANDS
+from bitnexus.cluster.bench.figures import BenchError, Result, Workload
+from bitnexus.cluster.bench.plan import Recorder, merge
+from bitnexus.cluster.bench.ratios import AS_PLAIN, AT_THE_PORT
 from bitnexus.cluster.bench.run import measure as measure_ledger
+from tools.bench.double_entry import DoubleEntry
 from tools.bench.etcd import Etcd
 from tools.bench.mnesia import Mnesia
 from tools.bench.postgres import Postgres, WithStandbys
@@ -30,15 +30,36 @@ from tools.bench.raftos import Raftos
 from tools.bench.store import measure
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Sequence
 
     from bitnexus.cluster.bench.plan import Plan
     from tools.bench.store import Store
 
-PEERS: Final[tuple[type[Store], ...]] = (Etcd, Postgres, WithStandbys, Mnesia, Raftos)
-IN_TURNS: Final = frozenset(
-    {*AT_THE_PORT, *AT_THE_PORT.values(), Workload.READ_64, Workload.LOCAL_READ_64}
+PEERS: Final[tuple[type[Store], ...]] = (Etcd, Postgres, WithStandbys, DoubleEntry, Mnesia, Raftos)
+PLAIN: Final = frozenset(
+    {
+        *AT_THE_PORT,
+        *AT_THE_PORT.values(),
+        Workload.BATCHED_RANDOM,
+        Workload.READ_64,
+        Workload.LOCAL_READ_64,
+    }
 )
+"""The workloads that a baseline release runs in every round."""
+TRANSFERS: Final = frozenset(
+    {
+        *AS_PLAIN,
+        *AS_PLAIN.values(),
+        Workload.BATCHED_RANDOM,
+        Workload.BALANCE_64,
+        Workload.STALL,
+        Workload.TRANSFER_STALL,
+        *COMMANDS,
+    }
+)
+"""The workloads that `--transfers` selects."""
+BASELINE: Final = "baseline release"
+IN_TURNS: Final = PLAIN | TRANSFERS - COMMANDS
 """The ledger's workloads that run in every round. Its other workloads run once."""
 STEP_TIMEOUT_S: Final = 900.0
 _EXPECTED: Final = (BenchError, OSError, httpx.HTTPError, psycopg.Error)
@@ -51,11 +72,16 @@ async def run_all(
     *,
     with_ledger: bool,
     report: Callable[[str], None],
+    baseline: Path | None = None,
 ) -> Result:
-    """Measure the ledger, the machine and the installed peers."""
+    """Measure the ledger, the machine and the installed peers.
+
+    `baseline` is the interpreter of an environment with another release, which is also a peer.
+    """
     ours = plan.workloads if with_ledger else frozenset[Workload]()
     base = await measure_ledger(replace(plan, workloads=ours - IN_TURNS), report=report)
     recorder = Recorder(report, [*base.subjects], [*base.figures], [*base.load], [*base.skipped])
+    await _measure_baseline(baseline, replace(plan, workloads=ours & COMMANDS), recorder)
     present = [peer for peer in peers if peer.version() is not None]
     for peer in peers:
         if peer not in present:
@@ -68,6 +94,7 @@ async def run_all(
             recorder.subjects += measured.subjects
             recorder.figures += measured.figures
             recorder.skipped += measured.skipped
+            await _measure_baseline(baseline, replace(turn, workloads=ours & PLAIN), recorder)
         for peer in tuple(present):
             if not await take_turn(peer, plan, recorder, is_last=number == plan.rounds):
                 present.remove(peer)
@@ -79,12 +106,22 @@ async def run_all(
     )
 
 
+async def _measure_baseline(python: Path | None, plan: Plan, recorder: Recorder) -> None:
+    if python is not None and plan.workloads:
+        report = _numbered(recorder.report, BASELINE)
+        measured = await measure_ledger(replace(plan, python=str(python)), report=report)
+        recorder.add_as(BASELINE, measured.figures)
+        for one in measured.skipped:
+            recorder.skip(f"{BASELINE}, {one.what}", one.why)
+
+
 async def take_turn(peer: type[Store], plan: Plan, recorder: Recorder, *, is_last: bool) -> bool:
     """Start a peer and measure one round. Return False if it fails to start.
 
     Idle CPU, memory and failover are measured only in the last round.
     """
-    once = ((Workload.IDLE, Workload.MEMORY), peer.failovers) if is_last else ((), ())
+    resources = (Workload.IDLE, Workload.MEMORY) if peer.has_resources else ()
+    once = (resources, peer.failovers) if is_last else ((), ())
     recorder.report(f"{peer.name}: starting")
     with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
         is_started = False
@@ -109,17 +146,6 @@ async def _take_step(store: Store, workload: Workload, plan: Plan, recorder: Rec
         recorder.skip(f"{store.name}, {workload}", _words(error))
     else:
         recorder.add(store.name, workload, values, note)
-
-
-def merge(figures: Iterable[Figure]) -> list[Figure]:
-    """Combine each figure's rounds into their median, or their maximum for a worst-case measure."""
-    rounds: defaultdict[tuple[str, Workload, Measure, str], list[float]] = defaultdict(list)
-    for one in figures:
-        rounds[one.subject, one.workload, one.measure, one.note].append(one.value)
-    return [
-        Figure(*key[:3], max(values) if key[2] is Measure.WORST_MS else median(values), key[3])
-        for key, values in rounds.items()
-    ]
 
 
 def _numbered(report: Callable[[str], None], prefix: str) -> Callable[[str], None]:

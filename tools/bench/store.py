@@ -34,6 +34,11 @@ CLIENTS: Final = {
     Workload.PORT_64: 64,
     Workload.PORT_256: 256,
     Workload.BATCHED: 8,
+    Workload.TRANSFER_SEQUENTIAL: 1,
+    Workload.TRANSFER_64: 64,
+    Workload.TRANSFER_HOT: 64,
+    Workload.TRANSFER_BATCHED: 1,
+    Workload.BALANCE_64: 64,
 }
 """The number of closed-loop clients for each workload."""
 TUNED_NOTE: Final = (
@@ -64,6 +69,8 @@ class Store(ABC):
     workloads: ClassVar[tuple[Workload, ...]]
     """The supported workloads, in the order to run them."""
     failovers: ClassVar[tuple[Workload, ...]] = ()
+    has_resources: ClassVar[bool] = True
+    """False if another peer already reports the idle CPU and the memory of the same servers."""
     batch: ClassVar[int] = BATCH
     """Transactions per batch request."""
     notes: ClassVar[Mapping[Workload, str]] = {}
@@ -143,11 +150,12 @@ async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, 
         return {Measure.MIB: own_memory_mib(store.processes(store.leader))}, note
     if workload in store.failovers:
         return await _measure_failovers(store, workload, plan.failovers)
-    clients, batch = CLIENTS[workload], store.batch if workload is Workload.BATCHED else 1
+    is_batched = workload in {Workload.BATCHED, Workload.TRANSFER_BATCHED}
+    clients, batch = CLIENTS[workload], store.batch if is_batched else 1
     before_s = cpu_s(store.processes())
     timings = await store.load(workload, clients, max(1, round(plan.seconds)))
     values = timings.measures(batch=batch, used_s=cpu_s(store.processes()) - before_s)
-    if clients == 1:
+    if clients == 1 and not is_batched:
         del values[Measure.PER_S]  # implied by the latency
     if workload in store.throughput_only:
         del values[Measure.P50_MS], values[Measure.P99_MS]

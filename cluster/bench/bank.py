@@ -1,0 +1,117 @@
+"""The accounts and the requests of the transfer workloads.
+
+Every account has a floor, which is checked but too low to reach. A request has no id, so the node
+assigns one. A load fails unless every transfer is posted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from http import HTTPStatus
+from itertools import count
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+import uvloop
+
+from bitnexus.cluster.bench.connection import make_get, make_post, split_response
+from bitnexus.cluster.bench.figures import BenchError
+from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.storage.sorted_runs import lazy_numpy as np
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from numpy.typing import NDArray
+
+    from bitnexus.cluster.bench.stage import Stage
+
+ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
+TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"
+STATEMENT_ROWS: Final = 10
+_NAME: Final = "account-%07d"
+_TRANSFER: Final = f'{{"from":"{_NAME}","to":"{_NAME}","amount":"%d.%02d","currency":"EUR"}}'
+_FLOOR: Final = "-10000000000"
+_OPENERS: Final = 128
+_READ_BYTES: Final = 4096
+_SKEW: Final = 6
+"""With this exponent, 1 % of the accounts take part in almost half of the postings."""
+
+SCRIPT: Final = """\
+local function name(number) return string.format("account-%07d", number) end
+local accounts, shape = tonumber(os.getenv("BENCH_ACCOUNTS")), os.getenv("BENCH_SHAPE")
+local requests, sent = {}, 0
+function init()
+  for number = 1, 20000 do
+    local source = math.random(1, accounts - 1)
+    local target = shape == "hot" and 0 or (source + math.random(1, accounts - 1)) % accounts
+    local body = string.format('{"from":"%s","to":"%s","amount":"%d.%02d","currency":"EUR"}',
+      name(source), name(target), math.random(1, 99), math.random(0, 99))
+    requests[number] = shape == "balance" and wrk.format("GET", wrk.path .. "/" .. name(source))
+      or wrk.format("POST", nil, {["Content-Type"] = "application/json"}, body)
+  end
+end
+function request()
+  sent = sent % #requests + 1
+  return requests[sent]
+end
+"""
+"""A wrk script for single transfers or balance reads. BENCH_SHAPE is spread, hot or balance."""
+
+
+async def open_accounts(stage: Stage) -> None:
+    """Open the stage's accounts, unless they are open. This switches the chain's format."""
+    if stage.has_accounts:
+        return
+    url, numbers = await stage.leader_url() + ACCOUNTS_PATH, iter(range(stage.accounts))
+
+    async def open_all() -> None:
+        await asyncio.gather(*(_open_each(url, numbers) for _ in range(_OPENERS)))
+
+    await asyncio.to_thread(uvloop.run, open_all())
+    stage.has_accounts = True
+
+
+async def _open_each(url: str, numbers: Iterator[int]) -> None:
+    server = urlsplit(url)
+    reader, writer = await asyncio.open_connection(server.hostname, server.port)
+    try:
+        for number in numbers:
+            body = {"account": _NAME % number, "currency": "EUR", "floor": _FLOOR}
+            writer.write(make_post(url, json.dumps(body).encode()))
+            data = b""
+            while (found := split_response(data)) is None:
+                if not (part := await reader.read(_READ_BYTES)):
+                    raise BenchError("the server closed the connection before responding")
+                data += part
+            if found[0].status != HTTPStatus.CREATED:
+                raise BenchError(f"opening an account failed: {found[0].body[:200]!r}")
+    finally:
+        writer.close()
+
+
+def transfer_requests(
+    url: str, accounts: int, *, size: int = BATCH, is_skewed: bool = False
+) -> Iterator[bytes]:
+    """Yield requests that each move random amounts between `size` pairs of random accounts."""
+    random = np.random.default_rng()
+    text = _TRANSFER if size == 1 else f'{{"transfers":[{",".join([_TRANSFER] * size)}]}}'
+    template, path = text.encode(), TRANSFERS_PATH if size == 1 else f"{TRANSFERS_PATH}/batch"
+
+    def choose() -> NDArray[np.int64]:
+        return (random.random(BATCH) ** (_SKEW if is_skewed else 1) * accounts).astype(np.int64)
+
+    while True:
+        sources, targets = choose(), choose()
+        targets = (targets + (targets == sources)) % accounts
+        rows = np.column_stack((sources, targets, *random.integers(1, 100, (2, BATCH))))
+        for values in rows.reshape(-1, 4 * size).tolist():
+            yield make_post(url + path, template % tuple(values))
+
+
+def read_requests(url: str, accounts: int, suffix: str) -> Iterator[bytes]:
+    """Yield requests that read a random account's path, followed by `suffix`."""
+    random = np.random.default_rng()
+    for _ in count():
+        yield make_get(f"{url}{ACCOUNTS_PATH}/{_NAME % random.integers(accounts)}{suffix}")

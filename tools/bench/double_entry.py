@@ -1,0 +1,70 @@
+"""Benchmarks double entry in SQL (`double_entry.sql`) on PostgreSQL with a synchronous standby."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import psycopg
+
+from bitnexus.cluster.bench.figures import Workload
+from bitnexus.cluster.bench.stage import ACCOUNTS, BATCH
+from bitnexus.cluster.local.postgres import find_programs
+from tools.bench.loads import pgbench
+from tools.bench.postgres import WithStandbys
+
+if TYPE_CHECKING:
+    from bitnexus.cluster.bench.timings import Timings
+
+_SCHEMA: Final = Path(__file__).with_suffix(".sql")
+_LAST: Final = ACCOUNTS - 1
+_SOURCE: Final = f"\\set a random(1, {_LAST})\n"
+_SPREAD: Final = (
+    f"{_SOURCE}\\set b (:a + random(1, {_LAST})) % {ACCOUNTS}\n"
+    "SELECT transfer(uuidv7(), :a, :b, 100);"
+)
+_SCRIPTS: Final = {
+    Workload.TRANSFER_SEQUENTIAL: _SPREAD,
+    Workload.TRANSFER_64: _SPREAD,
+    Workload.TRANSFER_HOT: f"{_SOURCE}SELECT transfer(uuidv7(), :a, 0, 100);",
+    Workload.BALANCE_64: f"{_SOURCE}SELECT * FROM accounts WHERE id = :a;",  # noqa: S608 - constants
+    Workload.TRANSFER_BATCHED: (
+        f"SELECT count(transfer(uuidv7(), a, (a + random(1, {_LAST})) % {ACCOUNTS}, 100)) "  # noqa: S608 - constants
+        f"FROM (SELECT random(0, {_LAST}) AS a FROM generate_series(1, {BATCH})) sources;"
+    ),
+}
+
+
+class DoubleEntry(WithStandbys):
+    """Accounts, transfers and entries in tables, with one function call per transfer."""
+
+    name = "SQL double entry"
+    own_protocol = ()
+    workloads = tuple(_SCRIPTS)
+    notes = {Workload.TRANSFER_BATCHED: "one client, because concurrent batches deadlock"}  # noqa: RUF012 - never changed
+    throughput_only = frozenset({Workload.BALANCE_64, Workload.TRANSFER_BATCHED})
+    has_resources = False
+
+    async def start(self) -> None:
+        """Start the servers, create the tables and open the accounts."""
+        await super().start()
+        async with await psycopg.AsyncConnection.connect(self.dsn, autocommit=True) as connection:
+            await connection.execute(_SCHEMA.read_bytes())
+            await connection.execute(
+                "INSERT INTO accounts (id, floor) SELECT generate_series(0, %s::int), -1e12",
+                (_LAST,),
+            )
+            await connection.execute("VACUUM ANALYZE accounts")
+
+    async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
+        """Load the primary."""
+        script = self.directory / "script.sql"
+        script.write_text(_SCRIPTS[workload] + "\n", encoding="utf-8")
+        return await pgbench(
+            find_programs() / "pgbench",
+            script,
+            clients=clients,
+            seconds=seconds,
+            directory=self.directory,
+            dsn=self.dsn,
+        )
