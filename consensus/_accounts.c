@@ -302,6 +302,13 @@ static void write_unsigned(Writer *writer, uint64_t number)
         write_number(writer, 0xcc + form, (size_t)1 << form, number);
 }
 
+/* Write a text in a form that need not be the shortest, or nil for an empty text. */
+static void write_optional(Writer *writer, Text text)
+{
+    write_number(writer, text.size ? 0xda : 0xc0, text.size ? 2 : 0, text.size);
+    write_text(writer, text);
+}
+
 /* Write a canonical `bin` that holds a salt and data. */
 static void write_part(Writer *writer, const uint8_t *salt, Text data)
 {
@@ -459,10 +466,8 @@ size_t ledger_scan_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t
     for (; done < count; done++) {
         if (!read_request(next_input(&bytes, sizes[done]), are_decided, &decision, &transfer))
             break;
-        for (size_t i = 0; i < transfer.count; i++, postings++) {
-            write_number(&writer, 0xda, 2, transfer.names[i].size);
-            write_text(&writer, transfer.names[i]);
-        }
+        for (size_t i = 0; i < transfer.count; i++, postings++)
+            write_optional(&writer, transfer.names[i]);
     }
     end_length(list, ARRAY_32, postings);
     *names_size = (size_t)(writer.at - names);
@@ -675,4 +680,53 @@ void ledger_list_subjects(const uint8_t *bytes, const uint32_t *sizes, size_t co
             writer = next;
     }
     *subjects_size = (size_t)(writer.at - subjects);
+}
+
+/* Responses (`transfer_view` in `node/runtime/account_views.py`) */
+
+/* Write `[postings, date, memo, reference, metadata]` for a verified, posted, simple transfer. */
+static int write_description(Writer *writer, Text raw)
+{
+    Decision decision;
+    Transfer transfer;
+    if (!read_request(raw, 1, &decision, &transfer))
+        return 0;
+    WRITE(writer, "\x95");
+    write_number(writer, 0x90 + transfer.count, 0, 0);
+    for (size_t i = 0; i < transfer.count; i++) {
+        Account account;
+        uint8_t buffer[NUMBER_TEXT];
+        if (!read_account(unsalted(decision.parts[1 + i]), &account))
+            return 0;
+        WRITE(writer, "\x84\xa7" "account");
+        write_optional(writer, account.name);
+        WRITE(writer, "\xa6" "amount");
+        write_optional(writer, format_units(buffer, account.amount, account.decimals));
+        WRITE(writer, "\xa8" "currency");
+        write_optional(writer, account.currency);
+        WRITE(writer, "\xa7" "balance");
+        write_optional(writer, format_units(buffer, account.balance, account.decimals));
+    }
+    write_optional(writer, transfer.date);
+    write_optional(writer, transfer.memo);
+    write_optional(writer, transfer.reference);
+    write_text(writer, transfer.metadata);
+    return 1;
+}
+
+/* Write a list with the description of each decision, or nil. Returns 0 if it does not fit. */
+int ledger_describe_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
+                              uint8_t *output, size_t *output_size)
+{
+    Writer writer = {output, output + *output_size, 0};
+    write_number(&writer, ARRAY_32, 4, count);
+    for (size_t i = 0; i < count; i++) {
+        Writer next = writer;
+        if (write_description(&next, next_input(&bytes, sizes[i])))
+            writer = next;
+        else
+            WRITE(&writer, NIL);
+    }
+    *output_size = (size_t)(writer.at - output);
+    return !writer.is_full;
 }

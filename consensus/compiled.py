@@ -41,6 +41,7 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *output)
         library.ledger_post_transfers.argtypes = (*messages, *accounts, data, size, *output)
         library.ledger_list_subjects.argtypes = (*messages, data, *output)
+        library.ledger_describe_transfers.argtypes = (*messages, *output)
     except (OSError, AttributeError):  # built for another platform or from other sources
         return None
     library.ledger_find_users.restype = size

@@ -96,6 +96,18 @@ def accept_transfers(
     return Accepted(decisions or transactions[:taken], zip(firsts, changed, strict=False))
 
 
+def describe_transfers(decisions: Sequence[bytes]) -> memoryview | None:
+    """Return a msgpack list that describes verified decisions, or None if the library is missing.
+
+    A posted simple transfer yields `[postings, date, memo, reference, metadata]`, and any other
+    decision yields nil. A posting maps account, amount, currency and balance to text.
+    """
+    inputs = packed(decisions)
+    output = Output(2 * len(inputs[0]) + _LIST_BYTES)
+    is_done = LIBRARY is not None and LIBRARY.ledger_describe_transfers(*inputs, *output.arguments)
+    return output.written if is_done else None
+
+
 def _scan(inputs: tuple[bytes, bytes, int], *, are_decided: bool) -> tuple[int, list[str]]:
     """Return the number of leading simple transfers, and the account of each of their postings."""
     if LIBRARY is None:

@@ -43,12 +43,15 @@ from bitnexus.node.api.reply import Reply
 from bitnexus.node.input.times import FORM
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.runtime.account_reads import EntryKey, EntryQuery
+from bitnexus.node.runtime.account_views import account_view
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from bitnexus.node.account_types import Account
     from bitnexus.node.api.context import ApiContext, ApiRequest
+    from bitnexus.node.api.query import Query
+    from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
 _LIMIT: Final = IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The maximum number of items")
@@ -93,10 +96,28 @@ async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
     name = _own_account(request)
     index, day = await _pin(api, request)
     if day is None:
-        account = await api.node.books.account(name, index=index)
-    else:
-        async with _slot(api, request, by_date=True):
-            account = await api.node.books.account(name, index=index, day=day)
+        return await account_reply(api.node, name, index)
+    async with _slot(api, request, by_date=True):
+        return await account_reply(api.node, name, index, day)
+
+
+def wants_newest(query: Query) -> bool:
+    """Return True if the query of `read_account` selects no earlier state."""
+    return query.text("at") is None and query.optional_integer("at_index") is None
+
+
+def cached_account_reply(node: Node, name: str) -> Reply | None:
+    """Respond with an account's newest state, or return None if it is not in memory."""
+    state = node.account_at_hand(name)
+    return state and Reply(_OK, encode_exact(account_view(state, node.applied_index)))
+
+
+async def account_reply(
+    node: Node, name: str, index: int | None = None, day: str | None = None
+) -> Reply:
+    """Respond with `AccountReader.account`. Raises ProblemError if the account does not exist."""
+    index = node.applied_index if index is None else index
+    account = await node.books.account(name, index=index, day=day)
     if account is None:
         raise _no_account(name, index)
     return Reply(_OK, encode_exact(account))

@@ -29,6 +29,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reads import encoded, make_each, read_id
 from bitnexus.node.api.reply import Reply
+from bitnexus.node.api.simple_transfers import posted_views, read_simple_batch, read_simple_singles
 from bitnexus.node.api.submit import refused_batch, require_accounts_format
 from bitnexus.node.input import operations
 from bitnexus.node.input.account_requests import (
@@ -48,7 +49,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
-    from bitnexus.node.api.operation_decoder import Requested
     from bitnexus.node.outcomes import Outcome
     from bitnexus.node.runtime.account_views import Scope
     from bitnexus.node.runtime.node import Node
@@ -127,8 +127,12 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     await _refuse_while_full(api)
     async with api.bodies.to_read(api.node, len(request.body), request.source):
         await api.fair.take(request.source)
-        batch = await read_batch(request.body)
-    outcomes = await _submit(api, request, batch, is_ordered=True)
+        simple = read_simple_batch(request.body) if request.client.users is None else None
+        batch = [] if simple else await read_batch(request.body)
+    raws = simple or [one.raw for one in batch]
+    api.bodies.note_read(len(request.body), len(raws))
+    await require_rights(api, request, batch, timeout_s=_timeout_s(request))
+    outcomes = await _submit(api, request, raws, is_ordered=True)
     refusals = [outcome for outcome in outcomes if isinstance(outcome, Refusal)]
     reasons = {refusal.reason for refusal in refusals}
     if (
@@ -137,8 +141,13 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
         and RefusalReason.CONFLICT not in reasons
     ):
         return refused_batch([refusal_problem(refusal) for refusal in refusals])
+    await api.fair.take(request.source)
+    results: list[object] = [*posted_views(outcomes)] if simple else [None] * len(outcomes)
+    slots = [slot for slot, result in enumerate(results) if result is None]
     make = partial(_batch_result, scope=request.client.users)
-    results = await make_each(api, request, make, outcomes, [one.raw for one in batch])
+    others = [outcomes[slot] for slot in slots], [raws[slot] for slot in slots]
+    for slot, result in zip(slots, await make_each(api, request, make, *others), strict=True):
+        results[slot] = result
     return Reply(_OK, encode_exact(TransferResults(results=results)))
 
 
@@ -147,9 +156,19 @@ def read_plain_transfers(node: Node, bodies: Sequence[bytes]) -> list[bytes] | N
     if node.chain_format < ACCOUNTS_FORMAT:
         return None
     try:
-        return [read_operation(body, NewTransfer, encode_transfer).raw for body in bodies]
+        return read_simple_singles(bodies) or [
+            read_operation(body, NewTransfer, encode_transfer).raw for body in bodies
+        ]
     except ProblemError:
         return None
+
+
+def transfer_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
+    """Build the response to each single transfer of an unscoped token."""
+    return [
+        transfer_reply(outcome, None) if view is None else Reply(_CREATED, encode_exact(view))
+        for outcome, view in zip(outcomes, posted_views(outcomes), strict=True)
+    ]
 
 
 def transfer_reply(outcome: Outcome, scope: Scope) -> Reply:
@@ -170,7 +189,8 @@ async def _decide(
     key = read_key(request.headers)
     await _refuse_while_full(api)
     requested = read_operation(request.body, shape, encode, header_key=key)
-    (outcome,) = await _submit(api, request, [requested], is_ordered=False)
+    await require_rights(api, request, [requested], timeout_s=_timeout_s(request))
+    (outcome,) = await _submit(api, request, [requested.raw], is_ordered=False)
     if isinstance(outcome, Refusal):
         if key is not None:
             check_reuse([requested.raw], key, [outcome])
@@ -180,13 +200,15 @@ async def _decide(
 
 
 async def _submit(
-    api: ApiContext, request: ApiRequest, batch: Sequence[Requested], *, is_ordered: bool
+    api: ApiContext, request: ApiRequest, raws: Sequence[bytes], *, is_ordered: bool
 ) -> list[Outcome]:
-    timeout_s = request.query.integer("timeout_ms") / 1000
-    await require_rights(api, request, batch, timeout_s=timeout_s)
+    timeout_s = _timeout_s(request)
     await require_accounts_format(api.node, request.client, timeout_s=timeout_s)
-    raws = [one.raw for one in batch]
     return await api.node.submit(raws, timeout_s=timeout_s, is_ordered=is_ordered)
+
+
+def _timeout_s(request: ApiRequest) -> float:
+    return request.query.integer("timeout_ms") / 1000
 
 
 async def _refuse_while_full(api: ApiContext) -> None:

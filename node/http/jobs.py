@@ -21,7 +21,8 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from bitnexus.node.aio.failure_guard import Guard
-from bitnexus.node.api.account_writes import read_plain_transfers, record_transfer, transfer_reply
+from bitnexus.node.api.account_reads import account_reply, cached_account_reply
+from bitnexus.node.api.account_writes import read_plain_transfers, record_transfer, transfer_replies
 from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
@@ -276,14 +277,14 @@ class TransferBatch(SubmitBatch):
         return read_plain_transfers(self._service.api.node, bodies)
 
     def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
-        return [transfer_reply(outcome, None) for outcome in outcomes]
+        return transfer_replies(outcomes)
 
     def _run_alone(self, request: ApiRequest) -> Awaitable[Reply]:
         return record_transfer(self._service.api, request)
 
 
-class ReceiptBatch(BatchJob):
-    """Receipt look-ups that share one read barrier and one call to the node."""
+class ReadBatch(BatchJob):
+    """Reads that share one read barrier."""
 
     _task: asyncio.Task[None] | None = None
 
@@ -300,24 +301,56 @@ class ReceiptBatch(BatchJob):
             self._task = None  # Break the reference cycle through the task's traceback.
 
     async def _read(self) -> None:
-        node = self._service.api.node
         with Guard(partial(self.fail, self._connections)):
             try:
-                await barrier(node, self._query)
-                statuses = node.receipts_at_hand(self._items)
+                await barrier(self._service.api.node, self._query)
+                replies = self._replies_at_hand()
             except HANDLED_ERRORS as error:
                 self.respond_all(error_reply(error))
                 return
-            for connection, client, transaction_id, status in zip(
-                self._connections, self._clients, self._items, statuses, strict=True
+            for connection, client, item, reply in zip(
+                self._connections, self._clients, self._items, replies, strict=True
             ):
                 if connection.job is not self:
                     continue
-                if status is None or status.decision is not None:
+                if reply is None:
                     single = SingleJob(self._service, connection, connection.source)
-                    single.start(partial(fetch_receipt_reply, node, transaction_id, client))
+                    single.start(partial(self._fetch, item, client))
                 else:
-                    connection.respond(receipt_reply(status))
+                    connection.respond(reply)
+
+    @abstractmethod
+    def _replies_at_hand(self) -> list[Reply | None]:
+        """Return the response to each item, or None if the item is not in memory."""
+
+    @abstractmethod
+    def _fetch(self, item: bytes, client: ApiClient) -> Awaitable[Reply]:
+        """Read one item that is not in memory, after the barrier."""
+
+
+class ReceiptBatch(ReadBatch):
+    """Receipt look-ups. Each item is a transaction id."""
+
+    def _replies_at_hand(self) -> list[Reply | None]:
+        return [
+            None if status is None or status.decision is not None else receipt_reply(status)
+            for status in self._service.api.node.receipts_at_hand(self._items)
+        ]
+
+    def _fetch(self, item: bytes, client: ApiClient) -> Awaitable[Reply]:
+        return fetch_receipt_reply(self._service.api.node, item, client)
+
+
+class AccountBatch(ReadBatch):
+    """Reads of the newest state of accounts. Each item is an account's name."""
+
+    def _replies_at_hand(self) -> list[Reply | None]:
+        node = self._service.api.node
+        return [cached_account_reply(node, name.decode()) for name in self._items]
+
+    def _fetch(self, item: bytes, client: ApiClient) -> Awaitable[Reply]:
+        del client
+        return account_reply(self._service.api.node, item.decode())
 
 
 class SingleJob(Job):

@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from bitnexus.node.access import ANYBODY, ApiClient
+from bitnexus.node.api.account_reads import read_account, wants_newest
 from bitnexus.node.api.authorization import UNKNOWN_CLIENT, require_user
 from bitnexus.node.api.context import ApiContext, ApiRequest
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
@@ -38,6 +39,7 @@ from bitnexus.node.http.jobs import (
     STOPPING,
     STOPPING_CHANGE,
     STOPPING_SUBMIT,
+    AccountBatch,
     Batcher,
     ReceiptBatch,
     Requester,
@@ -231,6 +233,10 @@ class Service:
                 self.refuse(connection, head, error_reply(error))
                 return
             self._batches.join(ReceiptBatch, connection, client, call.query, item)
+            return
+        if client.users is None and route.handler is read_account and wants_newest(call.query):
+            name = call.path["account"].encode()
+            self._batches.join(AccountBatch, connection, client, call.query, name)
             return
         stopping = STOPPING_SUBMIT if is_submit(route) else STOPPING_CHANGE
         if route.method == "GET":

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.consensus.block import transaction_ids
+from bitnexus.consensus.decisions import is_decision, records_request
 from bitnexus.node.member.build_outcome import receipts, recorded_outcome, timed_out
-from bitnexus.node.outcomes import Accepted, Outcome, Receipt, Refusal, Wait
+from bitnexus.node.outcomes import Accepted, Decided, Outcome, Refusal, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -90,18 +91,18 @@ class Submission:
         self._open -= 1
         self._notify(slot, [outcome])
 
-    def settle_run(self, slot: int, receipts: list[Receipt]) -> None:
-        """Set the receipts of consecutive transactions from `slot`, and release them.
+    def settle_run(self, slot: int, outcomes: Sequence[Outcome]) -> None:
+        """Set the outcomes of consecutive transactions from `slot`, and release them.
 
         Each of the transactions must be held exactly once and have no outcome yet.
         """
-        end = slot + len(receipts)
-        self._outcomes[slot:end] = receipts
-        self._open -= len(receipts)
+        end = slot + len(outcomes)
+        self._outcomes[slot:end] = outcomes
+        self._open -= len(outcomes)
         assert self._open >= 0, "a transaction was settled twice"
-        self._held -= len(receipts)
+        self._held -= len(outcomes)
         self._next = end
-        self._notify(slot, receipts)
+        self._notify(slot, outcomes)
 
     def _notify(self, slot: int, outcomes: Sequence[Outcome]) -> None:
         """Run the callbacks for the outcomes that were just set, starting at `slot`."""
@@ -211,7 +212,14 @@ class PendingSubmissions:
 
     def unsettled_part(self, batch: Submission) -> dict[bytes, bytes]:
         """Return the unsettled transactions of a batch by id, in order."""
-        part: dict[bytes, bytes] = {}
+        part = dict(zip(batch.ids, batch.transactions, strict=True))
+        if (
+            batch.is_all_open
+            and len(part) == len(batch.ids)
+            and part.keys() <= self._entries.keys()
+        ):
+            return part
+        part.clear()
         for slot, transaction_id in enumerate(batch.ids):
             if batch.is_open(slot) and transaction_id in self._entries:
                 part.setdefault(transaction_id, batch.transactions[slot])
@@ -313,7 +321,9 @@ class PendingSubmissions:
         raws = block.transactions[position:end]
         owners = list(map(self._entries.get, own_ids))
         own_raws = tuple(submission.transactions[slot : slot + len(raws)])
-        if owners.count(submission) < len(owners) or raws != own_raws:
+        are_decided = is_decision(raws[0])
+        are_same = all(map(records_request, raws, own_raws)) if are_decided else raws == own_raws
+        if owners.count(submission) < len(owners) or not are_same:
             for place, one in enumerate(own_ids, position):
                 self._settle_one(block, one, place)
             return len(own_ids)
@@ -322,9 +332,9 @@ class PendingSubmissions:
         if self._forwards:
             for one in own_ids:
                 self._forwards.pop(one, None)
-        self.size_bytes -= sum(map(len, raws))
-        first = block.index, position
-        submission.settle_run(slot, receipts(own_ids, first, block.hash, block.timestamp_us))
+        self.size_bytes -= sum(map(len, own_raws))
+        found = receipts(own_ids, (block.index, position), block.hash, block.timestamp_us)
+        submission.settle_run(slot, list(map(Decided, found, raws)) if are_decided else found)
         return len(own_ids)
 
     def _settle_one(self, block: Block, transaction_id: bytes, position: int) -> None:

@@ -338,6 +338,10 @@ class Replica:
 
     def _offer_batch(self, batch: Submission, places: Sequence[Place | None]) -> None:
         """Accept all new transactions of an ordered batch, or refuse all of them."""
+        if self._hold_whole(batch, places):
+            self._pace.arrived(len(places))
+            self._batches.add(batch)
+            return
         new = [slot for slot, place in enumerate(places) if place is None]
         size_bytes = sum(len(batch.transactions[slot]) for slot in new)
         fits = (
@@ -361,6 +365,19 @@ class Replica:
         if batch.is_held:
             self._pace.arrived(len(new))
             self._batches.add(batch)
+
+    def _hold_whole(self, batch: Submission, places: Sequence[Place | None]) -> bool:
+        """Make an ordered batch pending if all its ids are new and fit. Return False otherwise."""
+        fresh = dict(zip(batch.ids, batch.transactions, strict=True))
+        size_bytes = sum(map(len, batch.transactions))
+        is_new = len(fresh) == len(places) and not any(places) and self._pending.is_disjoint(fresh)
+        fits = self._has_room(size_bytes, len(fresh)) and (
+            self._leadership is None or self._mempool.has_room(size_bytes, len(fresh))
+        )
+        if not (is_new and fits and batch.is_all_open) or self.raft.lacks_disk_space:
+            return False
+        self._pending.add_whole([batch], size_bytes, is_queued=False)
+        return True
 
     def expire(self, submission: Submission, slot: int | None = None, cause: str = "") -> None:
         """Set the outcome of a submission's unsettled slots, or of one slot, to unknown."""

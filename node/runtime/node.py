@@ -89,6 +89,7 @@ from bitnexus.storage.index.store import IndexStore
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
+    from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.config import NodeConfig
@@ -413,6 +414,11 @@ class Node(AccountMethods):
         """Return the receipts that are in memory. Call `receipt_status` for any None entry."""
         self._check_running()
         return self._queries.receipts_at_hand(transaction_ids)
+
+    def account_at_hand(self, name: str) -> AccountState | None:
+        """Return an account's applied state if it is in memory. Use `books` after a None."""
+        self._check_running()
+        return self._replica.books.applied.cached_account(name)
 
     async def block(self, index: int) -> Block:
         """Return the committed block at `index`.

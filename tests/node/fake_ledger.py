@@ -277,6 +277,9 @@ class FakeNode:
     async def lookup(self, transaction_id):
         return await self.receipt_status(transaction_id)
 
+    def account_at_hand(self, _name):
+        return None
+
     def receipts_at_hand(self, transaction_ids):
         """Those that are committed, unless the test says that they are on a disk."""
         if self.fault is not None:

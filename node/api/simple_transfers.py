@@ -1,0 +1,147 @@
+"""A fast path that decodes many simple transfers from JSON, and builds their responses.
+
+The C library validates the encoded transfers (`consensus.accounts.fast_path`). Each function
+returns None for what it cannot handle. The caller then uses `operation_decoder`, which reports
+every error, or `transfer_view`. Tests hold both paths equal.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from bitnexus.consensus.accounts.amounts import canonical_amount
+from bitnexus.consensus.accounts.fast_path import count_simple, describe_transfers
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
+from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER
+from bitnexus.node.account_types import Transfer
+from bitnexus.node.api.transaction_decoder import MAX_TEXT_BYTES, count_quotes
+from bitnexus.node.input.account_requests import NewTransfer, NewTransferBatch
+from bitnexus.node.input.exact_numbers import are_exact
+from bitnexus.node.input.operations import id_of_key
+from bitnexus.node.input.times import time_text
+from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_texts
+from bitnexus.node.outcomes import Decided
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from bitnexus.node.outcomes import Outcome
+
+_MAX_SEPARATORS: Final = 30_000
+"""Limits the JSON values in a batch, so that decoding it takes only a few milliseconds."""
+_NO_SEPARATORS: Final = bytes(set(range(256)) - set(b",[{"))
+_KIND: Final = "transfer"
+_DATE_LENGTH: Final = len("YYYY-MM-DD")
+_SINGLE_DECODER: Final = msgspec.json.Decoder(NewTransfer)
+_BATCH_DECODER: Final = msgspec.json.Decoder(NewTransferBatch)
+_JSON_ENCODER: Final = msgspec.json.Encoder()
+_FAILURES: Final = (*DECODE_ERRORS, ValueError, OverflowError)
+
+
+class _Posting(msgspec.Struct, gc=False):
+    """An `account_types.Posting` whose amounts are already text."""
+
+    account: str
+    amount: str
+    currency: str
+    balance: str
+
+
+_DESCRIPTIONS: Final[msgspec.msgpack.Decoder[list[Any]]] = msgspec.msgpack.Decoder(
+    list[tuple[list[_Posting], str | None, str | None, str | None, Any] | None]
+)
+
+
+def read_simple_batch(body: bytes) -> list[bytes] | None:
+    """Return the operations of `{"transfers": [...]}`, if all are simple transfers."""
+    if len(body) > MAX_TEXT_BYTES or len(body.translate(None, _NO_SEPARATORS)) > _MAX_SEPARATORS:
+        return None
+    try:
+        batch = _BATCH_DECODER.decode(body)
+        raws = _encode_all(body, batch, batch.transfers)
+    except _FAILURES:
+        return None
+    return raws if raws and sum(map(len, raws)) <= MAX_BATCH_BYTES else None
+
+
+def read_simple_singles(bodies: Sequence[bytes]) -> list[bytes] | None:
+    """Return the operation of each body, if all are simple transfers."""
+    try:
+        transfers = list(map(_SINGLE_DECODER.decode, bodies))
+        return _encode_all(b"[%b]" % b",".join(bodies), transfers, transfers)
+    except _FAILURES:
+        return None
+
+
+def posted_views(outcomes: Sequence[Outcome]) -> list[Transfer | None]:
+    """Return `transfer_view` without a scope for each posted simple transfer, for encoding only."""
+    decided = [outcome for outcome in outcomes if type(outcome) is Decided]
+    described = describe_transfers([outcome.decision for outcome in decided])
+    if described is None or len(decided) < len(outcomes):
+        return [None] * len(outcomes)
+    receipts = [outcome.receipt for outcome in decided]
+    ids = uuid_texts([receipt.id for receipt in receipts])
+    views: list[Transfer | None] = []
+    index, block_hash, timestamp, today = None, "", "", ""
+    for text, receipt, found in zip(ids, receipts, _DESCRIPTIONS.decode(described), strict=True):
+        if found is None:
+            views.append(None)
+            continue
+        if receipt.index != index:
+            index, block_hash = receipt.index, receipt.block_hash.hex()
+            timestamp = time_text(receipt.timestamp_us)
+            today = timestamp[:_DATE_LENGTH]
+        postings, date, memo, reference, metadata = found
+        view = Transfer(
+            id=text,
+            kind=_KIND,
+            status="posted",
+            postings=postings,
+            index=receipt.index,
+            position=receipt.position,
+            block_hash=block_hash,
+            timestamp=timestamp,
+            date=date or today,
+            memo=memo,
+            reference=reference,
+            metadata=metadata,
+        )
+        views.append(view)
+    return views
+
+
+def _encode_all(text: bytes, decoded: object, transfers: list[NewTransfer]) -> list[bytes] | None:
+    """Encode the transfers in the JSON `text`. Raises one of `_FAILURES`, or returns None."""
+    raws = list(map(_encode, transfers, new_transaction_ids(len(transfers))))
+    if count_simple(raws) < len(raws):
+        return None
+    # A duplicate key leaves fewer quotes. So does a stated default, except in the untyped form.
+    quotes, encode = count_quotes(text), _JSON_ENCODER.encode
+    has_duplicate = quotes != count_quotes(encode(decoded)) and quotes != count_quotes(
+        encode(msgspec.json.decode(text))
+    )
+    has_metadata = any(new.metadata is not None for new in transfers)
+    return None if has_duplicate or (has_metadata and not are_exact(text)) else raws
+
+
+def _encode(new: NewTransfer, operation_id: bytes) -> bytes:
+    """Encode a transfer like `encode_transfer`, without validating the result."""
+    scope, amount, currency = new.source, new.amount, new.currency
+    if new.postings is None and amount:
+        if amount[-1] == "0":  # the usual way in which an amount is not canonical
+            amount = canonical_amount(amount)
+        postings = [(scope, f"-{amount}", currency), (new.target, amount, currency)]
+    elif new.postings and (scope, new.target, amount, currency) == (None, None, None, None):
+        lines = [(one.account, canonical_amount(one.amount), one.currency) for one in new.postings]
+        scope = min(account for account, units, _ in lines if units[0] == "-")
+        postings = [*lines]
+    else:
+        return b""
+    if new.key is not None:
+        operation_id = id_of_key(_KIND, scope or "", new.key) if new.id is None else b""
+    elif new.id is not None:
+        operation_id = new.id.bytes
+    terms = _KIND, new.date, new.memo, new.reference, postings, new.hold_s, new.if_version or ()
+    return ENCODER.encode((operation_id, scope, _KIND, new.metadata, terms, ()))

@@ -1,0 +1,115 @@
+"""The fast path for transfers over HTTP gives the same bytes as the general path, or gives up."""
+
+import json
+from random import Random
+from uuid import UUID
+
+import pytest
+
+from bitnexus.consensus.compiled import LIBRARY
+from bitnexus.consensus.decisions import is_decision
+from bitnexus.node.account_types import encode_exact
+from bitnexus.node.api.operation_decoder import read_operation
+from bitnexus.node.api.simple_transfers import posted_views, read_simple_batch, read_simple_singles
+from bitnexus.node.input.account_requests import NewTransfer, encode_transfer
+from bitnexus.node.outcomes import Decided, Receipt
+from bitnexus.node.runtime.account_views import Recorded, transfer_view
+from tests.consensus.accounts.test_fast_path import SEEDS, decided, make_books, make_requests
+
+pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so there is no fast path")
+
+ID = str(UUID(int=7))
+SIMPLE = {"from": "b", "to": "a", "amount": "19.90", "currency": "EUR"}
+POSTINGS = [
+    {"account": account, "amount": amount, "currency": "EUR"}
+    for account, amount in (("z", "-1.50"), ("a", "+2"), ("b", "-0.5"))
+]
+TAKEN = [
+    SIMPLE | {"id": ID},
+    SIMPLE | {"key": "order-17", "amount": "100", "memo": None},
+    SIMPLE | {"id": ID, "date": "2024-02-29", "memo": 'ü"\\', "reference": "r"},
+    SIMPLE | {"id": ID, "metadata": {"b": [1, 0.5], "a": None}},
+    {"key": "order-17", "postings": POSTINGS},
+]
+ODD = {
+    "id": [None, "7"],
+    "key": [None, "", "k", "\0", "k" * 1025],
+    "from": [None, "", "a", "ü" * 129],
+    "to": [None, "b", "\0"],
+    "amount": [
+        None,
+        "",
+        "0",
+        "-1",
+        "-10",
+        "1.",
+        "1.5.0",
+        "010",
+        "01",
+        "+1",
+        "1e0",
+        "1." + "0" * 99,
+        1,
+    ],
+    "currency": [None, "eur"],
+    "postings": [None, [], POSTINGS, POSTINGS[:2], POSTINGS[1:2]],
+    "hold_s": [None, 0, 5],
+    "if_version": [{}, {"a": 1}],
+    "date": ["", "2023-02-29"],
+    "memo": ["", "m" * 1025],
+    "metadata": [False, 2**64, "\0", "m" * 70_000, json.loads("[" * 33 + "]" * 33)],
+    "unknown": [1],
+}
+
+
+def both_forms(body):
+    single, batch = read_simple_singles([body]), read_simple_batch(b'{"transfers":[%b]}' % body)
+    assert (single is None) == (batch is None)
+    return single and (*single, *batch)
+
+
+def general(body):
+    return read_operation(body, NewTransfer, encode_transfer).raw
+
+
+@pytest.mark.parametrize("document", TAKEN)
+def test_usual_transfers_take_the_fast_path_and_odd_ones_never_differ(document):
+    body = json.dumps(document).encode()
+    assert both_forms(body) == (general(body),) * 2
+    for field, values in ODD.items():
+        for value in values:
+            changed = document | {field: value}
+            body = json.dumps(changed).encode()
+            start = 0 if changed.get("id") or changed.get("key") else 19  # skips a generated id
+            for raw in both_forms(body) or ():
+                assert general(body)[start:] == raw[start:]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [b'"to":"c"', b'"metadata":{"a":1,"a":2}', b'"metadata":0.1234567890123456789012', b'"memo":'],
+)
+def test_duplicate_keys_and_inexact_numbers_are_left_to_the_general_path(more):
+    assert both_forms(json.dumps(SIMPLE).encode()[:-1] + b",%b}" % more) is None
+
+
+def test_a_batch_past_a_limit_is_left_to_the_general_path():
+    def read(count, **more):
+        return read_simple_batch(json.dumps({"transfers": [SIMPLE | more] * count}).encode())
+
+    assert len(set(read(2_000))) == 2_000
+    assert read(0) is read(2_001) is read(4, metadata=[[]] * 9_000) is None
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_ways_build_the_same_response(seed):
+    random = Random(seed)
+    transactions, _ = decided(make_requests(random), make_books(random))
+    outcomes = [
+        Decided(Receipt(raw[3:19], at // 9, at % 9, bytes([at // 9]) * 32, at // 9 * 10**11), raw)
+        for at, raw in enumerate(filter(is_decision, transactions))
+    ]
+    pairs = [pair for pair in zip(outcomes, posted_views(outcomes), strict=True) if pair[1]]
+    assert pairs
+    for outcome, view in pairs:
+        assert encode_exact(transfer_view(Recorded.of(outcome), None)) == encode_exact(view)
