@@ -8,6 +8,7 @@ equal their positions in the lists that programs for format 1 read.
 from __future__ import annotations
 
 from functools import cached_property, partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.fast_path import accept_transfers, remaining
@@ -183,19 +184,22 @@ def decide_block(
     due_holds: Sequence[bytes],
     salts: Iterator[bytes],
     cache: Cache | None = None,
+    max_slow: int = MAX_BLOCK_TRANSACTIONS,
 ) -> BlockChanges:
     """Decide the leader's next block, which holds the `records` and then the `decisions` returned.
 
     `requests` are valid plain records and operations with unused ids, oldest first. The block takes
     as many as fit, and never takes an operation without the operations before it. The holds among
     `due_holds` that are still open expire first. `salts` yields unpredictable 16-byte values.
+    The block ends after `max_slow` operations that did not take the fast path.
     """
     records, operations = _split(requests[: MAX_BLOCK_TRANSACTIONS - len(due_holds)])
     expiries = [_expiry(hold_id, operation_id=next(salts)) for hold_id in due_holds]
     state = BlockState(before, records, timestamp_us, cache)
     state.free_bytes = MAX_BLOCK_BYTES - sum(map(len, records))
     state.free_bytes -= (len(records) + 1) * TRANSACTION_OVERHEAD_BYTES
-    for _, request in remaining(expiries + operations, partial(state.add_simple, salts=salts)):
+    slow = remaining(expiries + operations, partial(state.add_simple, salts=salts))
+    for _, request in islice(slow, len(expiries) + max_slow):
         operation = decode_operation(request)
         verdict, results = state.decide(operation)
         is_accepted = verdict == ACCEPTED

@@ -120,6 +120,17 @@ _DECODER: Final = msgspec.msgpack.Decoder(Result, strict=False)
 _ACCOUNT_DECODER: Final = msgspec.msgpack.Decoder(AccountState, strict=False)
 
 
+class _Named(msgspec.Struct, array_like=True, gc=False, tag=1):
+    """The first field of an `AccountState`."""
+
+    name: str
+
+
+_NAME_DECODER: Final = msgspec.msgpack.Decoder(_Named)
+_ACCOUNT_START: Final = b"\x9b\x01"
+"""The msgpack header and the tag of an `AccountState`."""
+
+
 class Decision(msgspec.Struct, frozen=True, gc=False):
     """A decoded decision. `reason` is None if the operation was accepted."""
 
@@ -235,6 +246,17 @@ def decisions_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, Decision]
     """Yield the position and the decoded form of each decision in a verified block."""
     for position in range(count_plain(transactions), len(transactions)):
         yield position, decode_decision(transactions[position])
+
+
+def states_in(transactions: Sequence[bytes]) -> dict[str, bytes]:
+    """Return the encoded final state of each account that a verified block changes."""
+    states = [
+        part[SALT_BYTES:]
+        for raw in transactions[count_plain(transactions) :]
+        for part in decode_stored(raw).parts
+        if part.startswith(_ACCOUNT_START, SALT_BYTES)
+    ]
+    return {_NAME_DECODER.decode(state).name: state for state in states}
 
 
 def records_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:

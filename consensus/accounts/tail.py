@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
-from bitnexus.consensus.accounts.results import decode_account, decode_decision
+from bitnexus.consensus.accounts.results import decode_account, decode_decision, states_in
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.block import InvalidBlockError, Rule
-from bitnexus.consensus.decisions import has_decisions
 from bitnexus.consensus.transaction import transaction_ids
 
 if TYPE_CHECKING:
@@ -122,7 +121,7 @@ class Tail:
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
-            return BlockChanges.of(block).states if has_decisions(block.transactions) else {}
+            return states_in(block.transactions)
         _, ids, changes = self._blocks.popleft()
         if not self._blocks:
             self._clear()

@@ -4,6 +4,9 @@ An account's applied state is its newest result in the chain, which the index lo
 cache holds recently used accounts. A read that misses the cache blocks the event loop, so each pump
 has a budget for such reads. When the budget is spent or a block is damaged, the work is postponed
 and nothing is decided. Damage is therefore never mistaken for a missing account.
+
+After a restart, reads that miss the cache also make the member scan its chain backwards, which
+loads accounts twenty times faster. Once the cache holds every account, nothing is read any more.
 """
 
 from __future__ import annotations
@@ -13,7 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.blocks import decide_block
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
-from bitnexus.consensus.accounts.results import decode_account, decode_decision, encode_result
+from bitnexus.consensus.accounts.results import (
+    decode_account,
+    decode_decision,
+    encode_result,
+    states_in,
+)
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.decisions import OPERATION_MARK, is_decision
@@ -25,6 +33,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
     from bitnexus.consensus.block import Block
+    from bitnexus.consensus.log import Log
     from bitnexus.consensus.raft import Raft
     from bitnexus.storage.index.recent import Lookup, Place
 
@@ -32,11 +41,18 @@ CACHED_ACCOUNTS: Final = 1_100_000
 """The capacity of the cache, at about 200 bytes each. A long name counts as several accounts."""
 _LONG_NAME_BYTES: Final = 40
 _EVICTED_AT_ONCE: Final = 2_000
-READS_PER_PUMP: Final = 200
+READS_PER_PUMP: Final = 100
 """The budget of a pump, in reads that miss the cache. Each takes about 0.1 ms."""
 DECISIONS_PER_READ: Final = 8
 """The number of decisions that cost as much of the budget as one read."""
 EXPIRIES_PER_BLOCK: Final = 200
+SLOW_DECISIONS_PER_BLOCK: Final = 400
+"""The limit on operations that do not take the fast path. Deciding each takes about 30 µs."""
+SCANNED_PER_READ: Final = 200
+"""The number of transactions that are scanned for each account that was read through the index."""
+SCANNED_PER_PUMP: Final = 3_000
+_SCANNED_PER_BLOCK: Final = 50
+"""The number of transactions that take as long to scan as an empty block."""
 
 
 def _weight_of(names: Iterable[str]) -> int:
@@ -50,7 +66,7 @@ class _BudgetSpentError(Exception):
 class IndexedBooks:
     """The books as of the last applied block. Reads raise the errors of the index and the chain."""
 
-    def __init__(self, lookup: Lookup, read: Callable[[Place], bytes]) -> None:
+    def __init__(self, lookup: Lookup, read: Callable[[Place], bytes], log: Log) -> None:
         """`read` returns the verified transaction at a location."""
         self.budget = self.reads_per_pump = READS_PER_PUMP
         self.max_cached = CACHED_ACCOUNTS
@@ -59,6 +75,10 @@ class IndexedBooks:
         self._accounts: dict[str, bytes] = {}
         """The cache of encoded accounts, in the order in which they were added."""
         self._weight = 0
+        self._log = log
+        self._unscanned: int | None = log.applied_index
+        """The cache has every account that changed after this block. None after an eviction."""
+        self._scan_credit = 0
         self._found: dict[str | bytes, bytes | None] = {}
         """The transactions read since the last applied block, so that postponed work advances."""
 
@@ -74,7 +94,10 @@ class IndexedBooks:
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
         account = self.cached_account(name)
-        if account is None and (raw := self._find(ACCOUNT + name)) is not None:
+        if account is not None or self._has_all_accounts:
+            return account
+        self._scan_credit += SCANNED_PER_READ * (ACCOUNT + name not in self._found)
+        if (raw := self._find(ACCOUNT + name)) is not None:
             changed = decode_decision(raw).accounts if is_decision(raw) else []
             account = next((one for one in changed if one.name == name), None)
             if account is None:
@@ -119,9 +142,28 @@ class IndexedBooks:
         if (excess := self._weight - self.max_cached) > 0:
             spare = min(self.max_cached // 16, _EVICTED_AT_ONCE)
             oldest = list(islice(self._accounts, excess + spare))
+            self._unscanned = None
             self._weight -= _weight_of(oldest)
             for name in oldest:
                 del self._accounts[name]
+
+    def scan(self) -> None:
+        """Cache the accounts of the newest blocks not yet scanned. Raises DamagedBlockError."""
+        end = max(0, self._scan_credit - SCANNED_PER_PUMP)
+        while self._scan_credit > end and self._weight < self.max_cached:
+            if self._unscanned is None or self._has_all_accounts:
+                return
+            self._scan_credit -= _SCANNED_PER_BLOCK
+            transactions = self._log.block(self._unscanned).transactions
+            states = states_in(transactions)
+            self._store({name: states[name] for name in states if name not in self._accounts})
+            self._scan_credit -= len(transactions)
+            self._unscanned -= 1
+
+    @property
+    def _has_all_accounts(self) -> bool:
+        unscanned = self._unscanned
+        return unscanned is not None and self._log.roster.format_at(unscanned) < ACCOUNTS_FORMAT
 
     def _store(self, states: Mapping[str, bytes]) -> None:
         known = len(self._accounts)
@@ -160,7 +202,7 @@ class MemberBooks:
         self._lookup = lookup
         self._read_row = read_row
         self._on_damage = on_damage
-        self.applied = IndexedBooks(lookup, self._read)
+        self.applied = IndexedBooks(lookup, self._read, raft.log)
         self._tail = Tail(raft.log, self.applied)
         self._expired_through = b""
         """The key of the last hold that this leader has tried to expire."""
@@ -173,8 +215,12 @@ class MemberBooks:
         return self.applied.budget <= 0
 
     def begin_pump(self) -> None:
-        """Renew the budget."""
+        """Renew the budget, and continue to fill the cache."""
         self.applied.budget = self.applied.reads_per_pump
+        try:
+            self.applied.scan()
+        except DamagedBlockError as error:
+            self._on_damage(error)
 
     def verify(self, block: Block) -> bool:
         """Check a block's ids and decisions. Return False if the check must be repeated later.
@@ -213,6 +259,7 @@ class MemberBooks:
                 due_holds=[HOLD_KEY.unpack(key)[1] for key in due],
                 salts=raft.salts(),
                 cache=self._tail.cached_states,
+                max_slow=SLOW_DECISIONS_PER_BLOCK,
             )
         except _BudgetSpentError:
             return None
