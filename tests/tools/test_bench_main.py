@@ -42,9 +42,10 @@ class Measuring:
         self.plans = []
         self.names = []
 
-    async def __call__(self, plan, peers, *, with_ledger, report):
+    async def __call__(self, plan, peers, *, with_ledger, report, baseline):
         """A run that takes no time."""
         report("measured")
+        self.baseline = baseline
         self.plans.append(plan)
         self.names.append([LEDGER] * with_ledger + [peer.name for peer in peers])
         return self._result
@@ -71,6 +72,13 @@ def test_the_result_is_shown_kept_and_drawn(monkeypatch, capsys, tmp_path):
     assert ["ratios.svg"] == [path.name for path in pictures.iterdir()]
     assert [(QUICK.seconds, 2)] == [(plan.seconds, plan.rounds) for plan in measuring.plans]
     assert [[LEDGER, *(peer.name for peer in command.PEERS)]] == measuring.names
+
+
+def test_transfers_are_compared_with_sql_plain_records_and_a_baseline(monkeypatch):
+    _, measuring = run(monkeypatch, RESULT, "--transfers", "--baseline", "old/python")
+    assert [[LEDGER, "SQL double entry"]] == measuring.names
+    assert {Workload.TRANSFER_HOT, Workload.SINGLE_64} < measuring.plans[0].workloads
+    assert "old/python" == str(measuring.baseline)
 
 
 def test_workloads_are_chosen_by_their_names(monkeypatch):

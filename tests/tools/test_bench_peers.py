@@ -15,6 +15,7 @@ from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
 from bitnexus.cluster.bench.plan import QUICK
 from bitnexus.cluster.bench.stage import wait_until
 from tools.bench import etcd, postgres
+from tools.bench.double_entry import DoubleEntry
 from tools.bench.mnesia import Mnesia
 from tools.bench.node import Node
 from tools.bench.raftos import Raftos
@@ -57,6 +58,20 @@ async def test_three_postgres_nodes_are_measured(tmp_path):
     assert postgres.Postgres.version() is not None
     found = await measured(postgres.WithStandbys, tmp_path, Workload.MEMORY, Workload.SEQUENTIAL)
     assert MEASURED == found
+
+
+@pytest.mark.postgres
+@pytest.mark.asyncio
+async def test_sql_double_entry_posts_balanced_transfers(tmp_path):
+    async with DoubleEntry.running(tmp_path) as store:
+        values, _ = await measure(store, Workload.TRANSFER_BATCHED, PLAN)
+        with psycopg.connect(store.dsn) as connection:
+            totals = connection.execute(
+                "SELECT (SELECT sum(balance) FROM accounts), (SELECT count(*) FROM entries),"
+                " count(*), bool_and(is_posted) FROM transfers"
+            ).fetchone()
+    assert values[Measure.PER_S] > 0
+    assert (0, 2 * totals[2], True) == (totals[0], totals[1], totals[3])
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,17 @@ def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.thorough
+def test_a_ledger_of_many_accounts_is_compared_with_a_small_ledger() -> None:
+    sizes = ("--accounts", "200", "--transfers", "2000", "--seconds", "1", "--rounds", "1")
+    result = run("bench", "accounts", *sizes, "--json")
+
+    assert ExitCode.OK == result.code, result.stderr
+    cold = [one for one in result.document["figures"] if one["workload"] == Workload.TRANSFER_COLD]
+    assert {LEDGER, "small ledger"} == {one["subject"] for one in cold if one["value"] > 0}
+
+
+@pytest.mark.cluster
 @pytest.mark.postgres
 @pytest.mark.asyncio
 async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
@@ -84,6 +95,8 @@ async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
             Workload.VERIFY,
             Workload.CHECKPOINT,
             Workload.BARE_COPY,
+            Workload.IMPORT_JSON,
+            Workload.VERIFY_COMMAND,
         }
     )
     plan = Plan(
@@ -92,6 +105,7 @@ async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
         workloads=workloads,
         failovers=1,
         transactions=1_500,
+        file_rows=100,
         multiples=(0.5, 2.0),
     )
     result = await measure(plan, report=lambda _line: None)
@@ -111,6 +125,12 @@ async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
 async def test_clients_of_wrk_are_measured_on_a_real_cluster() -> None:
     """Those that record, those that read one receipt, and those that read a page."""
     workloads = frozenset({Workload.SINGLE_64, Workload.LOCAL_READ_64, Workload.HISTORY})
+    workloads |= {
+        Workload.TRANSFER_HOT,
+        Workload.BALANCE_64,
+        Workload.MIXED,
+        Workload.BATCHED_RANDOM,
+    }
     plan = Plan(seconds=0.2, rounds=1, workloads=workloads)
     result = await measure(plan, report=lambda _line: None)
 

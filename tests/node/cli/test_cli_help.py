@@ -105,6 +105,7 @@ def test_all_the_commands_are_there():
         ("checkpoint", "restore"),
         ("export",),
         ("bench", "growth"),
+        ("bench", "accounts"),
         ("chaos", "run"),
         ("chaos", "scenarios"),
     }
