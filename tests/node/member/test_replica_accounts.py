@@ -211,11 +211,12 @@ def test_a_damaged_result_is_not_read_as_a_missing_account(bank, monkeypatch):
     bank.restart_all()
     leader = bank.leader
 
-    def damaged(place):
-        raise DamagedBlockError(place.index, "bit rot")
+    def damaged(_place):
+        raise DamagedBlockError(3, "bit rot")
 
     with monkeypatch.context() as patch:
         patch.setattr(leader.books, "_read_row", damaged)
+        patch.setattr(leader.raft.log, "block", damaged)
         outcomes = bank.submit(leader, pay("bank", "ada", "1"))
         bank.run_for(200_000)
         assert outcomes == []
