@@ -8,7 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from hashlib import sha256, shake_256
-from itertools import count
+from itertools import chain, count
+from struct import unpack
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
@@ -318,15 +319,18 @@ class Sealer:
         self._random = random
 
     def salts(self, parent: Tip, term: int) -> Iterator[bytes]:
-        """Yield the salts for the block that follows `parent` in `term`.
+        """Return the endless salts for the block that follows `parent` in `term`.
 
         They derive from the signing key, because the output of `Random` can be predicted.
         """
         seed = b"bitnexus-salts" + bytes(self._signing_key) + parent.hash
-        for number in count():
-            size = SALT_BYTES << min(number + 2, 10)
-            stream = shake_256(seed + ENCODER.encode((term, number))).digest(size)
-            yield from [stream[start : start + SALT_BYTES] for start in range(0, size, SALT_BYTES)]
+
+        def draw(number: int) -> tuple[bytes, ...]:
+            amount = 1 << min(number + 4, 10)
+            stream = shake_256(seed + ENCODER.encode((term, number))).digest(amount * SALT_BYTES)
+            return unpack(f"{SALT_BYTES}s" * amount, stream)
+
+        return chain.from_iterable(map(draw, count()))
 
     def seal(
         self,

@@ -16,7 +16,7 @@ _HEAD_END: Final = b"\r\n\r\n"
 _STATUS: Final = slice(9, 12)
 """Position of the status code in `HTTP/1.1 200 OK`."""
 _LENGTH: Final = b"\r\ncontent-length:"
-_READ_BYTES: Final = 1 << 16
+_READ_BYTES: Final = 1 << 18
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ def make_post(url: str, body: bytes, *, token: str = "") -> bytes:
     return f"{head}{authorization}\r\n".encode("ascii") + body
 
 
-def split_response(data: bytes) -> tuple[Response, int] | None:
+def split_response(data: bytes | bytearray) -> tuple[Response, int] | None:
     """Return the first response in `data` and its length in bytes, or None if it is incomplete.
 
     Raises:
@@ -60,7 +60,7 @@ def split_response(data: bytes) -> tuple[Response, int] | None:
     whole = body + int(head[start : head.index(b"\r\n", start)])
     if len(data) < whole:
         return None
-    return Response(int(data[_STATUS]), data[body:whole]), whole
+    return Response(int(data[_STATUS]), bytes(memoryview(data)[body:whole])), whole
 
 
 class Connection:
@@ -76,16 +76,13 @@ class Connection:
     def exchange(self, request: bytes) -> Response:
         """Send a request and return its response. Raises OSError or BenchError."""
         self._socket.sendall(request)
-        data = b""
-        while True:
-            part = self._socket.recv(_READ_BYTES)
-            if not part:
+        data = bytearray()
+        while (found := split_response(data)) is None:
+            if not (part := self._socket.recv(_READ_BYTES)):
                 raise BenchError("the server closed the connection before responding")
             data += part
-            found = split_response(data)
-            if found is not None:
-                assert found[1] == len(data), "unexpected data after the response"
-                return found[0]
+        assert found[1] == len(data), "unexpected data after the response"
+        return found[0]
 
     def __enter__(self) -> Self:
         return self

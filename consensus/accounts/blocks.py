@@ -238,10 +238,10 @@ def check_decisions(
     return state.changes
 
 
-def unique_ids(block: Block) -> set[bytes]:
-    """Return the ids in a block. Raises InvalidBlockError if one occurs twice in the block."""
-    ids = set(transaction_ids(block.transactions))
-    if len(ids) < len(block.transactions):
+def unique_ids(listed: Sequence[bytes]) -> set[bytes]:
+    """Return a block's ids as a set. Raises InvalidBlockError if an id occurs twice."""
+    ids = set(listed)
+    if len(ids) < len(listed):
         raise InvalidBlockError(Rule.DUPLICATE, "an id occurs twice in the block")
     return ids
 

@@ -99,9 +99,10 @@ class Tail:
         """Check the next block's ids and decisions, and append it. Raises InvalidBlockError."""
         chain_format = self._log.roster.format_at(block.index - 1)
         changes = check_decisions(block, self, chain_format=chain_format, cache=self.cached_states)
-        ids = unique_ids(block)
+        listed = transaction_ids(block.transactions)
+        ids = unique_ids(listed)
         reused = min(ids & self._ids, default=None)
-        reused = reused or self._applied.first_recorded(transaction_ids(block.transactions))
+        reused = reused or self._applied.first_recorded(listed)
         if reused is not None:
             detail = f"the id {UUID(bytes=reused)} is already recorded"
             raise InvalidBlockError(Rule.DUPLICATE, detail)

@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 _MAX_SEPARATORS: Final = 30_000
 """Limits the JSON values in a batch, so that decoding it takes only a few milliseconds."""
-_NO_SEPARATORS: Final = bytes(set(range(256)) - set(b",[{"))
 _KIND: Final = "transfer"
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
 _SINGLE_DECODER: Final = msgspec.json.Decoder(NewTransfer)
@@ -56,7 +55,7 @@ _DESCRIPTIONS: Final[msgspec.msgpack.Decoder[list[Any]]] = msgspec.msgpack.Decod
 
 def read_simple_batch(body: bytes) -> list[bytes] | None:
     """Return the operations of `{"transfers": [...]}`, if all are simple transfers."""
-    if len(body) > MAX_TEXT_BYTES or len(body.translate(None, _NO_SEPARATORS)) > _MAX_SEPARATORS:
+    if len(body) > MAX_TEXT_BYTES or sum(map(body.count, b",[{")) > _MAX_SEPARATORS:
         return None
     try:
         batch = _BATCH_DECODER.decode(body)
