@@ -226,7 +226,9 @@ def check_decisions(
     if records and not _are_records(records):
         detail = "a transaction is neither a plain record nor a decision after the plain records"
         raise InvalidBlockError(Rule.DECISION, detail)
-    if decisions and chain_format < ACCOUNTS_FORMAT:
+    if not decisions:
+        return BlockChanges(records)
+    if chain_format < ACCOUNTS_FORMAT:
         raise InvalidBlockError(Rule.DECISION, f"chain format {chain_format} has no decisions")
     state = BlockState(before, records, block.timestamp_us, cache)
     for number, raw in remaining(decisions, state.add_simple):

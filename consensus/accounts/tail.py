@@ -101,8 +101,8 @@ class Tail:
         changes = check_decisions(block, self, chain_format=chain_format, cache=self.cached_states)
         listed = transaction_ids(block.transactions)
         ids = unique_ids(listed)
-        reused = min(ids & self._ids, default=None)
-        reused = reused or self._applied.first_recorded(listed)
+        shared = ids & self._ids
+        reused = min(shared) if shared else self._applied.first_recorded(listed)
         if reused is not None:
             detail = f"the id {UUID(bytes=reused)} is already recorded"
             raise InvalidBlockError(Rule.DUPLICATE, detail)

@@ -138,7 +138,8 @@ class IndexedBooks:
         Only this method evicts accounts, so postponed work never loses what it has read.
         """
         self._found.clear()
-        self._store(states)
+        if states:
+            self._store(states)
         if (excess := self._weight - self.max_cached) > 0:
             spare = min(self.max_cached // 16, _EVICTED_AT_ONCE)
             oldest = list(islice(self._accounts, excess + spare))

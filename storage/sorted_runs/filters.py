@@ -35,7 +35,6 @@ PART_CELLS: Final = 1 << 16
 """The number of cells per stored part. The LMDB binding touches every page of a value that it
 returns, so a lookup in an unsplit filter of four million ids took 14 µs."""
 
-_CELL: Final = Struct("=Q")
 _CELL_RECORDS: Final = 4
 _MASK_BITS: Final = 10
 _MASK_COUNT: Final = 1 << _MASK_BITS
@@ -106,10 +105,16 @@ def _sieve_few(keys: Sequence[bytes]) -> Sieve:
         wanted.append((key, mixed >> 2 * _MASK_BITS, mask))
 
     def sieve(size: int, part_of: Callable[[int], bytes]) -> list[bytes]:
+        if size <= PART_CELLS:
+            cells = memoryview(part_of(0)).cast("Q")
+            return [key for key, chosen, mask in wanted if cells[chosen % size] & mask == mask]
         left = []
+        parts: dict[int, memoryview] = {}
         for key, chosen, mask in wanted:
             part, cell = divmod(chosen % size, PART_CELLS)
-            if _CELL.unpack_from(part_of(part), cell * _CELL.size)[0] & mask == mask:
+            if part not in parts:
+                parts[part] = memoryview(part_of(part)).cast("Q")
+            if parts[part][cell] & mask == mask:
                 left.append(key)
         return left
 
@@ -120,13 +125,12 @@ def _sieve_many(keys: Sequence[bytes]) -> Sieve:
     chosen, masks = _choose(columns_of_keys(keys))
 
     def sieve(size: int, part_of: Callable[[int], bytes]) -> list[bytes]:
-        parts, cells = np.divmod(chosen % np.uint64(size), np.uint64(PART_CELLS))
-        is_left = np.zeros(len(keys), np.bool_)
-        for part in range(-(-size // PART_CELLS)):
-            here = np.flatnonzero(parts == part)
-            wanted = masks[here]
-            is_left[here] = np.frombuffer(part_of(part), np.uint64)[cells[here]] & wanted == wanted
-        return [keys[at] for at in np.flatnonzero(is_left).tolist()]
+        cells = (chosen % np.uint64(size)).view(np.int64)
+        found = np.frombuffer(part_of(0), np.uint64).take(cells, mode="clip")
+        for part in range(1, -(-size // PART_CELLS)):
+            (here,) = (cells // PART_CELLS == part).nonzero()
+            found[here] = np.frombuffer(part_of(part), np.uint64)[cells[here] % PART_CELLS]
+        return [keys[at] for at in (found & masks == masks).nonzero()[0].tolist()]
 
     return sieve
 
