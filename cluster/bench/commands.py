@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 COMMANDS: Final = frozenset({Workload.IMPORT_JSON, Workload.IMPORT_CSV, Workload.VERIFY_COMMAND})
 _USERS: Final = 10_000
+_CSV_SHARE: Final = 8
+"""A CSV file has this many times fewer rows, because each row is compared with the ledger."""
 
 
 async def measure_commands(directory: Path, plan: Plan, recorder: Recorder) -> None:
@@ -34,11 +36,15 @@ async def _import(directory: Path, workload: Workload, plan: Plan, recorder: Rec
     """Import a generated file, and return the data directory of a node, which has stopped."""
     recorder.report(workload.value)
     async with running(options_for(directory, nodes=3, python=plan.python)) as stage:
-        file = _write_file(directory, plan.file_rows, is_csv=workload is Workload.IMPORT_CSV)
+        file = _write_file(directory, _rows(workload, plan), is_csv=workload is Workload.IMPORT_CSV)
         command = "submit", "--file", str(file), "--node", await stage.leader_url()
         await _run(workload, command, plan, recorder)
         await stage.rest()
         return next(iter(stage.cluster.data_dirs.values()))
+
+
+def _rows(workload: Workload, plan: Plan) -> int:
+    return plan.file_rows // (_CSV_SHARE if workload is Workload.IMPORT_CSV else 1)
 
 
 def _write_file(directory: Path, rows: int, *, is_csv: bool) -> Path:
@@ -62,11 +68,11 @@ async def _run(
     used_s, started = _children_cpu_s(), time.perf_counter()
     await output_of(str(Path(plan.python).with_name("bitnexus")), *arguments)
     values = {
-        Measure.PER_S: plan.file_rows / (time.perf_counter() - started),
+        Measure.PER_S: _rows(workload, plan) / (time.perf_counter() - started),
         Measure.COMMAND_CPU_S: _children_cpu_s() - used_s,
     }
     if plan.wants(workload):
-        recorder.add(LEDGER, workload, values, f"{plan.file_rows:,} transactions")
+        recorder.add(LEDGER, workload, values, f"{_rows(workload, plan):,} transactions")
 
 
 def _children_cpu_s() -> float:

@@ -96,7 +96,6 @@ class IndexedBooks:
         account = self.cached_account(name)
         if account is not None or self._has_all_accounts:
             return account
-        self._scan_credit += SCANNED_PER_READ * (ACCOUNT + name not in self._found)
         if (raw := self._find(ACCOUNT + name)) is not None:
             changed = decode_decision(raw).accounts if is_decision(raw) else []
             account = next((one for one in changed if one.name == name), None)
@@ -184,6 +183,8 @@ class IndexedBooks:
                 places = self._lookup.history(key, after=None, limit=1, newest_first=True)
                 place = places[0] if places else None
             self._found[key] = None if place is None else self._read(place)
+            if isinstance(key, str) and key.startswith(ACCOUNT):
+                self._scan_credit += SCANNED_PER_READ
         return self._found[key]
 
 

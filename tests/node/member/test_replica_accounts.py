@@ -177,46 +177,15 @@ def test_a_cold_cache_postpones_blocks_without_losing_them(bank, monkeypatch):
     assert {replica.applied_index for replica in bank.running} == {bank.leader.raft.log.last_index}
 
 
-def test_a_restarted_member_scans_the_newest_states_and_then_stops_reading(bank, monkeypatch):
-    for _ in range(2):
-        bank.decide(pay("bank", "ada", "1"), pay("bank", "ada", "2"))
-    bank.restart_all()
-    assert bank.decide(pay("bank", "shop", "1")) == ["ok"]
-    for replica in bank.running:
-        assert replica.books.applied.cached_account("ada").balance == 600
-        assert replica.books.applied.cached_account("bank").balance == -700
-    monkeypatch.setattr(IndexStore, "history", None)
-    assert bank.decide(pay("bank", "nobody", "1")) == ["unknown_account"]
-
-
-def test_an_evicted_account_is_read_again_and_never_scanned_from_an_older_block(bank):
-    bank.restart_all()
-    for replica in bank.running:
-        replica.books.applied.max_cached = 1
-    bank.decide(pay("bank", "ada", "1"), pay("bank", "shop", "1"))
-    for replica in bank.running:
-        replica.books.applied.max_cached = 100
-    assert bank.decide(pay("ada", "shop", "1"), pay("shop", "bank", "2")) == ["ok", "ok"]
-    assert bank.balances("bank") == {(0, 0)}
-
-
-def test_a_block_ends_after_the_limit_of_slow_decisions(bank, monkeypatch):
-    monkeypatch.setattr(books, "SLOW_DECISIONS_PER_BLOCK", 2)
-    before = bank.leader.applied_index
-    assert bank.decide(*(open_operation(name, currency="EUR") for name in "abcde")) == ["ok"] * 5
-    assert bank.leader.applied_index == before + 3
-
-
 def test_a_damaged_result_is_not_read_as_a_missing_account(bank, monkeypatch):
     bank.restart_all()
     leader = bank.leader
 
-    def damaged(_place):
-        raise DamagedBlockError(3, "bit rot")
+    def damaged(place):
+        raise DamagedBlockError(place.index, "bit rot")
 
     with monkeypatch.context() as patch:
         patch.setattr(leader.books, "_read_row", damaged)
-        patch.setattr(leader.raft.log, "block", damaged)
         outcomes = bank.submit(leader, pay("bank", "ada", "1"))
         bank.run_for(200_000)
         assert outcomes == []

@@ -1,0 +1,46 @@
+"""The cache of accounts after a restart or an eviction, and the limit on slow decisions."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from bitnexus.node.input.operations import open_operation
+from bitnexus.node.member import books
+from bitnexus.storage.index.store import IndexStore
+from tests.node.member.test_replica_accounts import Bank, pay
+
+
+@pytest.fixture
+def bank(tmp_path):
+    with ExitStack() as stack:
+        yield Bank().begin(tmp_path, stack)
+
+
+def test_a_restarted_member_scans_the_newest_states_and_then_stops_reading(bank, monkeypatch):
+    for _ in range(2):
+        bank.decide(pay("bank", "ada", "1"), pay("bank", "ada", "2"))
+    bank.restart_all()
+    assert bank.decide(pay("bank", "shop", "1")) == ["ok"]
+    for replica in bank.running:
+        assert replica.books.applied.cached_account("ada").balance == 600
+        assert replica.books.applied.cached_account("bank").balance == -700
+    monkeypatch.setattr(IndexStore, "history", None)
+    assert bank.decide(pay("bank", "nobody", "1")) == ["unknown_account"]
+
+
+def test_an_evicted_account_is_read_again_and_never_scanned_from_an_older_block(bank):
+    bank.restart_all()
+    for replica in bank.running:
+        replica.books.applied.max_cached = 1
+    bank.decide(pay("bank", "ada", "1"), pay("bank", "shop", "1"))
+    for replica in bank.running:
+        replica.books.applied.max_cached = 100
+    assert bank.decide(pay("ada", "shop", "1"), pay("shop", "bank", "2")) == ["ok", "ok"]
+    assert bank.balances("bank") == {(0, 0)}
+
+
+def test_a_block_ends_after_the_limit_of_slow_decisions(bank, monkeypatch):
+    monkeypatch.setattr(books, "SLOW_DECISIONS_PER_BLOCK", 2)
+    before = bank.leader.applied_index
+    assert bank.decide(*(open_operation(name, currency="EUR") for name in "abcde")) == ["ok"] * 5
+    assert bank.leader.applied_index == before + 3
