@@ -14,7 +14,7 @@ from pathlib import Path
 
 import httpx
 
-from bitnexus import verify_proof
+from bitnexus import verify_decision
 
 
 def call(http, path, body=None):
@@ -31,16 +31,20 @@ def pay(http, file):
             receipts.write(json.dumps(call(http, "transfers", body).json()) + "\n")
 
 
+def prove(http, receipt, cluster_id):
+    proof = call(http, f"proofs/{receipt['id']}/decision?account=ada").content
+    return verify_decision(proof, cluster_id=cluster_id)
+
+
 def check(http, file, cluster_id):
     """Check every receipt before the recovery block, and the balance that they add up to."""
     receipts = [json.loads(line) for line in file.read_text().splitlines()]
-    first = verify_proof(call(http, f"proofs/{receipts[0]['id']}").content, cluster_id=cluster_id)
-    (recovery,) = first.recoveries
+    (recovery,) = prove(http, receipts[0], cluster_id).recoveries
     assert recovery.with_recovery_key
     kept = [one for one in receipts if one["index"] < recovery.index]
     for receipt in kept:
         assert receipt == call(http, f"transfers/{receipt['id']}").json()
-        proved = verify_proof(call(http, f"proofs/{receipt['id']}").content, cluster_id=cluster_id)
+        proved = prove(http, receipt, cluster_id)
         assert receipt["block_hash"] == proved.block_hash.hex()
     account = call(http, "accounts/ada").json()
     # The payment that was in flight may be in the backup without a receipt.
