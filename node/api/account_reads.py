@@ -109,7 +109,9 @@ def wants_newest(query: Query) -> bool:
 def cached_account_reply(node: Node, name: str) -> Reply | None:
     """Respond with an account's newest state, or return None if it is not in memory."""
     state = node.account_at_hand(name)
-    return state and Reply(_OK, encode_exact(account_view(state, node.applied_index)))
+    if state is None:
+        return None
+    return Reply(_OK, encode_exact(account_view(state, node.applied_index)))
 
 
 async def account_reply(

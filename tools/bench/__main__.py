@@ -1,7 +1,8 @@
 """`python -m tools.bench`: benchmarks this ledger, its peers and the machine's limits in one run.
 
     python -m tools.bench [--quick] [--only SUBJECT]... [--workload NAME]...
-                          [--transfers] [--baseline PYTHON] [--output FILE.json] [--pictures DIRECTORY]
+                          [--transfers] [--baseline PYTHON]
+                          [--output FILE.json] [--pictures DIRECTORY]
 
 It prints all figures and the ratios between this ledger and each peer. `bitnexus bench show` prints
 a saved result again. A peer that is not installed is skipped, with installation instructions. A
