@@ -268,6 +268,7 @@ class Accounts(_Worker):
     async def _operate(self, requests: list[BankRequest]) -> None:
         """Send a request until its outcome is known, sometimes to two nodes at once."""
         callers = [self.caller] if self.random.randrange(4) else [self.caller, self._hedger]
+        writes: list[Write] = []
         for _ in range(_ATTEMPTS):
             calls = [caller.operate(self.node(), requests) for caller in callers]
             writes, *_ = await asyncio.gather(*calls)
