@@ -201,14 +201,16 @@ class RepairRequest(Message, frozen=True):
     hash: bytes
 
 
-class Forward(Message, frozen=True):
+class Forward(Message, frozen=True, omit_defaults=True):
     """Canonically encoded transactions that a follower forwards to the leader for sealing.
 
     `number` identifies the message in a `ForwardRefusal` and is unique until the follower restarts.
+    If `is_ordered`, the transactions are one batch, which the leader queues or refuses as a whole.
     """
 
     number: Number
     transactions: tuple[bytes, ...]
+    is_ordered: bool = False
 
 
 class ForwardRefusal(Message, frozen=True):

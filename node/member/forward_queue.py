@@ -45,7 +45,7 @@ class ForwardQueue:
         self._number += 1
         for transaction_id in batch:
             self._pending.note_forward(transaction_id, self._number)
-        return Forward(self._number, tuple(batch.values()))
+        return Forward(self._number, tuple(batch.values()), is_ordered=True)
 
     def take(self) -> Forward | None:
         """Remove and return the oldest unsettled transactions that fit in one message, or None."""

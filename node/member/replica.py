@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
-from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.messages import (
     Append,
     BlocksReply,
@@ -620,7 +619,7 @@ class Replica:
     def _on_forward(self, source: MemberId, forward: Forward) -> None:
         """Queue a follower's new transactions, and send a refusal for those that do not fit.
 
-        A message with operations may be an ordered batch, so it is queued or refused as a whole.
+        An ordered batch is queued or refused as a whole.
         """
         self._note_leader()
         if source not in self.raft.log.roster.latest.keys:
@@ -641,7 +640,7 @@ class Replica:
         has_accounts = log.roster.format_at(log.last_index) >= ACCOUNTS_FORMAT
         valid = valid_transactions(news, self.dropped, has_accounts=has_accounts)
         refuses_all = is_disk_full or (
-            max(forward.transactions, default=b"") >= OPERATION_MARK
+            forward.is_ordered
             and not self._mempool.has_room(sum(len(raw) for _, raw in valid), len(valid))
         )
         refused = [one for one, raw in valid if refuses_all or not self._offer_one(one, raw)]

@@ -142,9 +142,18 @@ def test_a_batch_is_refused_as_a_whole_by_a_full_leader(make_bank):
     bank = make_bank(limits=QueueLimits(transactions=4))
     bank.submit(bank.leader, transaction(1), transaction(2), transaction(3))
     batch = pay("bank", "ada", "10"), pay("ada", "shop", "10")
-    bank.leader.receive(bank.followers()[0].raft.member, Forward(1, batch))
+    bank.leader.receive(bank.followers()[0].raft.member, Forward(1, batch, is_ordered=True))
     bank.run_for(200_000)
     assert bank.leader.books.applied.account("ada").version == 1
+
+
+def test_separate_operations_are_queued_although_their_message_exceeds_the_queue(make_bank):
+    """A former leader can hold more than a queue. Refusing all of it would block it forever."""
+    bank = make_bank(limits=QueueLimits(transactions=3))
+    deposits = tuple(pay("bank", "ada", "1") for _ in range(4))
+    bank.leader.receive(bank.followers()[0].raft.member, Forward(1, deposits))
+    bank.run_for(200_000)
+    assert bank.balances("ada") == {(300, 0)}
 
 
 def test_a_batch_is_resent_in_order_to_the_next_leader(bank):
