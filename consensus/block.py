@@ -24,6 +24,7 @@ from bitnexus.consensus.payload import (
     MAX_PAYLOAD_DEPTH,
     InvalidTransactionError,
 )
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT as MAX_CHAIN_FORMAT  # noqa: PLC0414 - exported here
 from bitnexus.consensus.transaction import (
     MAX_KIND_BYTES,
     MAX_TRANSACTION_BYTES,
@@ -86,8 +87,6 @@ __all__ = [
 
 FORMAT_VERSION = 1
 """The header version of every block that is not a format switch."""
-MAX_CHAIN_FORMAT = 2
-"""The newest chain format that this release supports."""
 HASH_BYTES = 32
 ZERO_HASH = bytes(HASH_BYTES)
 SIGNATURE_BYTES = 64

@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.errors import PicklableError
-from bitnexus.consensus.transaction import MAX_TRANSACTION_BYTES
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT, MAX_TRANSACTION_BYTES
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.files.text import TextFileError, read_text
 
