@@ -208,6 +208,8 @@ def test_every_imported_library_is_a_requirement() -> None:
             top = each.module.split(".")[0]
             if top in sys.stdlib_module_names or top in {house_rules.PACKAGE, "tools", "tests"}:
                 continue
+            if source.layer == "docs" and (ROOT / source.path).with_stem(top).exists():
+                continue  # an example imports another example
             if top in {"backports", "compression"}:  # zstd is in the standard library since 3.14
                 continue
             if not allowed.intersection(map(canonicalize_name, known.get(top, []))):
