@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from msgspec.structs import replace
+from msgspec import UNSET
 
 from bitnexus.cluster.chaos.evidence import page_fields, place_of
 from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, Write, digest
@@ -77,8 +77,11 @@ class RecordingClient(LedgerClient):
         timeout_s: float | None = None,
     ) -> Receipt:
         given = cast("UUID | None", transaction_id)  # `with_id` converts the other forms
+        last = UNSET if if_last is UNCHANGED else cast("UUID | None", if_last)
         new = with_id(
-            NewTransaction(id=given, key=key, user_id=user_id, kind=kind, payload=payload)
+            NewTransaction(
+                id=given, key=key, user_id=user_id, kind=kind, payload=payload, if_last=last
+            )
         )
         raw = canonical_bytes(new)
         start_us = self._now_us()
@@ -97,9 +100,7 @@ class RecordingClient(LedgerClient):
             outcome = error
             raise
         finally:
-            write = self._write(new, raw, start_us, outcome)
-            is_decided = if_last is not UNCHANGED and write.outcome is Outcome.OK
-            self._add(replace(write, verdict=ACCEPTED) if is_decided else write)
+            self._add(self._write(new, raw, start_us, outcome))
         return outcome
 
     async def record_transactions(
@@ -201,6 +202,7 @@ class RecordingClient(LedgerClient):
             place=None if receipt is None else (receipt.index, receipt.position),
             block_hash=None if receipt is None else receipt.block_hash,
             transfer=transfer_of(new.kind, new.payload),
+            verdict=None if receipt is None or new.if_last is UNSET else ACCEPTED,
         )
 
 

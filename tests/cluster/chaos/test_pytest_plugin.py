@@ -336,7 +336,7 @@ def test_blocking_client_in_a_forked_server_does_not_fail_the_test(ledger_cluste
 
 WALLET = """
 import pytest
-from bitnexus import ConflictError, DeclinedError
+from bitnexus import ConflictError, DeclinedError, NewTransaction
 
 def test_it(ledger_cluster):
     with ledger_cluster.blocking_client() as ledger:
@@ -350,7 +350,8 @@ def test_it(ledger_cluster):
             ledger.record_transaction(**order, key="second", if_last=None)
         with pytest.raises(ConflictError):
             ledger.record_transaction(**order, key="second", if_last=first.id)
-        assert len(list(ledger.transactions("ada"))) == 1
+        ledger.record_transactions([NewTransaction(**order, if_last=first.id)])
+        assert len(list(ledger.transactions("ada"))) == 2
 """
 
 
@@ -360,4 +361,4 @@ def test_transfers_and_conditional_records_are_replayed_and_violate_no_rule(tmp_
     code, output = run_pytest(tmp_path, "--ledger-keep", str(keep), code=WALLET)
     assert 0 == code, output
     verdict = judge(HistoryReader(*keep.glob("*/history.jsonl")))
-    assert 5 == next(rule.looked_at for rule in verdict.rules if rule.rule == BankRule.SUMS)
+    assert 6 == next(rule.looked_at for rule in verdict.rules if rule.rule == BankRule.SUMS)
