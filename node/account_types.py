@@ -128,6 +128,35 @@ class EntryPage(Shape, frozen=True, kw_only=True):
     read_index: Index
 
 
+class StatementRow(Entry, frozen=True, kw_only=True):
+    """An entry that a transfer made, with that transfer's status as of the statement's block."""
+
+    recorded: Annotated[str, Meta(description="`timestamp` in the statement's time zone")]
+    status: Status
+    ended_by: Annotated[str, Meta(description="Its capture, void, expiry or reversal")] | None
+
+
+class Statement(Shape, frozen=True, kw_only=True):
+    """A page of an account's statement as of block `read_index`.
+
+    The opening and closing amounts cover the whole period, and are the same on every page. Pass
+    `next` as `after` until `next` is null.
+    """
+
+    account: str
+    currency: str
+    decimals: int
+    by: Annotated[str, Meta(description="`date` for booking date, or `time` for recording time")]
+    time_zone: str
+    opening_balance: Amount
+    opening_held: Amount
+    closing_balance: Amount
+    closing_held: Amount
+    rows: list[StatementRow]
+    next: str | None
+    read_index: Index
+
+
 class CurrencySum(Shape, frozen=True, kw_only=True):
     """The sum of balances in one currency."""
 

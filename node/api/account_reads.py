@@ -1,13 +1,16 @@
 """Handlers that read accounts, entries, transfers and the trial balance.
 
-A query by booking date scans each account, so such queries have slots of their own. The cursor of
-a list that depends on a block starts with that block's index, so that all pages agree.
+The first query by booking date scans the account, so such queries have slots of their own. The
+cursor of a list that depends on a block starts with that block's index, so that all pages agree.
 """
 
 from __future__ import annotations
 
+import datetime as dt
 import re
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
 from bitnexus.node.account_types import (
@@ -40,10 +43,12 @@ from bitnexus.node.api.reads import (
     slot,
 )
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.input.times import FORM
+from bitnexus.node.input.times import FORM, parse_zone
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.runtime.account_reads import EntryKey, EntryQuery
+from bitnexus.node.runtime.account_reads import EntryQuery
 from bitnexus.node.runtime.account_views import account_view
+from bitnexus.node.runtime.booking_dates import EntryKey
+from bitnexus.node.runtime.statements import statement_page
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
@@ -59,14 +64,15 @@ _PREFIX: Final = TextParam("prefix", "Only accounts whose name starts with this 
 _BY: Final = ChoiceParam(
     "by",
     ("time", "date"),
-    "`time` selects by recording time. `date` selects by booking date, takes only days, and scans"
-    " all entries of the account",
+    "`time` selects by recording time. `date` selects by booking date, takes only days, and may"
+    " scan all entries of the account",
+)
+_AT_INDEX: Final = IntParam(
+    "at_index", 0, (1 << 40) - 1, None, "As of this block. The node waits until it has it"
 )
 ACCOUNT_PARAMETERS: Final = (
     TextParam("at", f"As of the end of {FORM}"),
-    IntParam(
-        "at_index", 0, (1 << 40) - 1, None, "As of this block. The node waits until it has it"
-    ),
+    _AT_INDEX,
     _BY,
     *READ_PARAMETERS,
 )
@@ -81,6 +87,17 @@ ENTRIES_PARAMETERS: Final = (
     AFTER,
     *READ_PARAMETERS,
 )
+STATEMENT_PARAMETERS: Final = (
+    TextParam("from", "The first day of the period. With `by=time`, it may be an RFC 3339 time"),
+    TextParam("to", "The last day of the period. With `by=time`, it may be an RFC 3339 time"),
+    ChoiceParam("by", ("date", "time"), "Select and sort by booking date or by recording time"),
+    TextParam("time_zone", "The IANA zone of `recorded`, and of days with `by=time`. Default: UTC"),
+    ChoiceParam("order", ("asc", "desc"), "`asc` returns the oldest first"),
+    _AT_INDEX,
+    _LIMIT,
+    AFTER,
+    *READ_PARAMETERS,
+)
 TRANSFERS_PARAMETERS: Final = (
     TextParam("reference", "The exact reference", is_required=True),
     _LIMIT,
@@ -89,6 +106,7 @@ TRANSFERS_PARAMETERS: Final = (
 )
 _NAME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([^\0]{1,256})")
 _DATE_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([0-9-]{10})\.(.*)")
+_TIME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.()\.(.*)")
 
 
 async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
@@ -145,24 +163,60 @@ async def read_trial_balance(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of an account's entries."""
-    name, query = _own_account(request), request.query
-    by_date = query.choice("by") == "date"
-    parse_time_range(query)  # rejects a range that ends before it starts
-    first, last = (read_moment(query, one, needs_day=by_date) for one in ("from", "to"))
-    cursor = _match_cursor(request, _DATE_CURSOR) if by_date else None
-    place = read_cursor(query.text("after") if cursor is None else cursor[3], name)
-    after = None if place is None else EntryKey("" if cursor is None else cursor[2], place)
-    index = await _barrier(api, request, None if cursor is None else int(cursor[1]))
-    is_down = query.choice("order") == "desc"
-    wanted = EntryQuery(name, index, query.integer("limit"), is_down, first, last, by_date, after)
+    by_date = request.query.choice("by") == "date"
+    wanted = await _entry_query(api, request, _DATE_CURSOR if by_date else None)
+    name, index = wanted.account, wanted.index
     async with _slot(api, request, by_date=by_date):
         entries, key = await api.node.books.entries(wanted)
     if not entries and await api.node.books.state(name, index) is None:
         raise _no_account(name, index)
-    following = None if key is None else encode_cursor(key.place, name)
-    if key is not None and by_date:
-        following = f"{index}.{key.date}.{following}"
+    following = key and (_pinned_cursor(wanted, key) if by_date else encode_cursor(key.place, name))
     return Reply(_OK, encode_exact(EntryPage(entries=entries, next=following, read_index=index)))
+
+
+async def read_statement(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of a statement, at the block of the first page.
+
+    The node serves only JSON, so that no file is built on its event loop. The explorer writes CSV
+    in the page, with the columns of `node.reports.tables`. Only the command line writes .xlsx.
+    """
+    query = request.query
+    try:
+        zone = parse_zone("UTC" if (name := query.text("time_zone")) is None else name)
+    except ValueError as error:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.time_zone", str(error)) from None
+    form = _DATE_CURSOR if query.choice("by") == "date" else _TIME_CURSOR
+    wanted = await _entry_query(api, request, form, zone, query.optional_integer("at_index"))
+    async with _slot(api, request, by_date=wanted.by_date):
+        found = await statement_page(api.node.books, wanted, zone)
+    if found is None:
+        raise _no_account(wanted.account, wanted.index)
+    page, key = found
+    return Reply(_OK, encode_exact(replace(page, next=key and _pinned_cursor(wanted, key))))
+
+
+async def _entry_query(
+    api: ApiContext,
+    request: ApiRequest,
+    form: re.Pattern[str] | None,
+    zone: dt.tzinfo = dt.UTC,
+    pinned: int | None = None,
+) -> EntryQuery:
+    """Parse a query and pass its read barrier. `form` matches a cursor that pins a block."""
+    name, query = _own_account(request), request.query
+    by_date = query.choice("by") == "date"
+    parse_time_range(query, zone)  # rejects a range that ends before it starts
+    first, last = (read_moment(query, one, needs_day=by_date, zone=zone) for one in ("from", "to"))
+    cursor = form and _match_cursor(request, form)
+    place = read_cursor(query.text("after") if cursor is None else cursor[3], name)
+    after = None if place is None else EntryKey("" if cursor is None else cursor[2], place)
+    index = await _barrier(api, request, pinned if cursor is None else int(cursor[1]))
+    is_down = query.choice("order") == "desc"
+    return EntryQuery(name, index, query.integer("limit"), is_down, first, last, by_date, after)
+
+
+def _pinned_cursor(wanted: EntryQuery, key: EntryKey) -> str:
+    return f"{wanted.index}.{key.date}.{encode_cursor(key.place, wanted.account)}"
 
 
 async def read_transfer(api: ApiContext, request: ApiRequest) -> Reply:

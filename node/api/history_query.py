@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import datetime as dt
 import struct
 import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -106,19 +107,21 @@ class TimeRange(NamedTuple):
     end_us: int | None
 
 
-def parse_time_range(query: Query) -> TimeRange:
+def parse_time_range(query: Query, zone: dt.tzinfo = dt.UTC) -> TimeRange:
     """Parse the `from` and `to` parameters. Raises ProblemError."""
-    first, last = read_moment(query, "from"), read_moment(query, "to")
+    first, last = read_moment(query, "from", zone=zone), read_moment(query, "to", zone=zone)
     if first is not None and last is not None and first.first_us >= last.end_us:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.to", "is before `from`")
     return TimeRange(first and first.first_us, last and last.end_us)
 
 
-def read_moment(query: Query, name: str, *, needs_day: bool = False) -> Moment | None:
+def read_moment(
+    query: Query, name: str, *, needs_day: bool = False, zone: dt.tzinfo = dt.UTC
+) -> Moment | None:
     """Parse a parameter that is a day or a time. Raises ProblemError."""
     text = query.text(name)
     try:
-        return None if text is None else parse_moment(text, needs_day=needs_day)
+        return None if text is None else parse_moment(text, needs_day=needs_day, zone=zone)
     except ValueError as error:
         raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{name}", str(error)) from None
 

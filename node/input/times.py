@@ -1,4 +1,4 @@
-"""Parses the days and times that select a part of the chain. Days are in UTC."""
+"""Parses the days and times that select a part of the chain. Days are in UTC by default."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import datetime as dt
 import re
 from functools import lru_cache
 from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 TimeLike = str | dt.date | dt.datetime
 """A day, or a time with a time zone."""
@@ -18,7 +19,7 @@ _TIME: Final = re.compile(
 )
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _MICROSECOND: Final = dt.timedelta(microseconds=1)
-_DAY_US: Final = dt.timedelta(days=1) // _MICROSECOND
+_ONE_DAY: Final = dt.timedelta(days=1)
 
 
 class Moment(NamedTuple):
@@ -30,8 +31,21 @@ class Moment(NamedTuple):
     """The day as YYYY-MM-DD, or None for a time."""
 
 
-def parse_moment(value: TimeLike, *, needs_day: bool = False) -> Moment:
-    """Parse a day or a time. Raises ValueError."""
+def parse_zone(name: str) -> dt.tzinfo:
+    """Return the IANA time zone with this name. Raises ValueError."""
+    try:
+        return dt.UTC if name == "UTC" else ZoneInfo(name)
+    except (KeyError, ValueError, OSError, TypeError):
+        raise ValueError("must be an IANA time zone such as UTC or America/New_York") from None
+
+
+def local_time(timestamp: str, zone: dt.tzinfo) -> dt.datetime:
+    """Convert an RFC 3339 time to a time zone."""
+    return dt.datetime.fromisoformat(timestamp).astimezone(zone)
+
+
+def parse_moment(value: TimeLike, *, needs_day: bool = False, zone: dt.tzinfo = dt.UTC) -> Moment:
+    """Parse a day in `zone`, or a time. Raises ValueError."""
     text = value.isoformat() if isinstance(value, dt.date) else str(value)
     is_day = _DAY.fullmatch(text) is not None
     if needs_day and not is_day:
@@ -42,8 +56,13 @@ def parse_moment(value: TimeLike, *, needs_day: bool = False) -> Moment:
         moment = dt.datetime.fromisoformat(text.upper())
     except ValueError:
         raise ValueError(f"must be {FORM}") from None  # The date does not exist.
-    first_us = ((moment.replace(tzinfo=dt.UTC) if is_day else moment) - _EPOCH) // _MICROSECOND
-    return Moment(first_us, first_us + (_DAY_US if is_day else 1), text if is_day else None)
+    if not is_day:
+        first_us = (moment - _EPOCH) // _MICROSECOND
+        return Moment(first_us, first_us + 1, None)
+    first = moment.replace(tzinfo=zone)
+    # This addition follows the wall clock, so a day with a clock change is shorter or longer.
+    end = first + _ONE_DAY - _EPOCH if first.date() < dt.date.max else first - _EPOCH + _ONE_DAY
+    return Moment((first - _EPOCH) // _MICROSECOND, end // _MICROSECOND, text)
 
 
 @lru_cache(maxsize=1024)

@@ -251,9 +251,7 @@ class AccountMethods(ABC):
         first, last = _moment("since", since, by), _moment("until", until, by)
         index = await self.read_barrier(timeout_s=timeout_s)
         await self._existing(account, index)
-        # Each page by booking date scans the account, so those pages are large.
-        limit = 100 * STEP_ROWS if by == "date" else STEP_ROWS
-        wanted = EntryQuery(account, index, limit, newest_first, first, last, by == "date")
+        wanted = EntryQuery(account, index, STEP_ROWS, newest_first, first, last, by == "date")
         while True:
             entries, after = await self.books.entries(wanted)
             for entry in entries:

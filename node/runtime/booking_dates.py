@@ -1,0 +1,150 @@
+"""Orders an account's entries by booking date, so that a report scans the account only once.
+
+Applied blocks never change, so an order only grows, and it serves any block that it has reached.
+It takes 24 bytes per entry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from array import array
+from bisect import bisect_left, insort
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from bitnexus.storage.index.recent import MAX_POSITION, POSITION_BITS, Place
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, MutableSequence
+
+CACHED_BYTES: Final = 64 << 20
+"""The size of all cached orders. The order in use stays cached even if it is larger."""
+LAST_DAY: Final = "~"
+"""Sorts after every booking date."""
+_ENTRY_BYTES: Final = 24
+_DAY_BYTES: Final = 600
+_STEP_DAYS: Final = 1_000
+_INT64_LIMIT: Final = 1 << 63
+
+
+class EntryKey(NamedTuple):
+    """The sort key of an entry. `date` is the booking date, or empty in recording order."""
+
+    date: str
+    place: Place
+
+
+class Position(NamedTuple):
+    """An entry, and the balance and held amount in units after it in booking-date order."""
+
+    key: EntryKey
+    balance: int
+    held: int
+
+
+class _Day:
+    """The entries of one booking date. `amounts[n]` and `held[n]` sum the first n entries."""
+
+    __slots__ = ("amounts", "held", "places")
+
+    def __init__(self) -> None:
+        self.places = array("Q")
+        self.amounts: MutableSequence[int] = array("q", [0])
+        self.held: MutableSequence[int] = array("q", [0])
+
+    def add(self, place: Place, amount: int, held: int) -> None:
+        amount, held = amount + self.amounts[-1], held + self.held[-1]
+        if max(abs(amount), abs(held)) >= _INT64_LIMIT and isinstance(self.amounts, array):
+            self.amounts, self.held = list(self.amounts), list(self.held)
+        self.places.append(_packed(place))
+        self.amounts.append(amount)
+        self.held.append(held)
+
+    def count_before(self, place: Place) -> int:
+        return bisect_left(self.places, _packed(place))
+
+
+class DateOrder:
+    """An account's entries up to `last`, by booking date and then in recording order."""
+
+    def __init__(self) -> None:
+        self.last = Place(0, 0)  # the genesis block has no decisions
+        self.size_bytes = _DAY_BYTES
+        self._held = 0
+        self._days: dict[str, _Day] = {}
+        self._dates: list[str] = []
+
+    def add(self, key: EntryKey, amount: int, held: int) -> None:
+        """Add the next entry with its resulting held amount, unless another scan has added it."""
+        if key.place <= self.last:
+            return
+        if key.date not in self._days:
+            self._days[key.date] = _Day()
+            insort(self._dates, key.date)
+            self.size_bytes += _DAY_BYTES
+        self._days[key.date].add(key.place, amount, held - self._held)
+        self.last, self._held = key.place, held
+        self.size_bytes += _ENTRY_BYTES
+
+    async def sums(self, day: str, index: int) -> tuple[int, int]:
+        """Return the balance and the held amount at the end of `day`, as of block `index`."""
+        balance = held = 0
+        async for _, entries, count in self._walk(day, index):
+            balance, held = balance + entries.amounts[count], held + entries.held[count]
+        return balance, held
+
+    async def page(
+        self, low: EntryKey, high: EntryKey, index: int, limit: int, *, is_down: bool
+    ) -> list[Position]:
+        """Return the first or the last `limit` entries between two exclusive keys."""
+        spans, balance, held = [], 0, 0
+        async for date, entries, count in self._walk(high.date, index):
+            following = Place(low.place.index, low.place.position + 1)
+            start = entries.count_before(following) if date == low.date else 0
+            end = min(count, entries.count_before(high.place)) if date == high.date else count
+            if date >= low.date and start < end:
+                spans.append((date, entries, range(start, end), balance, held))
+            balance, held = balance + entries.amounts[count], held + entries.held[count]
+        page: list[Position] = []
+        step = -1 if is_down else 1
+        for date, entries, numbers, balance, held in spans[::step][:limit]:
+            for number in numbers[::step][: limit - len(page)]:
+                packed = entries.places[number]
+                key = EntryKey(date, Place(packed >> POSITION_BITS, packed & MAX_POSITION))
+                sums = balance + entries.amounts[number + 1], held + entries.held[number + 1]
+                page.append(Position(key, *sums))
+        return page
+
+    async def _walk(self, last: str, index: int) -> AsyncIterator[tuple[str, _Day, int]]:
+        """Yield the days up to `last`, each with its number of entries as of block `index`."""
+        end = Place(index + 1, 0)
+        for number, date in enumerate(self._dates[:], 1):
+            if date > last:
+                return
+            yield date, self._days[date], self._days[date].count_before(end)
+            if number % _STEP_DAYS == 0:
+                await asyncio.sleep(0)
+
+
+class DateOrders:
+    """Caches the orders of the most recently used accounts."""
+
+    def __init__(self) -> None:
+        self._orders: dict[str, tuple[DateOrder, int]] = {}
+        self._size_bytes = 0
+
+    def of(self, name: str) -> DateOrder:
+        """Return an account's order, which may be empty. Call `keep` after extending it."""
+        order = self._orders[name][0] if name in self._orders else DateOrder()
+        self.keep(name, order)
+        return order
+
+    def keep(self, name: str, order: DateOrder) -> None:
+        """Mark an order as the most recently used, and evict others to make room for it."""
+        self._size_bytes += order.size_bytes - self._orders.pop(name, (order, 0))[1]
+        while self._size_bytes > CACHED_BYTES and self._orders:
+            self._size_bytes -= self._orders.pop(next(iter(self._orders)))[1]
+        self._orders[name] = order, order.size_bytes
+
+
+def _packed(place: Place) -> int:
+    return (place.index << POSITION_BITS) + place.position
