@@ -49,6 +49,9 @@ max_map_bytes = 4_194_304
 reserve_bytes = 2_097_152
 scrub_mb_per_s = 5
 scrub_pause_s = 60
+max_chain_format = 1
+read_replica = true
+initial_recovery_key = "abababababababababababababababababababababababababababababababab"
 """
 
 
@@ -113,10 +116,21 @@ def test_every_key_is_read(tmp_path):
         reserve_bytes=2_097_152,
         scrub_mb_per_s=5,
         scrub_pause_s=60,
+        max_chain_format=1,
+        read_replica=True,
+        initial_recovery_key="ab" * 32,
     )
     given = {line.split(" =")[0].strip() for line in EVERY_KEY.splitlines() if "=" in line}
     assert given == set(NodeConfig.__struct_fields__) - {"data_dir"}
     assert load_config(write(tmp_path, EVERY_KEY)) == expected
+
+
+@pytest.mark.parametrize(
+    "line", ["max_chain_format = 0", "max_chain_format = 3", 'initial_recovery_key = "ab"']
+)
+def test_an_invalid_chain_setting_is_named(tmp_path, line):
+    with pytest.raises(ConfigError, match=f"{line.split()[0]}: must be"):
+        load_config(write(tmp_path, f"{GOOD}\n{line}"))
 
 
 def test_http_is_open_to_others_with_both_keys_and_certificate(tmp_path):

@@ -64,6 +64,8 @@ def test_a_node_that_is_well_exits_with_0(folder):
         text = run("doctor", folder).stdout
     assert "The only node is well" == found["cluster"]["text"]
     assert f"all nodes run {VERSION}" == found["versions"]["text"]
+    assert "advice   chain format: the chain has format 1; `bitnexus cluster upgrade`" in text
+    assert "advice   recovery key: no recovery key is registered" in text
     assert "well     cluster: The only node is well\n" in text
 
 
