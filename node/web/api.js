@@ -7,12 +7,13 @@ const TOKEN_KEY = "bitnexus-token";
 const TIMEOUT_MS = 10_000;
 const LONG_NUMBER = /\d{16}/;
 
-/** An error response from the node. `status` is 0 if there was no response. */
+/** An error response from the node. `status` is 0 if there was no response, and `body` is the problem document. */
 export class Problem extends Error {
-  constructor(status, detail, faults = []) {
+  constructor(status, detail, body = {}) {
     super(detail);
     this.status = status;
-    this.faults = faults;
+    this.faults = body.errors ?? [];
+    this.body = body;
   }
 }
 
@@ -83,7 +84,7 @@ function exactNumber(_key, value, context) {
 function readProblem(status, text) {
   try {
     const problem = JSON.parse(text);
-    return new Problem(status, problem.detail ?? problem.title, problem.errors ?? []);
+    return new Problem(status, problem.detail ?? problem.title, problem);
   } catch {
     return new Problem(status, `The server responded with HTTP status ${status}`); // possibly a proxy
   }

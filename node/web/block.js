@@ -6,9 +6,14 @@ import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
 import { QueryResult, Code, Facts, Timestamp, PageLink, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { StatementCells } from "./user.js";
+import { AccountTable } from "./accounts.js";
+import { TransferTable } from "./transfers.js";
 import { count, number, size } from "./format.js";
 
 const PAGE_ROWS = 50;
+const LISTS = [
+  ["transactions", "Transactions", RecordTable], ["transfers", "Transfers", TransferTable], ["accounts", "Opened or changed accounts", AccountTable],
+];
 
 export function BlockView({ subject, filters, clusterState }) {
   const found = useQuery(`block ${subject}`, () => fetchJson(`api/v1/ledger/blocks/${encodeURIComponent(subject)}`));
@@ -29,29 +34,36 @@ export function BlockView({ subject, filters, clusterState }) {
       ["Signature", html`<${Code} text=${block.signature} what="the signature" isWhole />`],
       ["Term", number(block.term)],
     ]} /></details>
-    ${block.transaction_count > block.transactions.length && html`<p class="soft">
-      The block has ${count(block.transaction_count - block.transactions.length, "account operation")}, including any declines.</p>`}
-    ${block.transactions.length > 0 && html`<${Transactions} block=${block} page=${Number(filters.page) || 1} />`}`}<//>`;
+    ${LISTS.map(([name, title, Table]) => block[name]?.length > 0 && html`
+      <${PagedList} key=${name} block=${block} name=${name} title=${title} Table=${Table} filters=${filters} />`)}`}<//>`;
 }
 
-function Transactions({ block, page }) {
-  const pages = Math.ceil(block.transactions.length / PAGE_ROWS);
-  const start = (Math.min(Math.max(page, 1), pages) - 1) * PAGE_ROWS;
-  const rows = block.transactions.slice(start, start + PAGE_ROWS);
-  const to = (wanted) => wanted >= 1 && wanted <= pages && addressOf("block", block.index, { page: wanted });
+/** One page of the list `name` of a block. Each list has its own page number in the URL. */
+function PagedList({ block, name, title, Table, filters }) {
+  const all = block[name];
+  const parameter = name === "transactions" ? "page" : `${name}_page`;
+  const pages = Math.ceil(all.length / PAGE_ROWS);
+  const page = Math.min(Math.max(Number(filters[parameter]) || 1, 1), pages);
+  const start = (page - 1) * PAGE_ROWS;
+  const rows = all.slice(start, start + PAGE_ROWS);
+  const to = (wanted) => wanted >= 1 && wanted <= pages && addressOf("block", block.index, { ...filters, [parameter]: wanted });
   return html`
-    <section aria-labelledby="transactions-title">
-      <div class="heading"><h2 id="transactions-title">Transactions</h2>
-        <span class="soft">${number(start + 1)} to ${number(start + rows.length)} of ${number(block.transactions.length)}</span></div>
-      <div class="panel"><table class="statement in-block">
-        <thead><tr><th scope="col">User</th><th scope="col">Kind</th><th scope="col" class="n">Amount</th>
-          <th scope="col">Memo</th><th scope="col">Reference</th><th scope="col"><span class="unseen">Link</span></th></tr></thead>
-        <tbody>${rows.map((row) => html`<tr key=${row.id}>
-          <td class="when"><${UserLink} user=${row.user_id} /></td><${StatementCells} row=${row} />
-          <td class="more"><${TransactionLink} id=${row.id}>Open<//></td></tr>`)}</tbody>
-      </table></div>
+    <section aria-label=${title}>
+      <div class="heading"><h2>${title}</h2>
+        <span class="soft">${number(start + 1)} to ${number(start + rows.length)} of ${number(all.length)}</span></div>
+      <div class="panel"><${Table} rows=${rows} /></div>
       <nav class="pages" aria-label="Pages">
         <${PageLink} to=${to(page - 1)}>Previous page<//><${PageLink} to=${to(page + 1)}>Next page<//>
       </nav>
     </section>`;
+}
+
+function RecordTable({ rows }) {
+  return html`<table class="statement in-block">
+    <thead><tr><th scope="col">User</th><th scope="col">Kind</th><th scope="col" class="n">Amount</th>
+      <th scope="col">Memo</th><th scope="col">Reference</th><th scope="col"><span class="unseen">Link</span></th></tr></thead>
+    <tbody>${rows.map((row) => html`<tr key=${row.id}>
+      <td class="when"><${UserLink} user=${row.user_id} /></td><${StatementCells} row=${row} />
+      <td class="more"><${TransactionLink} id=${row.id}>Open<//></td></tr>`)}</tbody>
+  </table>`;
 }

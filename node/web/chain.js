@@ -1,6 +1,6 @@
 // The chain view: the block list, the signed head and the membership history.
 
-import { html, useState } from "./vendor/preact.js";
+import { html } from "./vendor/preact.js";
 import { addressOf, go } from "./router.js";
 import { fetchJson } from "./api.js";
 import { HeadCheck } from "./head_check.js";
@@ -62,21 +62,19 @@ function describeChange({ kind, payload }) {
 
 /** A form that jumps to a block number or to the first block of a day. */
 function Jump() {
-  const [number, setNumber] = useState("");
-  const [findDay, isBusy, problem] = useAction(async (day) => {
-    if (!day) return;
-    const index = await firstSince(new Date(`${day}T00:00:00`).getTime());
-    go(addressOf("chain", null, { from: index }));
+  const [jump, isBusy, problem] = useAction(async ({ number, date }) => {
+    if (number || date) go(addressOf("chain", null, { from: number || await firstSince(Date.parse(date)) }));
   });
   const submit = (event) => {
     event.preventDefault();
-    if (number) go(addressOf("chain", null, { from: number }));
+    jump(Object.fromEntries(new FormData(event.target)));
+    event.target.reset();
   };
   return html`
     <form class="filters" aria-label="Go to" onSubmit=${submit}>
-      <label>Number <input type="text" inputmode="numeric" pattern="[0-9]*" size="8" value=${number} onInput=${(event) => setNumber(event.target.value)} /></label>
-      <label>Day <input type="date" disabled=${isBusy} onChange=${(event) => findDay(event.target.value)} /></label>
-      <button>Go</button>
+      <label>Number <input type="text" name="number" inputmode="numeric" pattern="[0-9]*" size="8" /></label>
+      <label>Day (UTC) <input type="date" name="date" max="9999-12-31" /></label>
+      <button disabled=${isBusy}>Go</button>
     </form>
     ${problem && html`<${ErrorNote} problem=${problem} />`}`;
 }

@@ -53,6 +53,13 @@ export function verdictOf({ cluster, updatedAt, isUnreachable }) {
   return { tone: cluster.alarms.length ? "warn" : "idle", text: `${cluster.leader} is the leader` };
 }
 
+/** Return a sentence that states whether this node can record transactions. */
+export function recordingOf({ cluster, isUnreachable }) {
+  if (isUnreachable || cluster === null) return "Nothing can be recorded through this node.";
+  if (cluster.leader === null || cluster.verdict?.state === "down") return "Recording has stopped at this node.";
+  return cluster.verdict?.state === "degraded" ? "Recording still works." : "Recording works.";
+}
+
 /** True if this node's data may be stale: it is unreachable, or has no quorum or no leader. */
 export const mayBeStale = (clusterState = state) =>
   clusterState.isUnreachable || (clusterState.cluster !== null && (clusterState.cluster.leader === null || clusterState.cluster.verdict?.state === "down"));

@@ -1,10 +1,12 @@
 // Components and hooks shared by several views.
 
-import { html, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 import { addressOf, isBack, isFirstVisit } from "./router.js";
-import { label, moment, number, utc } from "./format.js";
+import { label, moment, number, shortDay, utc } from "./format.js";
 
-const CACHE_SIZE = 5;
+const CACHE_SIZE = 10;
+const LIVE_MS = 2000;
+const IDLE_FACTOR = 10;
 const SHORT_HASH = 12;
 const COPIED_MS = 1500;
 const MARKS = { good: "M4.5 8.5l2.5 2.5 4.5-5.5", warn: "M8 4.5v4.2M8 11.4v.1", bad: "M5.5 5.5l5 5M10.5 5.5l-5 5", idle: "M5 8h6" };
@@ -42,6 +44,34 @@ export function useQuery(name, load) {
   return { ...state, isLoading: state.name !== name || (!state.problem && state.data === undefined), retry };
 }
 
+/**
+ * Like `useQuery`, but load again in the background after `version` changes.
+ *
+ * A slow query is repeated less often, so an open page keeps the node busy for at most a tenth of the time.
+ */
+export function useLiveQuery(name, version, load) {
+  const last = useRef({ version, due: 0 });
+  const timed = async () => {
+    const start = performance.now();
+    last.current = { version, due: Infinity };
+    try {
+      return await load();
+    } finally {
+      last.current.due = performance.now() + Math.max(LIVE_MS, IDLE_FACTOR * (performance.now() - start));
+    }
+  };
+  const query = useQuery(name, timed);
+  // This effect runs after each poll of the cluster status.
+  useEffect(() => {
+    const mayRecover = query.problem?.status === 0 || query.problem?.status >= 500;
+    if ((version !== last.current.version || mayRecover) && performance.now() >= last.current.due) {
+      last.current.due = Infinity;
+      query.retry();
+    }
+  });
+  return query;
+}
+
 function addToCache(name, data) {
   cache.delete(name);
   cache.set(name, data);
@@ -63,10 +93,14 @@ export const Logo = () => html`
     <rect x="2" y="10" width="12" height="12" rx="3" /><rect x="18" y="10" width="12" height="12" rx="3" /><path d="M11 16h10" />
   </svg>`;
 
-/** A timestamp in local time, with UTC in its tooltip. */
-export const Timestamp = ({ at, show = moment }) => html`<time datetime=${at} title=${utc(at)}>${show(at)}</time>`;
+/** A timestamp in `zone`, by default the browser's time zone, with UTC in its tooltip. */
+export const Timestamp = ({ at, show = moment, zone }) => html`<time datetime=${at} title=${utc(at)}>${show(at, zone)}</time>`;
+
+/** A calendar date, such as a booking date. It is the same in every time zone. */
+export const Day = ({ date }) => html`<time datetime=${date}>${shortDay(date)}</time>`;
 
 export const BlockLink = ({ index }) => html`<a href=${addressOf("block", index)}>${number(index)}</a>`;
+export const AccountLink = ({ account }) => html`<a href=${addressOf("account", account)}><bdi>${account}</bdi></a>`;
 export const UserLink = ({ user }) => html`<a href=${addressOf("user", user)}><bdi>${user}</bdi></a>`;
 export const TransactionLink = ({ id, children }) => html`
   <a class=${children ? "" : "code"} href=${addressOf("transaction", id)}>${children ?? id}</a>`;
@@ -107,6 +141,10 @@ export const Code = ({ text, what, isWhole = false }) => html`
 export const Facts = ({ rows }) => html`
   <dl class="facts">${rows.filter(([, value]) => value !== null && value !== undefined).map(([name, value]) => html`
     <div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+
+/** A warning that is shown if the data came from a local read, which may be stale. */
+export const Freshness = ({ data }) => data.isStale && html`
+  <p class="note warn">The node could not reach a leader. This data is as of block ${number(data.read_index)} and may be out of date.</p>`;
 
 /** Append a full stop unless the text already ends with one. */
 export const asSentence = (text) => (text.endsWith(".") ? text : `${text}.`);

@@ -1,17 +1,18 @@
 // Formats numbers, sizes, times and labels as plain text.
 
 const NUMBER = new Intl.NumberFormat("en");
-const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "long", year: "numeric" });
-const MOMENT = new Intl.DateTimeFormat("en-GB", {
-  day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit",
-});
-const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const DAY = { day: "numeric", month: "long", year: "numeric" };
+const SHORT_DAY = { ...DAY, month: "short" };
+const CLOCK = { hour: "2-digit", minute: "2-digit", second: "2-digit" };
+const CALENDAR_DATE = /^\d{4}-\d\d-\d\d$/;
 const UNITS = ["bytes", "kB", "MB", "GB", "TB", "PB"];
 
 export const number = (value) => NUMBER.format(value);
-export const day = (text) => DAY.format(new Date(text));
-export const moment = (text) => MOMENT.format(new Date(text));
-export const clock = (text) => CLOCK.format(new Date(text));
+export const day = timeFormat(DAY);
+export const shortDay = timeFormat(SHORT_DAY);
+export const moment = timeFormat({ ...SHORT_DAY, ...CLOCK });
+export const zonedMoment = timeFormat({ ...SHORT_DAY, ...CLOCK, timeZoneName: "short" });
+export const clock = timeFormat(CLOCK);
 export const utc = (text) => `${text.replace("T", " ").replace("Z", "")} UTC`;
 export const timeZone = () => Intl.DateTimeFormat().resolvedOptions().timeZone;
 
@@ -44,4 +45,14 @@ export function groupDigits(text) {
   const [whole, fraction] = text.split(".");
   const grouped = whole.replace(/\B(?=(\d{3})+$)/g, ",");
   return fraction === undefined ? grouped : `${grouped}.${fraction}`;
+}
+
+/** Return a function that formats a time in a time zone, by default the browser's. A calendar date is never shifted. */
+function timeFormat(options) {
+  const formats = new Map();
+  return (time, zone) => {
+    const timeZone = CALENDAR_DATE.test(time) ? "UTC" : zone;
+    if (!formats.has(timeZone)) formats.set(timeZone, new Intl.DateTimeFormat("en-GB", { ...options, timeZone }));
+    return formats.get(timeZone).format(new Date(time));
+  };
 }

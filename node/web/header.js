@@ -6,13 +6,19 @@ import { verdictOf } from "./cluster.js";
 import { Code, StatusIcon, Logo } from "./components.js";
 import { Search } from "./search.js";
 
-const TABS = [["overview", "Overview"], ["chain", "Chain"], ["record", "Record"]];
-const HOME = new Map([["block", "chain"]]);
+const TABS = [
+  ["overview", "Overview"], ["accounts", "Accounts", "read"], ["transfers", "Transfers", "read"],
+  ["chain", "Chain"], ["health", "Health"], ["record", "Record", "record"],
+];
+const HOME = new Map([
+  ["block", "chain"], ["account", "accounts"], ["account-statement", "accounts"], ["open-account", "accounts"],
+  ["transfer", "transfers"], ["new-transfer", "transfers"],
+]);
 
 export function Header({ clusterState, access, view, onSignOut }) {
   const { cluster } = clusterState;
   const verdict = verdictOf(clusterState);
-  const tabs = TABS.filter(([name]) => name !== "record" || access.may.includes("record"));
+  const tabs = TABS.filter(([, , right]) => !right || access.may.includes(right));
   return html`
     <header class="top"><div class="inside">
       <a class="ledger" href="#overview">
@@ -22,7 +28,7 @@ export function Header({ clusterState, access, view, onSignOut }) {
       <${Search} />
       <nav aria-label="Views">${tabs.map(([name, title]) => html`
         <a key=${name} href=${addressOf(name)} aria-current=${(HOME.get(view) ?? view) === name ? "page" : null}>${title}</a>`)}</nav>
-      <p class="verdict-line ${verdict.tone}" role="status" hidden=${view === "overview"}><${StatusIcon} tone=${verdict.tone} /><span>${verdict.text}</span></p>
+      <p class="verdict-line ${verdict.tone}" role="status" hidden=${view === "health"}><${StatusIcon} tone=${verdict.tone} /><a href="#health">${verdict.text}</a></p>
       ${access.guarded && html`<div class="who">
         <p><b>${access.name}</b> <span>rights: ${access.may.join(", ")}</span></p>
         <button type="button" onClick=${onSignOut}>Sign out</button>
@@ -35,6 +41,6 @@ export function Footer({ clusterState: { cluster }, access }) {
   return html`
     <footer><div class="inside">
       <p>Cluster id <${Code} text=${cluster.cluster_id} what="the cluster id" isWhole /></p>
-      <p>${!access.guarded && "Authentication is disabled on this node. "}${access.users.length > 0 && `Your token is scoped to these users: ${access.users.join(", ")}. `}${cluster.version && `Version ${cluster.version}`}</p>
+      <p>${!access.guarded && "Authentication is disabled on this node. "}${access.users.length > 0 && `Your token is scoped to these accounts and users: ${access.users.join(", ")}. `}${cluster.version && `Version ${cluster.version}`}</p>
     </div></footer>`;
 }

@@ -19,6 +19,7 @@ export async function fetchFresh(path, query = {}) {
 }
 
 export const historyPath = (user) => `api/v1/ledger/transactions/${encodeURIComponent(user)}`;
+export const accountPath = (name) => `api/v1/ledger/accounts/${encodeURIComponent(name)}`;
 
 /** Read up to `limit` rows of a history, calling `onProgress` with the row count after each page. */
 export async function readAll(user, query, limit, onProgress = () => {}) {

@@ -1,5 +1,6 @@
-// Parses and formats transaction amounts (see docs/money.md) as exact decimals.
+// Parses, adds and formats amounts as exact decimals. docs/money.md defines the amount of a plain record.
 
+import { html } from "./vendor/preact.js";
 import { groupDigits } from "./format.js";
 
 const DECIMAL = /^[+-]?\d{1,40}(\.\d{1,40})?$/;
@@ -35,6 +36,32 @@ export function showAmount(decimal, currency) {
   const digits = fraction.padEnd(CURRENCY.test(currency) ? decimalsOf(currency) : 0, "0");
   const sign = whole.startsWith("-") ? "\u2212" : "";
   return sign + groupDigits(whole.replace("-", "") + (digits && `.${digits}`));
+}
+
+/** Return the exact sum of decimal strings, with the largest number of decimal places among them. */
+export function sumOf(decimals) {
+  const parts = decimals.map((decimal) => decimal.split("."));
+  const places = parts.reduce((most, [, fraction = ""]) => Math.max(most, fraction.length), 0);
+  const units = parts.reduce((sum, [whole, fraction = ""]) => sum + BigInt(whole + fraction.padEnd(places, "0")), 0n);
+  return fromMinorUnits(String(units), places);
+}
+
+/** Group items by their `currency`. Returns `[currency, items]` pairs, sorted by currency. */
+export function byCurrency(items) {
+  const groups = new Map();
+  for (const item of items) (groups.get(item.currency) ?? groups.set(item.currency, []).get(item.currency)).push(item);
+  return [...groups].sort(([one], [two]) => (one < two ? -1 : 1));
+}
+
+/** Return -1, 0 or 1. */
+export const signOf = (decimal) => Math.sign(Number(decimal));
+
+export const negate = (decimal) => (decimal.startsWith("-") ? decimal.slice(1) : `-${decimal}`);
+
+/** An amount of an account or a transfer, with exactly the digits that the node sent. `isChange` marks a credit with a plus sign. */
+export function Money({ amount, currency, isChange = false }) {
+  const isCredit = isChange && signOf(amount) > 0;
+  return html`<span class="money ${isCredit ? "credit" : ""}">${isCredit && "+"}${showAmount(amount, "")}${currency && html` <small>${currency}</small>`}</span>`;
 }
 
 const roundedAmount = ({ amount }) => (typeof amount === "number" && DECIMAL.test(String(amount)) ? String(amount) : null);

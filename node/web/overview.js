@@ -1,132 +1,88 @@
-// The overview: cluster health, node status, throughput and the latest blocks.
+// The overview: totals per currency, and the latest transfers and declines. A ledger without accounts shows its health instead.
 
 import { html } from "./vendor/preact.js";
-import { mayBeStale, pageOf, verdictOf } from "./cluster.js";
-import { StaleNotice, OtherNodes } from "./stale_notice.js";
-import { LatestBlocks } from "./latest_blocks.js";
-import { StatusIcon, Title } from "./components.js";
-import { count, duration, number, size } from "./format.js";
+import { addressOf } from "./router.js";
+import { AccountTree, NewButtons, useAccounts } from "./accounts.js";
+import { recordingOf } from "./cluster.js";
+import { ErrorNote, Loading, StatusIcon, Title, useLiveQuery } from "./components.js";
+import { HealthView } from "./health.js";
+import { fetchFresh } from "./history.js";
+import { LiveList } from "./live_list.js";
+import { Money, byCurrency, signOf, sumOf } from "./money.js";
+import { StaleNotice } from "./stale_notice.js";
+import { ACTIVITY_PATH, TransferAmount, TransferTable, declineText, transferAddress } from "./transfers.js";
+import { count, number } from "./format.js";
 
-const TONES = new Map([["in step", "good"], ["behind", "warn"], ["silent", "bad"]]);
-const LOW_DISK = 0.1;
-const CHART_WIDTH = 600;
-const CHART_HEIGHT = 110;
-const BARS = 60;
-const BAR_GAP = 2;
+const SHOWN_TRANSFERS = 8;
+const SHOWN_DECLINES = 4;
+const SHOWN_GROUPS = 7;
+const news = ([latest], [shown]) => latest.id !== shown.id && "Show newer";
 
-export function Overview({ clusterState, access }) {
-  const { cluster } = clusterState;
-  if (cluster === null) return html`<${Title}>Overview<//><${StaleNotice} clusterState=${clusterState} />`;
-  const mayRead = access.may.includes("read") && access.users.length === 0;
+export function Overview(props) {
+  return props.access.may.includes("read") ? html`<${Books} ...${props} />` : html`<${HealthView} ...${props} />`;
+}
+
+function Books({ clusterState, access }) {
+  const { data, problem, retry } = useAccounts(clusterState);
+  if (!data && !problem) return html`<${Loading} />`;
+  if (!data?.accounts.length) return html`
+    <${HealthView} clusterState=${clusterState} access=${access} />
+    ${problem?.status > 0 && html`<${ErrorNote} problem=${problem} retry=${retry} />`}`;
+  const version = clusterState.cluster?.applied_index;
+  const isScoped = access.users.length > 0;
   return html`
-    <${Verdict} clusterState=${clusterState} />
-    <section aria-labelledby="nodes-title"><h2 id="nodes-title">Nodes</h2>
-      <div class="nodes">${cluster.members.map((member) => html`
-        <${NodeCard} key=${member.public_key} member=${member} cluster=${cluster} isUnreachable=${clusterState.isUnreachable} />`)}</div>
-    </section>
-    <div class="side-by-side">
-      <${RateChart} rates=${cluster.transactions_per_second} />
-      <${PostgresCopy} checkpoint=${cluster.checkpoint} />
-    </div>
-    <${Backup} backup=${cluster.backup} />
-    ${mayRead && html`<${LatestBlocks} cluster=${cluster} isUnreachable=${clusterState.isUnreachable} />`}`;
+    <${StaleNotice} clusterState=${clusterState} />
+    <div class="heading"><div><${Title}>Overview<//>
+      <p class="soft">${data.isWhole ? count(data.accounts.length, "account") : `The totals cover only the first ${number(data.accounts.length)} accounts`},
+        as of block ${number(data.read_index)}. ${recordingOf(clusterState)}</p></div>
+      <${NewButtons} access=${access} /></div>
+    <section class="figures" aria-label="Totals">${byCurrency(data.accounts).map(([currency, accounts]) => html`
+      <${CurrencyTotal} key=${currency} currency=${currency} accounts=${accounts} isAll=${data.isWhole && !isScoped} />`)}</section>
+    <${LatestTransfers} version=${version} />
+    <div class="side-by-side even">
+      <section aria-label="Balances"><div class="heading"><h2>Balances</h2><a href="#accounts">All accounts</a></div>
+        <div class="panel"><${AccountTree} accounts=${data.accounts} isBrief limit=${SHOWN_GROUPS} /></div></section>
+      <${LatestDeclines} version=${version} />
+    </div>`;
 }
 
-function Verdict({ clusterState }) {
-  const { tone, text } = verdictOf(clusterState);
-  const { cluster } = clusterState;
-  const leader = cluster.leader === null ? "There is no leader" : `${cluster.leader} is the leader`;
+/** The totals of one currency. All balances of a ledger sum to zero, so the headline is the sum of the positive balances. */
+function CurrencyTotal({ currency, accounts, isAll }) {
+  const balances = accounts.map((account) => account.balance);
+  const positive = sumOf(balances.filter((balance) => signOf(balance) >= 0));
+  const net = sumOf(balances);
   return html`
-    <section class="verdict ${tone}"><${StatusIcon} tone=${tone} />
-      <div><${Title}>${text}<//>
-        ${mayBeStale(clusterState) ? html`<${OtherNodes} cluster=${cluster} />` : html`
-          <p>${leader}. The chain has ${count(cluster.applied_index + 1, "block")}.</p>`}
-        ${cluster.alarms.length > 0 && html`<ul class="alarms" role="alert">${cluster.alarms.map((alarm) => html`<li key=${alarm}>${alarm}</li>`)}</ul>`}
-      </div>
-    </section>`;
+    <div class="card figure"><h2>${currency} in positive balances</h2>
+      <b><${Money} amount=${positive} /></b>
+      <dl><dt>Accounts</dt><dd>${number(accounts.length)}</dd>
+        <dt>On hold</dt><dd><${Money} amount=${sumOf(accounts.map((account) => account.held))} /></dd>
+        <dt>Sum of balances</dt><dd>${isAll && html`<${StatusIcon} tone=${signOf(net) === 0 ? "good" : "bad"} />`}<${Money} amount=${net} /></dd></dl>
+    </div>`;
 }
 
-function NodeCard({ member, cluster, isUnreachable }) {
-  const isOwn = member.name === cluster.node;
-  const isLeader = member.name === cluster.leader && !isUnreachable;
-  const tone = isUnreachable ? "idle" : (member.alarms?.length ? "warn" : (TONES.get(member.state) ?? "idle"));
-  const name = isOwn ? member.name : html`<a href=${pageOf(member)}>${member.name}</a>`;
+function useLatest(version, query) {
+  return useLiveQuery(`latest ${JSON.stringify(query)}`, version, () => fetchFresh(ACTIVITY_PATH, query));
+}
+
+/** The text of an empty list. One request searches only the newest blocks. */
+function Nothing({ of: { data, problem }, noun }) {
+  if (problem) return html`<${ErrorNote} problem=${problem} />`;
+  return data ? html`<p class="empty">No ${noun} ${data.next ? "in the newest blocks" : "yet"}.</p>` : html`<${Loading} />`;
+}
+
+function LatestTransfers({ version }) {
+  const found = useLatest(version, { outcome: "accepted", limit: SHOWN_TRANSFERS });
   return html`
-    <article class="card node ${tone}">
-      <h3><${StatusIcon} tone=${tone} /><span>${name}</span>${isLeader && html`<span class="tag leads">leader</span>`}
-        ${member.role === "learner" && html`<span class="tag">learner</span>`}</h3>
-      <p class="state">${isUnreachable ? "unknown" : stateOf(member)}${isOwn && html`<span> · this node</span>`}</p>
-      ${member.alarms?.map((alarm) => html`<p class="alarm" key=${alarm}>${alarm}</p>`)}
-      <dl>
-        <dt>Block</dt><dd>${blockOf(member)}</dd>
-        ${member.disk_total_bytes > 0 && html`<${Disk} free=${member.disk_free_bytes} total=${member.disk_total_bytes} />`}
-        ${member.version && html`<dt>Version</dt><dd>${member.version}</dd>`}
-      </dl>
-    </article>`;
+    <${LiveList} title="Latest transfers" latest=${found.data?.transfers} news=${news} more=${html`<a href="#transfers">All transfers</a>`}>${(rows) => (
+      rows.length ? html`<${TransferTable} rows=${rows} />` : html`<${Nothing} of=${found} noun="transfers" />`)}<//>`;
 }
 
-function blockOf(member) {
-  const index = member.applied_index ?? member.match_index;
-  return index == null ? "–" : number(index);
-}
-
-function stateOf(member) {
-  if (member.state === "silent") return member.silent_s == null ? "unreachable" : `unreachable for ${duration(member.silent_s)}`;
-  if (member.state === "behind") return `${count(member.behind_blocks ?? 0, "block")} behind`;
-  return member.state === "in step" ? "in sync" : "unknown";
-}
-
-const Disk = ({ free, total }) => html`
-  <dt>Disk</dt>
-  <dd><svg class="bar ${free / total < LOW_DISK ? "bad" : ""}" viewBox="0 0 60 6" aria-hidden="true">
-    <rect class="all" width="60" height="6" rx="3" /><rect width=${60 * (1 - free / total)} height="6" rx="3" /></svg>${size(free)} free</dd>`;
-
-/** Format a rate. Rates below 10 keep one decimal place, so that a low rate is not shown as 0. */
-const rateOf = (rate) => number(rate < 10 ? Math.round(10 * rate) / 10 : Math.round(rate));
-
-/** Transactions per second over the last ten minutes, with one bar per ten seconds. */
-function RateChart({ rates }) {
-  if (!rates) return null;
-  const peak = Math.max(0, ...rates);
-  const now = rateOf(rates.at(-1) ?? 0);
-  const step = CHART_WIDTH / BARS;
-  const bars = rates.map((rate, place) => {
-    const height = rate > 0 ? Math.max(2, (rate / peak) * CHART_HEIGHT) : 0;
-    const x = CHART_WIDTH - (rates.length - place) * step;
-    return html`<rect key=${place} x=${x + BAR_GAP / 2} y=${CHART_HEIGHT - height} width=${step - BAR_GAP} height=${height} rx="1.5" />`;
-  });
-  // Draw the chart even if it is empty, so that the layout does not shift when traffic starts.
+function LatestDeclines({ version }) {
+  const found = useLatest(version, { outcome: "declined", limit: SHOWN_DECLINES });
+  const more = html`<a href=${addressOf("transfers", null, { outcome: "declined" })}>All declines</a>`;
   return html`
-    <section class="card rates" aria-labelledby="rate-title">
-      <h2 id="rate-title">Transactions per second</h2>
-      <p class="large">${now}<span>now, ${peak === 0 ? "none in the last ten minutes" : `peak ${rateOf(peak)}`}</span></p>
-      <svg class="chart" viewBox="0 0 ${CHART_WIDTH} ${CHART_HEIGHT}" preserveAspectRatio="none" role="img"
-        aria-label="Currently ${now} per second, with a peak of ${rateOf(peak)} in the last ten minutes">
-        <path class="line" d="M0 ${CHART_HEIGHT - 0.5}H${CHART_WIDTH}" />${bars}</svg>
-      <p class="axis" aria-hidden="true"><span>10 minutes ago</span><span>now</span></p>
-    </section>`;
-}
-
-function Backup({ backup }) {
-  if (!backup) return null;
-  const { index, age_s: age, lag_blocks: lag, lag_s: waited, last_error: error } = backup;
-  const tone = error ? "bad" : index < 0 ? "warn" : "good";
-  return html`
-    <section class="card" aria-labelledby="backup-title"><h2 id="backup-title">Backup</h2>
-      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
-      <p>${index < 0 ? "No backed-up block is known." : html`The newest backed-up block, <b>${number(index)}</b>, is ${duration(age)} old.`}${lag > 0 && ` The next block has waited ${duration(waited)}.`}</p>
-      ${error && html`<p class="alarm">${error}</p>`}
-    </section>`;
-}
-
-function PostgresCopy({ checkpoint }) {
-  if (!checkpoint) return null;
-  const { index, lag_blocks: lag, rows_per_second: rate, last_error: error } = checkpoint;
-  const tone = error ? "bad" : "good";
-  return html`
-    <section class="card copied" aria-labelledby="copy-title"><h2 id="copy-title">PostgreSQL copy</h2>
-      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
-      <p>${index < 0 ? "No blocks have been copied yet." : html`SQL queries include all blocks up to <b>${number(index)}</b>.`}${rate > 0 && ` Copying ${count(rate, "row")} per second.`}</p>
-      ${error && html`<p class="alarm">${error}</p>`}
-    </section>`;
+    <${LiveList} title="Latest declines" latest=${found.data?.transfers} news=${news} more=${more}>${(rows) => (rows.length ? html`
+      <ul class="declines">${rows.map((row) => html`<li key=${row.id}>
+        <a href=${transferAddress(row.id)}>${declineText(row)}</a><b><${TransferAmount} transfer=${row} /></b>
+        <small><bdi>${row.account}</bdi></small><small><bdi>${row.reference}</bdi></small></li>`)}</ul>` : html`<${Nothing} of=${found} noun="declines" />`)}<//>`;
 }

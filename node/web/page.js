@@ -9,7 +9,13 @@ import { ChainView } from "./chain.js";
 import { startPolling, stopPolling, useCluster } from "./cluster.js";
 import { StaleNotice } from "./stale_notice.js";
 import { Footer, Header } from "./header.js";
+import { AccountView } from "./account.js";
+import { AccountsView } from "./accounts.js";
+import { NewTransferView, OpenAccountView } from "./account_forms.js";
+import { HealthView } from "./health.js";
 import { Overview } from "./overview.js";
+import { TransferView } from "./transfer.js";
+import { TransfersView } from "./transfers.js";
 import { Title, focusTitle, clearCache } from "./components.js";
 import { RecordView } from "./record.js";
 import { SignIn } from "./sign_in.js";
@@ -18,8 +24,10 @@ import { TransactionView } from "./transaction.js";
 import { UserView } from "./user.js";
 
 const INVALID_TOKEN = "This token is invalid or has been revoked.";
-const OPEN_ACCESS = { guarded: false, name: null, may: ["read", "record"], users: [] };
+const OPEN_ACCESS = { guarded: false, name: null, may: ["read", "record", "transfer", "administer"], users: [] };
 const SUBJECT_VIEWS = new Map([
+  ["account", [AccountView, (subject) => subject]],
+  ["transfer", [TransferView, (subject) => `Transfer ${subject}`]],
   ["user", [UserView, (subject) => subject]],
   ["statement", [StatementView, (subject) => `Statement of ${subject}`]],
   ["transaction", [TransactionView, (subject) => `Transaction ${subject}`]],
@@ -27,6 +35,11 @@ const SUBJECT_VIEWS = new Map([
 ]);
 const VIEWS = new Map([
   ["overview", [Overview, () => "Overview"]],
+  ["accounts", [AccountsView, () => "Accounts"]],
+  ["transfers", [TransfersView, () => "Transfers"]],
+  ["open-account", [OpenAccountView, () => "Open an account"]],
+  ["new-transfer", [NewTransferView, () => "New transfer"]],
+  ["health", [HealthView, () => "Health"]],
   ["chain", [ChainView, () => "Chain"]],
   ["record", [RecordView, () => "Record"]],
 ]);
@@ -78,7 +91,7 @@ function Page() {
     <a class="skip" href="#main" onClick=${skipToMain}>Skip to content</a>
     <${Header} clusterState=${clusterState} access=${access} view=${address.view} onSignOut=${() => signOut("")} />
     <main id="main" tabindex="-1">
-      ${address.view !== "overview" && html`<${StaleNotice} clusterState=${clusterState} />`}
+      ${View !== Overview && View !== HealthView && html`<${StaleNotice} clusterState=${clusterState} />`}
       <${ScrollRestorer} key=${`${address.view}/${address.subject}`} address=${address}>
         <${View} ...${address} clusterState=${clusterState} access=${access} />
       <//>

@@ -4,6 +4,7 @@
 import { html, useState } from "./vendor/preact.js";
 import { fetchJson, readJson, writeJson } from "./api.js";
 import { BlockLink, Code, Facts, StatusIcon, Timestamp, Title, TransactionLink, ErrorNote, UserLink, useAction } from "./components.js";
+import { isOutcomeUnknown, newId, useDraft } from "./draft.js";
 import { number } from "./format.js";
 
 const DRAFT = "bitnexus-draft";
@@ -12,18 +13,13 @@ const DECIMAL = /^[+-]?\d+(\.\d+)?$/;
 const EMPTY = { user: "", kind: "", amount: "", currency: "", memo: "", reference: "", json: "{}", isJson: false };
 
 export function RecordView({ access }) {
-  const [draft, setDraft] = useState(readDraft);
+  const { draft, change, discard, field } = useDraft(DRAFT, EMPTY);
   const [receipt, setReceipt] = useState(null);
-  const change = (part) => {
-    const next = { ...draft, ...part };
-    sessionStorage.setItem(DRAFT, JSON.stringify(next));
-    setDraft(next);
-  };
   const [send, isBusy, problem] = useAction(async () => {
     const transaction = { id: draft.id, user_id: draft.user.trim(), kind: draft.kind.trim(), payload: payloadOf(draft) };
     const body = writeJson(transaction, 0);
     setReceipt(await fetchJson("api/v1/ledger/transactions", { body, timeoutMs: TIMEOUT_MS }));
-    sessionStorage.removeItem(DRAFT);
+    discard();
   });
   const begin = () => {
     setReceipt(null);
@@ -36,9 +32,6 @@ export function RecordView({ access }) {
   if (!access.may.includes("record")) return html`<${Title}>Record<//><p>Your token does not have the right to record transactions.</p>`;
   if (receipt) return html`<${Receipt} receipt=${receipt} user=${draft.user.trim()} onNext=${begin} />`;
 
-  const field = (name, title, more = {}) => html`
-    <label class=${more.class}>${title}<input type="text" autocomplete="off" value=${draft[name]} ...${more}
-      onInput=${(event) => change({ [name]: event.target.value })} /></label>`;
   return html`
     <${Title}>Record a transaction<//>
     <p class="lead">Recorded transactions cannot be changed or deleted. To correct a mistake, record another transaction.</p>
@@ -77,8 +70,6 @@ const Receipt = ({ receipt, user, onNext }) => html`
   <p class="take-away"><${TransactionLink} id=${receipt.id}>View details and proof<//></p></section>
   <button type="button" class="main" onClick=${onNext}>Record another</button>`;
 
-const isOutcomeUnknown = (problem) => problem.status === 0 || problem.status >= 500;
-
 function payloadOf(draft) {
   if (draft.isJson) {
     try {
@@ -91,19 +82,4 @@ function payloadOf(draft) {
   if (amount.trim() && !DECIMAL.test(amount.trim())) throw new Error("Enter the amount as a decimal number, such as 1234.50");
   const given = { amount: amount.trim(), currency: currency.trim().toUpperCase(), memo, reference };
   return Object.fromEntries(Object.entries(given).filter(([, value]) => value !== ""));
-}
-
-function readDraft() {
-  const kept = JSON.parse(sessionStorage.getItem(DRAFT)) ?? { ...EMPTY, id: newId() };
-  sessionStorage.setItem(DRAFT, JSON.stringify(kept));
-  return kept;
-}
-
-/** Generate a UUIDv7. Time-ordered ids improve locality in the node's index. */
-function newId() {
-  const bytes = crypto.getRandomValues(new Uint8Array(16));
-  const time = Date.now().toString(16).padStart(12, "0");
-  const hex = time + Array.from(bytes.subarray(6), (byte) => byte.toString(16).padStart(2, "0")).join("");
-  const variant = ((parseInt(hex[16], 16) & 3) | 8).toString(16);
-  return [hex.slice(0, 8), hex.slice(8, 12), `7${hex.slice(13, 16)}`, variant + hex.slice(17, 20), hex.slice(20)].join("-");
 }

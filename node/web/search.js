@@ -1,43 +1,51 @@
-// The search box. It accepts a user, a transaction id, a block number or a block hash.
+// The search box. It accepts an account, a reference, a user, an id, a block number or a block hash.
 
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 import { addressOf, go } from "./router.js";
-import { fetchJson } from "./api.js";
+import { fetchFresh } from "./history.js";
 
 const ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const HASH = /^[0-9a-f]{64}$/i;
 const INDEX = /^\d{1,18}$/;
-const MAX_USERS = 8;
+const MAX_NAMES = 8;
+const NO_MATCHES = { text: "", accounts: [], users: [], hasReference: false };
 const PAUSE_MS = 150;
 
 /** Return the search suggestions as `{kind, text, address}`, most likely first. */
-function suggestions(text, users) {
-  const found = [];
-  if (INDEX.test(text)) found.push({ kind: "Block", text, address: addressOf("block", Number(text)) });
-  if (HASH.test(text)) found.push({ kind: "Block", text, address: addressOf("block", text.toLowerCase()) });
-  if (ID.test(text)) found.push({ kind: "Transaction", text, address: addressOf("transaction", text.toLowerCase()) });
-  const others = users.filter((user) => user !== text);
-  const names = others.length < users.length ? [text, ...others] : [...others, text];
-  return [...found, ...names.map((user) => ({ kind: "User", text: user, address: addressOf("user", user) }))];
+function suggestions(text, { accounts, users, hasReference }) {
+  const option = (kind, name, address = addressOf(kind.toLowerCase(), name)) => ({ kind, text: name, address });
+  const reference = option("Reference", text, addressOf("transfers", null, { reference: text }));
+  const names = [...accounts.map((name) => option("Account", name)), ...users.map((name) => option("User", name))];
+  const found = [
+    ID.test(text) && option("Id", text, addressOf("transaction", text.toLowerCase())),
+    HASH.test(text) && option("Block", text.toLowerCase()),
+    ...names.filter((name) => name.text === text),
+    hasReference && reference,
+    INDEX.test(text) && option("Block", text, addressOf("block", Number(text))),
+    ...names.filter((name) => name.text !== text),
+    !users.includes(text) && option("User", text),
+    !hasReference && reference,
+  ];
+  return found.filter(Boolean);
 }
 
 export function Search() {
   const [text, setText] = useState("");
-  const [users, setUsers] = useState([]);
+  const [matches, setMatches] = useState(NO_MATCHES);
   const [active, setActive] = useState(0);
   const [isOpen, setOpen] = useState(false);
   const form = useRef(null);
   const wanted = text.trim();
-  const options = wanted ? suggestions(wanted, users) : [];
+  const options = wanted ? suggestions(wanted, matches) : [];
   const isShown = isOpen && options.length > 0;
 
   useEffect(() => {
-    setUsers([]);
+    setMatches(NO_MATCHES);
     if (!wanted) return undefined;
     let isCurrent = true;
     const due = setTimeout(async () => {
-      const found = await findUsers(wanted);
-      if (isCurrent) setUsers(found);
+      const found = await findMatches(wanted);
+      if (isCurrent) setMatches(found);
     }, PAUSE_MS);
     return () => {
       isCurrent = false;
@@ -50,9 +58,12 @@ export function Search() {
     setText("");
     go(option.address);
   };
-  const submit = (event) => {
+  const submit = async (event) => {
     event.preventDefault();
-    if (options.length > 0) choose(options[Math.min(active, options.length - 1)]);
+    if (!wanted) return;
+    // After a paste, Enter usually precedes the matches, which determine the best suggestion.
+    const best = matches.text === wanted || active > 0 ? options : suggestions(wanted, await findMatches(wanted));
+    choose(best[Math.min(active, best.length - 1)]);
   };
   const press = (event) => {
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
@@ -74,7 +85,7 @@ export function Search() {
   return html`
     <form class="search" role="search" ref=${form} onSubmit=${submit} onFocusOut=${leave}>
       <svg viewBox="0 0 16 16" aria-hidden="true"><circle cx="7" cy="7" r="4.5" /><path d="M10.5 10.5L14 14" /></svg>
-      <input type="text" role="combobox" aria-label="Search" placeholder="User, transaction id, block number or hash"
+      <input type="text" role="combobox" aria-label="Search" placeholder="Account, reference, user, id or block"
         aria-expanded=${isShown} aria-controls="suggestions" aria-autocomplete="list" autocomplete="off" spellcheck="false"
         aria-activedescendant=${isShown ? `suggestion-${active}` : null}
         value=${text} onInput=${type} onKeyDown=${press} />
@@ -85,12 +96,12 @@ export function Search() {
     </form>`;
 }
 
-/** Return the first few user ids that start with `prefix`, or an empty list if the request fails. */
-async function findUsers(prefix) {
-  try {
-    const page = await fetchJson("api/v1/ledger/users", { query: { prefix, limit: MAX_USERS } });
-    return page.users.map((user) => user.user_id);
-  } catch {
-    return [];
-  }
+/** Return the first accounts and users that start with `text`, and whether it is a reference. A failed request finds nothing. */
+async function findMatches(text) {
+  const list = (name, query) => fetchFresh(`api/v1/ledger/${name}`, query).then((page) => page[name], () => []);
+  const query = { prefix: text, limit: MAX_NAMES };
+  const [accounts, users, transfers] = await Promise.all([
+    list("accounts", query), list("users", query), list("transfers", { reference: text, limit: 1 }),
+  ]);
+  return { text, accounts: accounts.map((one) => one.account), users: users.map((one) => one.user_id), hasReference: transfers.length > 0 };
 }

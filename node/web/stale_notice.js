@@ -1,16 +1,16 @@
 // The warning shown when this node's data may be stale, with links to the other nodes.
 
 import { html } from "./vendor/preact.js";
-import { mayBeStale, pageOf, verdictOf } from "./cluster.js";
+import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
 import { StatusIcon } from "./components.js";
 import { number } from "./format.js";
 
-/** The banner above every view except the overview, which shows the same warning in its heading. */
+/** The banner above every view except the health view, which shows the same warning in its heading. */
 export function StaleNotice({ clusterState }) {
   if (clusterState.cluster === null ? !clusterState.isUnreachable : !mayBeStale(clusterState)) return null;
   return html`
     <aside class="note bad cut-off" aria-label="Data may be out of date"><${StatusIcon} tone="bad" />
-      <div><p><b>${verdictOf(clusterState).text}.</b></p>${clusterState.cluster && html`<${OtherNodes} cluster=${clusterState.cluster} />`}</div>
+      <div><p><b>${verdictOf(clusterState).text}.</b> ${recordingOf(clusterState)}</p>${clusterState.cluster && html`<${OtherNodes} cluster=${clusterState.cluster} />`}</div>
     </aside>`;
 }
 

@@ -5,8 +5,8 @@ import { html } from "./vendor/preact.js";
 import { addressOf } from "./router.js";
 import { fetchText } from "./api.js";
 import { filterQuery, readAll } from "./history.js";
-import { QueryResult, Timestamp, Logo, Title, useQuery } from "./components.js";
-import { Freshness, StatementCells, Totals } from "./user.js";
+import { QueryResult, Freshness, Timestamp, Logo, Title, useQuery } from "./components.js";
+import { StatementCells, Totals } from "./user.js";
 import { count, day, number, timeZone } from "./format.js";
 
 const MAX_ROWS = 5000;

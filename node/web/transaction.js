@@ -5,14 +5,14 @@ import { fetchJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
 import { amountOf } from "./money.js";
-import { QueryResult, BlockLink, Code, Facts, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
+import { QueryResult, BlockLink, Code, Facts, Freshness, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { ProofCheck } from "./proof_check.js";
-import { Freshness } from "./user.js";
+import { TransferView, transferPath } from "./transfer.js";
 import { day, label, number } from "./format.js";
 
 const STATUS_MESSAGES = new Map([
   ["pending", "This transaction is pending. Reload the page in a moment."],
-  ["operation", "This id belongs to a recorded transfer or account change."],
+  ["operation", "This id belongs to a request that opened or changed an account."],
   ["unknown", "No transaction with this id was found. It may still be in flight, or belong to a user outside your token's scope."],
 ]);
 const VERBS = new Map([
@@ -22,6 +22,7 @@ const VERBS = new Map([
 
 export function TransactionView({ subject: id, clusterState }) {
   const found = useQuery(`transaction ${id}`, () => find(id));
+  if (found.data?.isTransfer) return html`<${TransferView} subject=${id} clusterState=${clusterState} />`;
   return html`<${QueryResult} of=${found}>${(data) => html`
     ${data.transaction ? html`<${Recorded} ...${data} clusterState=${clusterState} />` : html`
       <${Title} kind="Transaction"><${Code} text=${id} what="the id" isWhole /><//><p>${STATUS_MESSAGES.get(data.status)}</p>`}
@@ -59,7 +60,20 @@ function Summary({ transaction: { user_id: user, kind, payload }, at }) {
   return html`<${UserLink} user=${user} /> ${VERBS.get(kind)} ${sum}${to} ${date}`;
 }
 
+/** Look up a record. An id that has no accepted record may belong to a transfer. */
 async function find(id) {
+  const asTransfer = () => fetchFresh(transferPath(id)).then(() => ({ isTransfer: true }), () => null);
+  try {
+    const found = await findRecord(id);
+    return (found.status === "operation" && await asTransfer()) || found;
+  } catch (problem) {
+    const transfer = problem.status === 409 && await asTransfer();
+    if (!transfer) throw problem;
+    return transfer;
+  }
+}
+
+async function findRecord(id) {
   const { status, receipt, isStale, read_index } = await fetchFresh(`api/v1/ledger/receipts/${encodeURIComponent(id)}`);
   if (!receipt) return { status, isStale, read_index };
   const query = { consistency: "local", min_index: receipt.index };

@@ -6,7 +6,7 @@ import { writeJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh, filterQuery, historyPath, readAll } from "./history.js";
 import { amountOf, exactAmount, showAmount } from "./money.js";
-import { QueryResult, BlockLink, Code, Facts, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
+import { QueryResult, BlockLink, Code, Facts, Freshness, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
 import { csvOf } from "./csv.js";
 import { count, label, number, timeZone } from "./format.js";
 
@@ -35,10 +35,6 @@ export function UserView({ subject: user, filters }) {
       </nav>`}<//>
     <${ExportButtons} user=${user} filters=${{ from, to, kind }} />`;
 }
-
-/** A warning that is shown if the data came from a local read, which may be stale. */
-export const Freshness = ({ data }) => data.isStale && html`
-  <p class="note warn">The node could not reach a leader. This data is as of block ${number(data.read_index)} and may be out of date.</p>`;
 
 export function Totals({ user, query }) {
   const path = `api/v1/ledger/totals/${encodeURIComponent(user)}`;

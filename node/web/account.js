@@ -1,0 +1,99 @@
+// The account view: the balance and its chart, the open holds and the latest entries.
+
+import { html, useState } from "./vendor/preact.js";
+import { addressOf } from "./router.js";
+import { BalanceChart } from "./balance_chart.js";
+import { Day, ErrorNote, Freshness, PageLink, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
+import { accountPath, fetchFresh } from "./history.js";
+import { LiveList } from "./live_list.js";
+import { Money, negate, signOf, sumOf } from "./money.js";
+import { Names, kindText, transferAddress } from "./transfers.js";
+import { count, zonedMoment } from "./format.js";
+
+const PAGE_ROWS = 25;
+const SHOWN_HOLDS = 10;
+
+export function AccountView({ subject: name, filters, clusterState, access }) {
+  const found = useLiveQuery(`account ${name}`, clusterState.cluster?.applied_index, () => fetchFresh(accountPath(name)));
+  const title = html`<${Title} kind="Account"><${AccountName} name=${name} /><//>`;
+  if (!found.data) return html`${title}<${QueryResult} of=${found} />`;
+  const account = found.data;
+  const { currency, balance, held, available, floor, version } = account;
+  return html`
+    <div class="heading"><div class="headline">${title}${account.closed && html`<span class="tag">closed</span>`}</div>
+      <p class="take-away"><a class="button" href=${addressOf("account-statement", name)}>Statement</a>
+        ${access.may.includes("transfer") && !account.closed && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</p></div>
+    <${Freshness} data=${account} />
+    <section class="card balance" aria-label="Balance">
+      <div class="figure"><h2>Balance</h2><b><${Money} amount=${balance} currency=${currency} /></b>
+        <dl><dt>On hold</dt><dd><${Money} amount=${held} /></dd><dt>Available</dt><dd><${Money} amount=${available} /></dd>
+          <dt>Floor</dt><dd>${floor === null ? "none" : html`<${Money} amount=${floor} />`}</dd></dl></div>
+      <${BalanceChart} account=${account} />
+    </section>
+    ${signOf(held) > 0 && html`<${Holds} account=${account} />`}
+    <${Entries} name=${name} version=${version} after=${filters.after} />`;
+}
+
+/** An account's name, in which each group links to its accounts. */
+function AccountName({ name }) {
+  const parts = name.split(":");
+  const groups = parts.slice(0, -1).map((part, place) => html`
+    <a href=${addressOf("accounts", null, { search: `${parts.slice(0, place + 1).join(":")}:` })}>${part}:</a>`);
+  return html`<bdi class="path">${groups}${parts.at(-1)}</bdi>`;
+}
+
+function Holds({ account: { account: name, held, currency } }) {
+  const read = (after) => fetchFresh(`${accountPath(name)}/holds`, { after, limit: SHOWN_HOLDS });
+  const first = useQuery(`holds ${name} ${held}`, read);
+  const [more, setMore] = useState(null);
+  const page = more && more.first === first.data ? more : first.data;
+  const [readMore, isBusy, problem] = useAction(async () => {
+    const next = await read(page.next);
+    setMore({ first: first.data, transfers: [...page.transfers, ...next.transfers], next: next.next });
+  });
+  const reserved = (hold) => negate(sumOf(hold.postings.filter(({ account }) => account === name).map(({ amount }) => amount)));
+  const isComplete = () => signOf(sumOf([negate(held), ...page.transfers.map(reserved)])) === 0;
+  return html`
+    <section aria-label="Open holds"><div class="heading"><h2>Open holds</h2></div>
+      <${QueryResult} of=${first}>${() => html`<div class="panel"><table class="entries">
+        <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">For</th><th scope="col">Expires</th><th scope="col" class="n">Reserved</th></tr></thead>
+        <tbody>${page.transfers.map((hold) => html`<tr key=${hold.id}>
+          <td class="date"><${Day} date=${hold.date} /></td>
+          <td class="what"><a href=${transferAddress(hold.id)} dir="auto">${hold.memo || "Hold"}</a><small><bdi>${hold.reference}</bdi></small></td>
+          <td class="party"><${Names} names=${hold.postings.filter(({ amount }) => signOf(amount) > 0).map(({ account }) => account)} /></td>
+          <td class="party" data-label="Expires"><${Timestamp} at=${hold.expires_at} show=${zonedMoment} /></td>
+          <td class="n amount"><${Money} amount=${reserved(hold)} currency=${currency} /></td></tr>`)}</tbody></table>
+        ${page.next && !isComplete() && html`<p class="rest"><button type="button" class="link" disabled=${isBusy} onClick=${readMore}>Search older entries for more holds</button></p>`}
+      </div>`}<//>
+      ${problem && html`<${ErrorNote} problem=${problem} />`}
+    </section>`;
+}
+
+function Entries({ name, version, after }) {
+  const found = useQuery(`entries ${name} ${after ?? version}`, () => fetchFresh(`${accountPath(name)}/entries`, { after, limit: PAGE_ROWS }));
+  const news = ([latest], [shown]) => latest.version > shown.version && count(latest.version - shown.version, "new entry", "new entries");
+  // A paused list keeps its rows, so each row carries the cursor that continues its page.
+  const rows = found.isLoading ? undefined : found.data?.entries.map((entry) => ({ ...entry, next: found.data.next }));
+  return html`
+    <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} news=${news}>${(entries) => html`
+      <${EntryTable} entries=${entries} />
+      ${found.problem && html`<${ErrorNote} problem=${found.problem} retry=${found.retry} />`}
+      <nav class="pages rest" aria-label="Pages">
+        <${PageLink} to=${after && addressOf("account", name)}>Newest<//>
+        <${PageLink} to=${entries[0]?.next && addressOf("account", name, { after: entries[0].next })}>Older<//>
+      </nav>`}<//>`;
+}
+
+const EntryTable = ({ entries }) => html`
+  <table class="entries">
+    <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">Counterparty</th><th scope="col">Reference</th>
+      <th scope="col" class="n">Amount</th><th scope="col" class="n">Balance</th></tr></thead>
+    <tbody>${entries.map((entry) => html`<tr key=${entry.version}>
+      <td class="date"><${Day} date=${entry.date} /></td>
+      <td class="what">${entry.transfer ? html`<a href=${transferAddress(entry.transfer)} dir="auto">${entry.memo || kindText(entry.kind)}</a>` : kindText(entry.kind)}
+        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}</td>
+      <td class="party"><${Names} names=${entry.counterparties} /></td>
+      <td class="reference"><bdi>${entry.reference}</bdi></td>
+      <td class="n amount">${signOf(entry.amount) === 0 ? html`<span class="soft">–</span>` : html`<${Money} amount=${entry.amount} isChange />`}</td>
+      <td class="n running"><${Money} amount=${entry.balance} /></td></tr>`)}</tbody>
+  </table>`;

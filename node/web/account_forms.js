@@ -1,0 +1,121 @@
+// The forms that open an account and record a transfer.
+
+import { html, useEffect } from "./vendor/preact.js";
+import { addressOf, go } from "./router.js";
+import { fetchJson } from "./api.js";
+import { ErrorNote, StatusIcon, Title, TransactionLink, useAction, useQuery } from "./components.js";
+import { isOutcomeUnknown, newId, useDraft } from "./draft.js";
+import { fetchFresh } from "./history.js";
+import { Money } from "./money.js";
+import { Decline } from "./transfer.js";
+import { transferAddress } from "./transfers.js";
+
+const TIMEOUT_MS = 20_000;
+const SUGGESTIONS = 20;
+const HOLDS = [["", "No, post it now"], ["3600", "For 1 hour"], ["86400", "For 1 day"], ["604800", "For 7 days"], ["2592000", "For 30 days"]];
+const NO_ACCOUNT = { account: "", currency: "", decimals: "", floor: "", hasNoFloor: false };
+const NO_TRANSFER = { from: "", to: "", amount: "", currency: "", memo: "", reference: "", date: "", hold: "" };
+
+const post = (name, body) => fetchJson(`api/v1/ledger/${name}`, { body: JSON.stringify(body), timeoutMs: TIMEOUT_MS });
+const optional = (text) => text.trim() || undefined;
+
+export function OpenAccountView({ access }) {
+  const form = useDraft("bitnexus-account-draft", NO_ACCOUNT);
+  const { draft, change, field } = form;
+  const send = async () => {
+    const { account } = await post("accounts", {
+      id: draft.id, account: draft.account.trim(), currency: draft.currency.trim().toUpperCase(),
+      floor: draft.hasNoFloor ? null : optional(draft.floor), decimals: optional(draft.decimals) && Number(draft.decimals),
+    });
+    return addressOf("account", account);
+  };
+  return html`
+    <${Form} title="Open an account" action="Open account" access=${access} form=${form} send=${send}
+      lead="Separate the parts of a name with colons to group accounts. The name and the currency cannot be changed later.">
+      ${field("account", "Name", { required: true, class: "wide", placeholder: "customers:acme" })}
+      ${field("currency", "Currency", { required: true, placeholder: "EUR" })}
+      ${field("decimals", "Decimals (optional for ISO 4217 currencies)", { inputmode: "numeric", pattern: "[0-9]{1,2}" })}
+      ${field("floor", "Floor (the lowest available amount)", { placeholder: "0", disabled: draft.hasNoFloor })}
+      ${access.may.includes("administer") && html`<label class="tick wide"><input type="checkbox" checked=${draft.hasNoFloor}
+        onChange=${(event) => change({ hasNoFloor: event.target.checked })} /> No floor: money enters and leaves the ledger through this account</label>`}
+    <//>`;
+}
+
+export function NewTransferView({ filters, access }) {
+  const form = useDraft("bitnexus-transfer-draft", NO_TRANSFER);
+  const { draft, change, field } = form;
+  useEffect(() => {
+    if (filters.from && !draft.amount) change({ from: filters.from, currency: filters.currency ?? "" });
+  }, [filters.from]);
+  const [sources, targets] = [useSuggestions(draft.from), useSuggestions(draft.to)];
+  const source = sources.find(({ account }) => account === draft.from.trim());
+  useEffect(() => {
+    if (source) change({ currency: source.currency });
+  }, [source?.account]);
+  const send = async () => {
+    const { id } = await post("transfers", {
+      id: draft.id, from: draft.from.trim(), to: draft.to.trim(), amount: draft.amount.trim(), currency: draft.currency.trim().toUpperCase(),
+      memo: optional(draft.memo), reference: optional(draft.reference), date: optional(draft.date), hold_s: optional(draft.hold) && Number(draft.hold),
+    });
+    return transferAddress(id);
+  };
+  const options = (id, accounts) => html`<datalist id=${id}>${accounts.map(({ account }) => html`<option value=${account} />`)}</datalist>`;
+  return html`
+    <${Form} title="New transfer" action="Transfer" access=${access} form=${form} send=${send}
+      lead="A recorded transfer cannot be changed or deleted. Sending this form twice records it only once.">
+      <div>${field("from", "From", { required: true, list: "sources" })}
+        <small class="hint">${source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
+      ${field("to", "To", { required: true, list: "targets" })}
+      ${field("amount", "Amount", { required: true, inputmode: "decimal", placeholder: "19.99" })}
+      ${field("currency", "Currency", { required: true, placeholder: "EUR" })}
+      ${field("memo", "Memo (optional)")}
+      ${field("reference", "Reference (optional)")}
+      ${field("date", "Booking date (default: today in UTC)", { type: "date", max: "9999-12-31" })}
+      <label>Hold the money<select value=${draft.hold} onChange=${(event) => change({ hold: event.target.value })}>
+        ${HOLDS.map(([seconds, text]) => html`<option value=${seconds}>${text}</option>`)}</select></label>
+      ${options("sources", sources)}${options("targets", targets)}
+    <//>`;
+}
+
+function useSuggestions(text) {
+  const prefix = text.trim();
+  return useQuery(`suggestions ${prefix}`, () => fetchFresh("api/v1/ledger/accounts", { prefix, limit: SUGGESTIONS })).data?.accounts ?? [];
+}
+
+/** A form whose `send` records the draft and returns the address of the result. */
+function Form({ title, lead, action, access, form: { draft, change, discard }, send, children }) {
+  const [run, isBusy, failure] = useAction(async () => {
+    try {
+      const address = await send();
+      discard();
+      go(address);
+    } catch (problem) {
+      throw Object.assign(problem, { draftId: draft.id });
+    }
+  });
+  const submit = (event) => {
+    event.preventDefault();
+    run();
+  };
+  if (!access.may.includes("transfer")) return html`<${Title}>${title}<//><p>This form requires a token with the <code>transfer</code> right.</p>`;
+  const problem = failure?.draftId === draft.id ? failure : null;
+  // A decline or a conflict is final for an id. Only an explicit click replaces the id, never the second half of a double click.
+  const isFinal = problem?.status === 409 && /:(declined|conflict)$/.test(problem.body.type);
+  const renew = (event) => event.detail < 2 && change({ id: newId() });
+  return html`
+    <${Title}>${title}<//><p class="lead">${lead}</p>
+    <form class="card record narrow" onSubmit=${submit}>${children}
+      ${problem && html`<div class="wide"><${Failure} problem=${problem} isFinal=${isFinal} /></div>`}
+      <p class="wide take-away">${isFinal
+        ? html`<button key="renew" type="button" onClick=${renew}>Start a new attempt</button>`
+        : html`<button key="send" class="main" disabled=${isBusy}>${problem && isOutcomeUnknown(problem) ? "Send again" : action}</button>`}</p>
+    </form>`;
+}
+
+function Failure({ problem, isFinal }) {
+  const note = (content) => html`<div class="note bad" role="alert"><${StatusIcon} tone="bad" /><div>${content}</div></div>`;
+  if (problem.body?.reason) return note(html`<${Decline} decline=${problem.body} />`);
+  if (isFinal) return note(html`This form was already recorded with other values. <${TransactionLink} id=${problem.draftId}>View what was recorded<//>`);
+  return html`<${ErrorNote} problem=${problem} />
+    ${isOutcomeUnknown(problem) && html`<p>The request may have been recorded. It is safe to send it again.</p>`}`;
+}

@@ -1,0 +1,133 @@
+// The health view: cluster health, node status, throughput and the latest blocks.
+
+import { html } from "./vendor/preact.js";
+import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
+import { StaleNotice, OtherNodes } from "./stale_notice.js";
+import { LatestBlocks } from "./latest_blocks.js";
+import { StatusIcon, Title } from "./components.js";
+import { count, duration, number, size } from "./format.js";
+
+const TONES = new Map([["in step", "good"], ["behind", "warn"], ["silent", "bad"]]);
+const LOW_DISK = 0.1;
+const CHART_WIDTH = 600;
+const CHART_HEIGHT = 110;
+const BARS = 60;
+const BAR_GAP = 2;
+
+export function HealthView({ clusterState, access }) {
+  const { cluster } = clusterState;
+  if (cluster === null) return html`<${Title}>Health<//><${StaleNotice} clusterState=${clusterState} />`;
+  const mayRead = access.may.includes("read") && access.users.length === 0;
+  return html`
+    <${Verdict} clusterState=${clusterState} />
+    <section aria-labelledby="nodes-title"><h2 id="nodes-title">Nodes</h2>
+      <div class="nodes">${cluster.members.map((member) => html`
+        <${NodeCard} key=${member.public_key} member=${member} cluster=${cluster} isUnreachable=${clusterState.isUnreachable} />`)}</div>
+    </section>
+    <div class="side-by-side">
+      <${RateChart} rates=${cluster.transactions_per_second} />
+      <${PostgresCopy} checkpoint=${cluster.checkpoint} />
+    </div>
+    <${Backup} backup=${cluster.backup} />
+    ${mayRead && html`<${LatestBlocks} cluster=${cluster} />`}`;
+}
+
+function Verdict({ clusterState }) {
+  const { tone, text } = verdictOf(clusterState);
+  const { cluster } = clusterState;
+  const leader = cluster.leader === null ? "There is no leader" : `${cluster.leader} is the leader`;
+  return html`
+    <section class="verdict ${tone}"><${StatusIcon} tone=${tone} />
+      <div><${Title}>${text}<//>
+        <p><b>${recordingOf(clusterState)}</b></p>
+        ${mayBeStale(clusterState) ? html`<${OtherNodes} cluster=${cluster} />` : html`
+          <p>${leader}. The chain has ${count(cluster.applied_index + 1, "block")}.</p>`}
+        ${cluster.alarms.length > 0 && html`<ul class="alarms" role="alert">${cluster.alarms.map((alarm) => html`<li key=${alarm}>${alarm}</li>`)}</ul>`}
+      </div>
+    </section>`;
+}
+
+function NodeCard({ member, cluster, isUnreachable }) {
+  const isOwn = member.name === cluster.node;
+  const isLeader = member.name === cluster.leader && !isUnreachable;
+  const tone = isUnreachable ? "idle" : (member.alarms?.length ? "warn" : (TONES.get(member.state) ?? "idle"));
+  const name = isOwn ? member.name : html`<a href=${pageOf(member)}>${member.name}</a>`;
+  return html`
+    <article class="card node ${tone}">
+      <h3><${StatusIcon} tone=${tone} /><span>${name}</span>${isLeader && html`<span class="tag leads">leader</span>`}
+        ${member.role === "learner" && html`<span class="tag">learner</span>`}</h3>
+      <p class="state">${isUnreachable ? "unknown" : stateOf(member)}${isOwn && html`<span> · this node</span>`}</p>
+      ${member.alarms?.map((alarm) => html`<p class="alarm" key=${alarm}>${alarm}</p>`)}
+      <dl>
+        <dt>Block</dt><dd>${blockOf(member)}</dd>
+        ${member.disk_total_bytes > 0 && html`<${Disk} free=${member.disk_free_bytes} total=${member.disk_total_bytes} />`}
+        ${member.version && html`<dt>Version</dt><dd>${member.version}</dd>`}
+      </dl>
+    </article>`;
+}
+
+function blockOf(member) {
+  const index = member.applied_index ?? member.match_index;
+  return index == null ? "–" : number(index);
+}
+
+function stateOf(member) {
+  if (member.state === "silent") return member.silent_s == null ? "unreachable" : `unreachable for ${duration(member.silent_s)}`;
+  if (member.state === "behind") return `${count(member.behind_blocks ?? 0, "block")} behind`;
+  return member.state === "in step" ? "in sync" : "unknown";
+}
+
+const Disk = ({ free, total }) => html`
+  <dt>Disk</dt>
+  <dd><svg class="bar ${free / total < LOW_DISK ? "bad" : ""}" viewBox="0 0 60 6" aria-hidden="true">
+    <rect class="all" width="60" height="6" rx="3" /><rect width=${60 * (1 - free / total)} height="6" rx="3" /></svg>${size(free)} free</dd>`;
+
+/** Format a rate. Rates below 10 keep one decimal place, so that a low rate is not shown as 0. */
+const rateOf = (rate) => number(rate < 10 ? Math.round(10 * rate) / 10 : Math.round(rate));
+
+/** Transactions per second over the last ten minutes, with one bar per ten seconds. */
+function RateChart({ rates }) {
+  if (!rates) return null;
+  const peak = Math.max(0, ...rates);
+  const now = rateOf(rates.at(-1) ?? 0);
+  const step = CHART_WIDTH / BARS;
+  const bars = rates.map((rate, place) => {
+    const height = rate > 0 ? Math.max(2, (rate / peak) * CHART_HEIGHT) : 0;
+    const x = CHART_WIDTH - (rates.length - place) * step;
+    return html`<rect key=${place} x=${x + BAR_GAP / 2} y=${CHART_HEIGHT - height} width=${step - BAR_GAP} height=${height} rx="1.5" />`;
+  });
+  // Draw the chart even if it is empty, so that the layout does not shift when traffic starts.
+  return html`
+    <section class="card rates" aria-labelledby="rate-title">
+      <h2 id="rate-title">Transactions per second</h2>
+      <p class="large">${now}<span>now, ${peak === 0 ? "none in the last ten minutes" : `peak ${rateOf(peak)}`}</span></p>
+      <svg class="chart" viewBox="0 0 ${CHART_WIDTH} ${CHART_HEIGHT}" preserveAspectRatio="none" role="img"
+        aria-label="Currently ${now} per second, with a peak of ${rateOf(peak)} in the last ten minutes">
+        <path class="line" d="M0 ${CHART_HEIGHT - 0.5}H${CHART_WIDTH}" />${bars}</svg>
+      <p class="axis" aria-hidden="true"><span>10 minutes ago</span><span>now</span></p>
+    </section>`;
+}
+
+function Backup({ backup }) {
+  if (!backup) return null;
+  const { index, age_s: age, lag_blocks: lag, lag_s: waited, last_error: error } = backup;
+  const tone = error ? "bad" : index < 0 ? "warn" : "good";
+  return html`
+    <section class="card" aria-labelledby="backup-title"><h2 id="backup-title">Backup</h2>
+      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
+      <p>${index < 0 ? "No backed-up block is known." : html`The newest backed-up block, <b>${number(index)}</b>, is ${duration(age)} old.`}${lag > 0 && ` The next block has waited ${duration(waited)}.`}</p>
+      ${error && html`<p class="alarm">${error}</p>`}
+    </section>`;
+}
+
+function PostgresCopy({ checkpoint }) {
+  if (!checkpoint) return null;
+  const { index, lag_blocks: lag, rows_per_second: rate, last_error: error } = checkpoint;
+  const tone = error ? "bad" : "good";
+  return html`
+    <section class="card copied" aria-labelledby="copy-title"><h2 id="copy-title">PostgreSQL copy</h2>
+      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
+      <p>${index < 0 ? "No blocks have been copied yet." : html`SQL queries include all blocks up to <b>${number(index)}</b>.`}${rate > 0 && ` Copying ${count(rate, "row")} per second.`}</p>
+      ${error && html`<p class="alarm">${error}</p>`}
+    </section>`;
+}
