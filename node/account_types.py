@@ -94,7 +94,7 @@ class Transfer(Shape, frozen=True, kw_only=True):
 
 
 class TransferPage(Shape, frozen=True, kw_only=True):
-    """A page of transfers, oldest first. Pass `next` as `after` until `next` is null."""
+    """A page of transfers. Pass `next` as `after` until `next` is null."""
 
     transfers: list[Transfer]
     next: str | None

@@ -10,6 +10,7 @@ import datetime as dt
 import re
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
@@ -21,6 +22,7 @@ from bitnexus.node.account_types import (
     encode_exact,
     sums_of,
 )
+from bitnexus.node.api.account_shapes import BalancePoint, BalanceSample
 from bitnexus.node.api.history_query import (
     FROM,
     TO,
@@ -49,6 +51,7 @@ from bitnexus.node.runtime.account_reads import EntryQuery
 from bitnexus.node.runtime.account_views import account_view
 from bitnexus.node.runtime.booking_dates import EntryKey
 from bitnexus.node.runtime.statements import statement_page
+from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
@@ -102,6 +105,15 @@ TRANSFERS_PARAMETERS: Final = (
     TextParam("reference", "The exact reference", is_required=True),
     _LIMIT,
     AFTER,
+    *READ_PARAMETERS,
+)
+HOLDS_PARAMETERS: Final = (_LIMIT, AFTER, *READ_PARAMETERS)
+ACTIVITY_PARAMETERS: Final = (
+    ChoiceParam("outcome", ("any", "accepted", "declined"), "Only transfers with this outcome"),
+    *HOLDS_PARAMETERS,
+)
+BALANCES_PARAMETERS: Final = (
+    IntParam("limit", 1, MAX_PAGE_ROWS, 500, "The maximum number of balances"),
     *READ_PARAMETERS,
 )
 _NAME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([^\0]{1,256})")
@@ -245,6 +257,51 @@ async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     following = None if place is None else encode_cursor(place, reference)
     page = TransferPage(transfers=transfers, next=following, read_index=index)
     return Reply(_OK, encode_exact(page))
+
+
+async def read_activity(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of the ledger's transfers, newest first."""
+    query = request.query
+    after = read_cursor(query.text("after"), "")
+    index = await _barrier(api, request)
+    end = Place(index + 1, 0)
+    async with _slot(api, request, by_date=False):
+        transfers, place = await api.node.books.latest(
+            min(after or end, end),
+            limit=query.integer("limit"),
+            is_declined={"accepted": False, "declined": True}.get(query.choice("outcome")),
+            scope=request.client.users,
+        )
+    following = None if place is None else encode_cursor(place, "")
+    page = TransferPage(transfers=transfers, next=following, read_index=index)
+    return Reply(_OK, encode_exact(page))
+
+
+async def read_holds(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of the open holds that debit an account, newest first."""
+    name, query = _own_account(request), request.query
+    after = read_cursor(query.text("after"), name)
+    index = await _barrier(api, request)
+    async with _slot(api, request, by_date=False):
+        holds, place = await api.node.books.holds(
+            name, index, before=after, limit=query.integer("limit"), scope=request.client.users
+        )
+    if not holds and await api.node.books.state(name, index) is None:
+        raise _no_account(name, index)
+    following = None if place is None else encode_cursor(place, name)
+    return Reply(_OK, encode_exact(TransferPage(transfers=holds, next=following, read_index=index)))
+
+
+async def read_balances(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a sample of an account's past balances."""
+    name = _own_account(request)
+    index = await _barrier(api, request)
+    async with _slot(api, request, by_date=False):
+        entries, step = await api.node.books.sample(name, index, request.query.integer("limit"))
+    if not entries:
+        raise _no_account(name, index)
+    balances = msgspec.convert(entries, list[BalancePoint], from_attributes=True)
+    return Reply(_OK, encode_exact(BalanceSample(balances=balances, step=step, read_index=index)))
 
 
 async def _page_of_accounts(

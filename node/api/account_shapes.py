@@ -8,10 +8,10 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta
 
-from bitnexus.node.account_types import DeclinedError, Transfer
+from bitnexus.node.account_types import Amount, Day, DeclinedError, Transfer
 from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.api.shapes import Problem
-from bitnexus.node.json_types import Shape, TransactionId
+from bitnexus.node.json_types import Index, Shape, Time, TransactionId
 
 
 class FailedTransfer(Shape, frozen=True, kw_only=True):
@@ -45,6 +45,24 @@ class TransferResults(Shape, frozen=True, kw_only=True):
     """The outcome of each transfer of a batch, in request order."""
 
     results: list[Annotated[Any, _RESULT]]
+
+
+class BalancePoint(Shape, frozen=True, kw_only=True):
+    """One entry's change of the balance, and the resulting balance."""
+
+    version: int
+    date: Day
+    timestamp: Time
+    amount: Amount
+    balance: Amount
+
+
+class BalanceSample(Shape, frozen=True, kw_only=True):
+    """The balance after every `step` entries, oldest first. The last item is the newest entry."""
+
+    balances: list[BalancePoint]
+    step: int
+    read_index: Index
 
 
 def read_result(document: object) -> Transfer | FailedTransfer:

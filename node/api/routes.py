@@ -10,7 +10,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from bitnexus.node import account_types
 from bitnexus.node.api import account_proofs, account_reads, account_writes, shapes
-from bitnexus.node.api.account_shapes import TransferResults
+from bitnexus.node.api.account_shapes import BalanceSample, TransferResults
 from bitnexus.node.api.authorization import Access, read_access
 from bitnexus.node.api.changes import (
     CHANGE_PARAMETERS,
@@ -385,6 +385,30 @@ _ACCOUNT_ROUTES: Final = (
         account_proofs.read_statement_proof,
         parameters=account_proofs.STATEMENT_PARAMETERS,
         shape=StatementPage,
+    ),
+    _read_route(
+        "accounts/{account}/holds",
+        "listHolds",
+        "List the open holds that debit an account, newest first",
+        account_reads.read_holds,
+        parameters=account_reads.HOLDS_PARAMETERS,
+        shape=account_types.TransferPage,
+    ),
+    _read_route(
+        "accounts/{account}/balances",
+        "sampleBalances",
+        "Get evenly spaced past balances of an account, for a chart",
+        account_reads.read_balances,
+        parameters=account_reads.BALANCES_PARAMETERS,
+        shape=BalanceSample,
+    ),
+    _read_route(
+        "activity",
+        "listActivity",
+        "List the latest transfers and declines, newest first",
+        account_reads.read_activity,
+        parameters=account_reads.ACTIVITY_PARAMETERS,
+        shape=account_types.TransferPage,
     ),
     TRANSFER_ROUTE,
     replace(

@@ -8,6 +8,7 @@ caller passes a read barrier first if it needs one. A damaged block or index rai
 from __future__ import annotations
 
 import asyncio
+import math
 from bisect import insort
 from collections import Counter
 from contextlib import aclosing
@@ -19,8 +20,8 @@ from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, to_units
 from bitnexus.consensus.accounts.operations import FollowUp, Movement
-from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.consensus.decisions import is_decision
+from bitnexus.consensus.accounts.results import TransferStatus, decode_decision
+from bitnexus.consensus.decisions import ACCEPTED, decode_stored, is_decision
 from bitnexus.node.input.times import Moment
 from bitnexus.node.outcomes import Receipt
 from bitnexus.node.runtime.account_views import Recorded, account_view, entry_view, transfer_view
@@ -41,7 +42,15 @@ STEP_BYTES: Final = 16 << 10
 """The bytes of decisions to decode per event-loop iteration, which takes about a millisecond."""
 PAGE_BYTES: Final = 4 << 20
 """A page ends early after about this many bytes, because one transfer can take 100 kB."""
+SEARCHED_BYTES: Final = 2 << 20
+"""A search for holds or for the latest transfers ends its page after reading about this much."""
+SAMPLED_ENTRIES: Final = 250_000
+"""A sample of balances covers at most this many of an account's newest entries."""
 _POSTING_BYTES: Final = 100
+_ENTRY_BYTES: Final = 300
+_BLOCK_BYTES: Final = 4 << 10
+"""What a search charges for the fixed cost of reading one entry and one block."""
+_STEP_PLACES: Final = 1_000
 
 
 class EntryKey(NamedTuple):
@@ -197,6 +206,82 @@ class AccountReader:
                 transfers.append(transfer)
                 size_bytes += _size_of(recorded)
         return transfers, None
+
+    async def latest(
+        self, before: Place, *, limit: int, is_declined: bool | None, scope: Scope = None
+    ) -> tuple[list[types.Transfer], Place | None]:
+        """Return the newest transfers before a position, and the position to continue before.
+
+        This method scans the blocks backwards, so a page can be short without being the last page.
+        """
+        transfers: list[types.Transfer] = []
+        size_bytes = 0
+        for index in range(before.index - (before.position == 0), 0, -1):
+            block = await self._queries.block(index)
+            end = before.position if index == before.index else None
+            for position in reversed(range(len(block.transactions))[:end]):
+                raw = block.transactions[position]
+                if not is_decision(raw):
+                    break  # the plain records precede the decisions
+                if is_declined in {None, decode_stored(raw).verdict != ACCEPTED}:
+                    transfer = await self._current(Recorded.at(block, position), scope)
+                    transfers += [] if transfer is None else [transfer]
+                if size_bytes // STEP_BYTES != (size_bytes := size_bytes + len(raw)) // STEP_BYTES:
+                    await asyncio.sleep(0)
+                if len(transfers) == limit or size_bytes > SEARCHED_BYTES:
+                    return transfers, Place(index, position)
+            size_bytes += _BLOCK_BYTES + block.size_bytes // 10
+            if size_bytes > SEARCHED_BYTES:
+                return transfers, Place(index, 0)
+            await asyncio.sleep(0)
+        return transfers, None
+
+    async def holds(
+        self, name: str, index: int, *, before: Place | None, limit: int, scope: Scope = None
+    ) -> tuple[list[types.Transfer], Place | None]:
+        """Return an account's open holds, newest first, and the position to continue before.
+
+        The search goes backwards through the entries, and ends when no held amount is unexplained.
+        """
+        holds: list[types.Transfer] = []
+        unexplained, size_bytes = None, 0
+        high = before or Place(index + 1, 0)
+        listed = self._listed(ACCOUNT + name, Place(0, 0), high, is_down=True)
+        async with aclosing(listed):
+            async for recorded in listed:
+                state, receipt = _state_in(recorded, name), recorded.receipt
+                unexplained = state.held if unexplained is None else min(unexplained, state.held)
+                is_hold = recorded.decision.status is TransferStatus.HELD
+                if is_hold and await self._newest(TRANSFER + receipt.id.hex(), index) is None:
+                    holds.append(transfer_view(recorded, scope))
+                    own = (one for one in recorded.decision.postings if one.account == name)
+                    unexplained += sum(to_units(one.amount, state.decimals) or 0 for one in own)
+                if unexplained == 0:
+                    break
+                size_bytes += _ENTRY_BYTES + _size_of(recorded)
+                if len(holds) == limit or size_bytes > SEARCHED_BYTES:
+                    return holds, Place(receipt.index, receipt.position)
+        return holds, None
+
+    async def sample(self, name: str, index: int, limit: int) -> tuple[list[types.Entry], int]:
+        """Return at most `limit` evenly spaced entries up to the newest, and their spacing.
+
+        Only these entries are read from the chain. The index counts the entries between them.
+        """
+        state = await self.state(name, index)
+        count = 0 if state is None else min(state.version, SAMPLED_ENTRIES)
+        step, after = max(1, math.ceil(count / limit)), Place(index + 1, 0)
+        places: list[Place] = []
+        for start in range(0, count, _STEP_PLACES):
+            wanted = min(_STEP_PLACES, count - start)
+            listed = self.places(name, after=after, limit=wanted, newest_first=True)
+            if len(listed) < wanted:
+                raise self._queries.index_mismatch(f"the index lacks entries of account {name!r}")
+            places += listed[-start % step :: step]
+            after = listed[-1]
+            await asyncio.sleep(0)
+        read = self._read(ACCOUNT + name, places[::-1])
+        return [entry_view(one, _state_in(one, name)) async for one in read], step
 
     async def parties(self, decision: Decision) -> list[str]:
         """Return the accounts or the user whose scopes may see a decision.

@@ -37,6 +37,7 @@ FOR_USERS = {
     "listMembers",
     "followBlocks",
     *("listAccounts", "readAccount", "listEntries", "readTrialBalance"),
+    *("listHolds", "sampleBalances", "listActivity"),
     *("findTransfers", "readTransfer"),
 }
 MOVE_MONEY = {
