@@ -48,7 +48,7 @@ def up(*, options: UpOptions) -> None:
         heartbeat_ms=options.heartbeat_ms,
         client_port=options.client_port,
     )
-    raise typer.Exit(_run(cluster, as_json=options.as_json))
+    raise typer.Exit(_run(cluster, as_json=options.as_json, is_demo=options.demo))
 
 
 @app.command(rich_help_panel="A local cluster")
@@ -90,12 +90,12 @@ def main() -> None:
     app(prog_name="bitnexus")
 
 
-def _run(options: ClusterOptions, *, as_json: bool) -> ExitCode:
+def _run(options: ClusterOptions, *, as_json: bool, is_demo: bool) -> ExitCode:
     from bitnexus.cluster.cli.up import Reporter, run_up
     from bitnexus.cluster.errors import ClusterError
 
     try:
-        return asyncio.run(run_up(options, Reporter(sys.stdout, as_json=as_json)))
+        return asyncio.run(run_up(options, Reporter(sys.stdout, as_json=as_json), is_demo=is_demo))
     except ClusterError as error:
         for line in error.details:
             typer.echo(line, err=True)

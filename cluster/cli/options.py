@@ -81,6 +81,13 @@ class UpOptions:
             help="Allow plain HTTP without authentication on a non-loopback address.",
         ),
     ] = False
+    demo: Annotated[
+        bool,
+        typer.Option(
+            "--demo",
+            help="Fill a new ledger with an invented marketplace, and keep recording orders.",
+        ),
+    ] = False
     no_restart: Annotated[
         bool, typer.Option("--no-restart", help="Do not restart a node that exits.")
     ] = False

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 from rich.console import Console
 from rich.text import Text
 
+from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.supervisor import NO_MEMBER, LocalCluster
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.cli.node_options import DEFAULT_NODES
@@ -81,12 +82,14 @@ class Reporter:
             os.close(devnull)
 
 
-async def run_up(options: ClusterOptions, reporter: Reporter) -> ExitCode:
+async def run_up(options: ClusterOptions, reporter: Reporter, *, is_demo: bool = False) -> ExitCode:
     """Run a local cluster until a signal stops it. A second signal kills it immediately.
 
     Raises:
         ClusterError: the cluster cannot be started.
     """
+    if is_demo:
+        check_directory(options.data_dir)
     cluster = LocalCluster(options, report=reporter.event)
     is_asked, is_forced = asyncio.Event(), False
 
@@ -109,8 +112,10 @@ async def run_up(options: ClusterOptions, reporter: Reporter) -> ExitCode:
         return ExitCode.INTERRUPTED
     try:
         await starting
-        await asked
-        await cluster.stop()
+        try:
+            await (_run_demo_until(asked, cluster, reporter) if is_demo else asked)
+        finally:
+            await cluster.stop()
     finally:
         asked.cancel()
     reporter.event("stopped")
@@ -120,6 +125,16 @@ async def run_up(options: ClusterOptions, reporter: Reporter) -> ExitCode:
 async def _start(cluster: LocalCluster, reporter: Reporter) -> None:
     view = await cluster.start()
     reporter.ready(cluster, view)
+
+
+async def _run_demo_until(
+    asked: asyncio.Task[object], cluster: LocalCluster, reporter: Reporter
+) -> None:
+    demo = asyncio.create_task(run_demo(cluster.directory.path, cluster.urls, reporter.event))
+    asked.add_done_callback(lambda _: demo.cancel())
+    await asyncio.wait({demo})
+    if not demo.cancelled():
+        await demo  # raises its error
 
 
 def catch_signals(on_signal: Callable[[int], None]) -> None:
