@@ -6,7 +6,8 @@ import { BalanceChart } from "./balance_chart.js";
 import { Day, ErrorNote, Freshness, PageLink, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { LiveList } from "./live_list.js";
-import { Money, negate, signOf, sumOf } from "./money.js";
+import { Money, isEqual, negate, signOf, sumOf } from "./money.js";
+import { BalanceProof } from "./page_proofs.js";
 import { Names, kindText, transferAddress } from "./transfers.js";
 import { count, zonedMoment } from "./format.js";
 
@@ -15,6 +16,7 @@ const SHOWN_HOLDS = 10;
 
 export function AccountView({ subject: name, filters, clusterState, access }) {
   const found = useLiveQuery(`account ${name}`, clusterState.cluster?.applied_index, () => fetchFresh(accountPath(name)));
+  const [isVerifying, setVerifying] = useState(false);
   const title = html`<${Title} kind="Account"><${AccountName} name=${name} /><//>`;
   if (!found.data) return html`${title}<${QueryResult} of=${found} />`;
   const account = found.data;
@@ -24,12 +26,14 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
       <p class="take-away"><a class="button" href=${addressOf("account-statement", name)}>Statement</a>
         ${access.may.includes("transfer") && !account.closed && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</p></div>
     <${Freshness} data=${account} />
-    <section class="card balance" aria-label="Balance">
+    <section class="card summary" aria-label="Balance">
       <div class="figure"><h2>Balance</h2><b><${Money} amount=${balance} currency=${currency} /></b>
         <dl><dt>On hold</dt><dd><${Money} amount=${held} /></dd><dt>Available</dt><dd><${Money} amount=${available} /></dd>
-          <dt>Floor</dt><dd>${floor === null ? "none" : html`<${Money} amount=${floor} />`}</dd></dl></div>
+          <dt>Floor</dt><dd>${floor === null ? "none" : html`<${Money} amount=${floor} />`}</dd></dl>
+        <button type="button" aria-expanded=${isVerifying} onClick=${() => setVerifying(!isVerifying)}>Verify balance</button></div>
       <${BalanceChart} account=${account} />
     </section>
+    ${isVerifying && html`<${BalanceProof} account=${account} cluster=${clusterState.cluster} />`}
     ${signOf(held) > 0 && html`<${Holds} account=${account} />`}
     <${Entries} name=${name} version=${version} after=${filters.after} />`;
 }
@@ -52,7 +56,7 @@ function Holds({ account: { account: name, held, currency } }) {
     setMore({ first: first.data, transfers: [...page.transfers, ...next.transfers], next: next.next });
   });
   const reserved = (hold) => negate(sumOf(hold.postings.filter(({ account }) => account === name).map(({ amount }) => amount)));
-  const isComplete = () => signOf(sumOf([negate(held), ...page.transfers.map(reserved)])) === 0;
+  const isComplete = () => isEqual(held, sumOf(page.transfers.map(reserved)));
   return html`
     <section aria-label="Open holds"><div class="heading"><h2>Open holds</h2></div>
       <${QueryResult} of=${first}>${() => html`<div class="panel"><table class="entries">

@@ -4,7 +4,7 @@ import { html, useEffect, useState } from "./vendor/preact.js";
 import { addressOf } from "./router.js";
 import { AccountLink, Freshness, QueryResult, Title, useLiveQuery } from "./components.js";
 import { fetchFresh } from "./history.js";
-import { Money, byCurrency, signOf, sumOf } from "./money.js";
+import { Money, byCurrency, groupBy, signOf, sumOf } from "./money.js";
 import { count, number } from "./format.js";
 
 const PAGE_ACCOUNTS = 1000;
@@ -96,13 +96,11 @@ const Subtotals = ({ accounts, field }) => byCurrency(accounts).map(([currency, 
 
 /** Return the visible rows for the accounts below `prefix`. A group with a single account is shown as that account. */
 function rowsOf(accounts, prefix, depth, isOpen) {
-  const groups = new Map();
-  for (const account of accounts) {
-    const end = depth < MAX_DEPTH ? account.account.slice(0, -1).indexOf(":", prefix.length + 1) : -1;
-    const path = end < 0 ? account.account : account.account.slice(0, end + 1);
-    (groups.get(path) ?? groups.set(path, []).get(path)).push(account);
-  }
-  return [...groups].flatMap(([path, members]) => {
+  const pathOf = ({ account }) => {
+    const end = depth < MAX_DEPTH ? account.indexOf(":", prefix.length + 1) : -1;
+    return end < 0 ? account : account.slice(0, end + 1);
+  };
+  return groupBy(accounts, pathOf).flatMap(([path, members]) => {
     if (members.length === 1) return [{ path: members[0].account, name: members[0].account.slice(prefix.length) || prefix, depth, members, isGroup: false }];
     const row = { path, name: path.slice(prefix.length, -1), depth, members, isGroup: true };
     return isOpen(path) ? [row, ...rowsOf(members, path, depth + 1, isOpen)] : [row];

@@ -8,7 +8,7 @@ import { moment, number, shortDay } from "./format.js";
 
 const WIDTH = 1000;
 const HEIGHT = 200;
-const GRID_STEPS = 4;
+const GRID_STEPS = 6;
 const TICK = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 6 });
 
 export function BalanceChart({ account: { account: name, version, currency } }) {

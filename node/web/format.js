@@ -40,6 +40,9 @@ export function label(name) {
   return text ? text[0].toUpperCase() + text.slice(1) : name;
 }
 
+/** Reduce a name to characters that are safe in a file name and in a shell command. */
+export const fileName = (name) => name.replace(/[^\p{L}\p{N}._-]+/gu, "-");
+
 /** Add thousands separators without rounding: "1234567.50" becomes "1,234,567.50". */
 export function groupDigits(text) {
   const [whole, fraction] = text.split(".");

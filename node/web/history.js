@@ -1,28 +1,37 @@
-// Reads user histories. Reads are linearizable if a leader is available, and local otherwise.
+// Reads histories and accounts. Reads are linearizable if a leader is available, and local otherwise.
 
-import { fetchJson } from "./api.js";
+import { fetchText, readJson } from "./api.js";
 import { mayBeStale } from "./cluster.js";
+import { dateIn, isDate, timeRange } from "./period.js";
+import { number } from "./format.js";
 
 const CONFIRM_MS = 3000;
 const MAX_PAGE_ROWS = 1000;
+const MAX_SCANNED_ROWS = 100_000;
 
 /** Try a linearizable read and fall back to a local read. `isStale` is true after the fallback. */
-export async function fetchFresh(path, query = {}) {
+export async function fetchFresh(path, query, timeoutMs) {
+  const { text, isStale } = await fetchFreshText(path, query, timeoutMs);
+  return { ...readJson(text), isStale };
+}
+
+/** Like `fetchFresh`, but return the response body as `text`. */
+export async function fetchFreshText(path, query = {}, timeoutMs = undefined) {
   if (!mayBeStale()) {
     try {
-      return { ...(await fetchJson(path, { query: { ...query, timeout_ms: CONFIRM_MS } })), isStale: false };
+      return { text: await fetchText(path, { query: { ...query, timeout_ms: CONFIRM_MS }, timeoutMs }), isStale: false };
     } catch (problem) {
       if (problem.status !== 503) throw problem;
     }
   }
-  return { ...(await fetchJson(path, { query: { ...query, consistency: "local" } })), isStale: true };
+  return { text: await fetchText(path, { query: { ...query, consistency: "local" }, timeoutMs }), isStale: true };
 }
 
 export const historyPath = (user) => `api/v1/ledger/transactions/${encodeURIComponent(user)}`;
 export const accountPath = (name) => `api/v1/ledger/accounts/${encodeURIComponent(name)}`;
 
 /** Read up to `limit` rows of a history, calling `onProgress` with the row count after each page. */
-export async function readAll(user, query, limit, onProgress = () => {}) {
+async function readAll(user, query, limit, onProgress = () => {}) {
   const rows = [];
   let after = null;
   let page;
@@ -32,14 +41,26 @@ export async function readAll(user, query, limit, onProgress = () => {}) {
     after = page.next;
     onProgress(rows.length);
   } while (after !== null && rows.length < limit);
-  return { rows, isWhole: after === null, isStale: page.isStale, readIndex: page.read_index };
+  return { rows, isWhole: after === null, isStale: page.isStale, read_index: page.read_index };
 }
 
-/** Convert view filters to query parameters. Dates cover whole days in the browser's time zone. */
-export function filterQuery({ from, to, kind }) {
-  return { from: from && startOf(from), to: to && endOf(to), kind };
-}
+/** Return the period and the kind in a user view's filters. */
+export const selectionOf = ({ from, to, kind, by = "time", tz = "UTC" }) => ({ from, to, kind, by, tz });
 
-const startOf = (date) => instant(new Date(`${date}T00:00:00`));
-const endOf = (date) => instant(new Date(`${date}T23:59:59.999`))?.replace("999Z", "999999Z");
-const instant = (date) => (Number.isNaN(date.getTime()) ? null : date.toISOString());
+/** Convert a selection by recording time to query parameters. */
+export const filterQuery = (selection) => ({ ...timeRange(selection), kind: selection.kind });
+
+/** Return the `date` in a record's payload, which an import copies from the row, or else the day on which it was recorded. */
+export const bookingDate = (row, zone) => (hasDate(row) ? row.payload.date : dateIn(row.timestamp, zone));
+export const hasDate = ({ payload }) => typeof payload?.date === "string" && isDate(payload.date);
+
+/** Like `readAll`, for a selection. Booking dates have no index, so a selection by booking date reads the whole history. */
+export async function readSelected(user, selection, limit, onProgress) {
+  if (selection.by === "time") return readAll(user, filterQuery(selection), limit, onProgress);
+  const { from, to, kind, tz } = selection;
+  const all = await readAll(user, { kind }, MAX_SCANNED_ROWS, onProgress);
+  if (!all.isWhole) throw new Error(`This user has more than ${number(MAX_SCANNED_ROWS)} transactions. Select by recording time, or run "bitnexus statement"`);
+  const dated = all.rows.map((row) => [bookingDate(row, tz), row]).filter(([date]) => (!from || date >= from) && (!to || date <= to));
+  const rows = dated.sort(([one], [two]) => (one < two) - (one > two)).map(([, row]) => row);
+  return { ...all, rows: rows.slice(0, limit), isWhole: rows.length <= limit, selected: rows };
+}

@@ -46,17 +46,25 @@ export function sumOf(decimals) {
   return fromMinorUnits(String(units), places);
 }
 
-/** Group items by their `currency`. Returns `[currency, items]` pairs, sorted by currency. */
-export function byCurrency(items) {
+/** Group items by a text key. Returns `[key, items]` pairs, sorted by key. */
+export function groupBy(items, keyOf) {
   const groups = new Map();
-  for (const item of items) (groups.get(item.currency) ?? groups.set(item.currency, []).get(item.currency)).push(item);
+  for (const item of items) {
+    const key = keyOf(item);
+    if (!groups.has(key)) groups.set(key, []);
+    groups.get(key).push(item);
+  }
   return [...groups].sort(([one], [two]) => (one < two ? -1 : 1));
 }
+
+export const byCurrency = (items) => groupBy(items, ({ currency }) => currency);
 
 /** Return -1, 0 or 1. */
 export const signOf = (decimal) => Math.sign(Number(decimal));
 
 export const negate = (decimal) => (decimal.startsWith("-") ? decimal.slice(1) : `-${decimal}`);
+
+export const isEqual = (one, two) => signOf(sumOf([one, negate(two)])) === 0;
 
 /** An amount of an account or a transfer, with exactly the digits that the node sent. `isChange` marks a credit with a plus sign. */
 export function Money({ amount, currency, isChange = false }) {

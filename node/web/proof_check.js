@@ -1,37 +1,44 @@
-// Verifies a transaction's inclusion proof in the browser. The user supplies the cluster id from an
+// Verifies a proof in the browser and compares it with the page. The user supplies the cluster id from an
 // independent source, because a malicious node could report a false one.
 
-import { html, useState } from "./vendor/preact.js";
-import { fetchText, writeJson } from "./api.js";
+import { html, useEffect, useState } from "./vendor/preact.js";
 import { Copy, StatusIcon, ErrorNote, saveFile, useAction } from "./components.js";
 import { Steps } from "./steps.js";
 import { moment } from "./format.js";
 
 const STORAGE_KEY = "bitnexus-ledger-id";
+/** A page shows the outcome itself, so its proof need not be the proof of a payment. */
+const ANY_OUTCOME = ["declined", "held", "voided", "expired"];
 const CLUSTER_ID = /^[0-9a-f]{64}$/;
 
-export function ProofCheck({ transaction, cluster }) {
-  const { id } = transaction;
+/**
+ * A card that verifies the proof of a `noun`, such as "balance".
+ *
+ * `read` resolves like `fetchFreshText`. The displayed data came from a separate request, so `compare` receives the
+ * verified proof and returns `{ok, detail, summary}`. With `startsAtOnce`, a saved cluster id is used without a click.
+ */
+export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = false }) {
   const known = loadClusterId();
   const [clusterId, setClusterId] = useState(known?.id ?? "");
   const [result, setResult] = useState(null);
   const canCheck = Boolean(globalThis.crypto?.subtle);
-  const file = `proof-${id}.json`;
   const command = `bitnexus proof verify ${file} --cluster-id ${clusterId || "CLUSTER-ID"}`;
-  // A record with a condition is proved as a decision.
-  const path = `api/v1/ledger/proofs/${id}`;
-  const read = () => fetchText(path).catch((error) => (error.status === 404 ? fetchText(`${path}/decision`) : Promise.reject(error)));
 
   const [check, isBusy, problem] = useAction(async () => {
     const wanted = clusterId.trim().toLowerCase();
     if (!CLUSTER_ID.test(wanted)) throw new Error("The cluster id must be 64 hexadecimal characters");
     setResult(null);
-    const [{ checkFile }, proof] = await Promise.all([import("./account_proof.js"), read()]);
-    const checked = await checkFile(proof, wanted);
-    if (checked.ok) saveClusterId(wanted);
-    setResult(checked.ok ? compare(checked, transaction) : checked);
+    const [{ checkFile }, { text, isStale }] = await Promise.all([import("./account_proof.js"), read()]);
+    const checked = await checkFile(text, wanted, { allow: ANY_OUTCOME });
+    if (!checked.ok) return setResult(checked);
+    saveClusterId(wanted);
+    const { ok, detail, summary } = compare(checked);
+    return setResult({ ok, summary, isStale, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
   });
-  const [save, , saveProblem] = useAction(async () => saveFile(file, await read(), "application/json"));
+  useEffect(() => {
+    if (startsAtOnce && known && canCheck) check();
+  }, []);
+  const [save, , saveProblem] = useAction(async () => saveFile(file, (await read()).text, "application/json"));
   const submit = (event) => {
     event.preventDefault();
     check();
@@ -39,14 +46,14 @@ export function ProofCheck({ transaction, cluster }) {
 
   return html`
     <section class="card proof" aria-labelledby="proof-title"><h2 id="proof-title">Proof</h2>
-      <p>A proof uses hashes and signatures to show that this transaction is in the ledger and has not been modified.
+      <p>A proof uses hashes and signatures to show that this ${noun} is in the ledger and has not been modified.
         It is verified against the cluster id. Get that id from a source other than this node, such as a contract or a colleague.</p>
       ${canCheck ? html`
         <form class="check" onSubmit=${submit}>
           <label for="cluster-id">Cluster id</label>
           <input id="cluster-id" type="text" class="code" value=${clusterId} autocomplete="off" spellcheck="false"
             onInput=${(event) => setClusterId(event.target.value)} />
-          <button class="main" disabled=${isBusy}>Verify proof</button>
+          <button class="main" disabled=${isBusy}>${isBusy ? "Verifying…" : "Verify proof"}</button>
           <p class="soft">${known ? `Saved in this browser on ${moment(known.since)}.` : html`
             No cluster id yet? <button type="button" class="link" onClick=${() => setClusterId(cluster?.cluster_id ?? "")}>Use the id reported by this node</button>
             ${" "}and confirm it later. This browser will remember it.`}</p>
@@ -55,8 +62,9 @@ export function ProofCheck({ transaction, cluster }) {
           Download the proof and verify it with the command below or with the offline checker.</span></p>`}
       ${problem && html`<${ErrorNote} problem=${problem} />`}
       ${result && html`<${Steps} key=${result} result=${result}
-        good="The proof is valid: this transaction is in the ledger, as shown above."
-        bad="The proof is invalid. Do not rely on this transaction until you have verified it on another node." />`}
+        good="The proof is valid: ${result.summary}."
+        bad="The proof is invalid. Do not rely on this ${noun} until you have verified it on another node." />`}
+      ${result?.isStale && html`<p class="soft">No majority of the nodes is reachable, so this node made the proof from its own blocks. Newer blocks may exist.</p>`}
       <details class="fold" open=${!canCheck}><summary>Verify offline</summary>
         <p>A malicious node could also tamper with this page. Download the proof and verify it on the command line or with the
           checker, a standalone HTML file that you open from your own disk.</p>
@@ -66,27 +74,6 @@ export function ProofCheck({ transaction, cluster }) {
         <div class="source"><${Copy} text=${command} what="the command" /><pre tabindex="0">${command}</pre></div>
       </details>
     </section>`;
-}
-
-/** Add a step that compares the proved transaction with the displayed one, which came from a separate request. */
-function compare(checked, shown) {
-  const { decision } = checked;
-  const proved = checked.transaction ?? { id: decision?.id, payload: null, ...decision?.operation };
-  const ok = textOf(proved) === textOf(shown);
-  const detail = ok ? "The user, kind and payload are identical." : "The user, kind or payload in the proof differs from this page.";
-  return { ...checked, ok, steps: [...checked.steps, { title: "The transaction shown above matches the proof", detail, ok }] };
-}
-
-/** Serialize a transaction with sorted keys, for comparison. */
-function textOf({ id, user_id: user, kind, payload }) {
-  const sort = (value) => {
-    // Browsers without JSON.rawJSON round large integers when parsing, so round the proved value too.
-    if (typeof value === "bigint" && !JSON.rawJSON) return Number(value);
-    if (value === null || typeof value !== "object") return value;
-    if (Array.isArray(value)) return value.map(sort);
-    return Object.keys(value).sort().map((name) => [name, sort(value[name])]);
-  };
-  return writeJson([id, user, kind, sort(payload)], 0);
 }
 
 function loadClusterId() {

@@ -6,7 +6,7 @@ import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
 import { amountOf } from "./money.js";
 import { QueryResult, BlockLink, Code, Facts, Freshness, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
-import { ProofCheck } from "./proof_check.js";
+import { RecordProof } from "./page_proofs.js";
 import { TransferView, transferPath } from "./transfer.js";
 import { day, label, number } from "./format.js";
 
@@ -41,7 +41,7 @@ const Recorded = ({ transaction, receipt, clusterState }) => html`
       ["Id", html`<${Code} text=${transaction.id} what="the id" isWhole />`],
     ]} />
   </section></div>
-  <${ProofCheck} transaction=${transaction} cluster=${clusterState.cluster} />`;
+  <${RecordProof} transaction=${transaction} cluster=${clusterState.cluster} />`;
 
 /** A one-sentence summary for common kinds of transaction. The ledger itself does not interpret kinds. */
 function Summary({ transaction: { user_id: user, kind, payload }, at }) {

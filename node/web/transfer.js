@@ -6,6 +6,7 @@ import { AccountLink, BlockLink, Code, Day, Facts, Freshness, QueryResult, Statu
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
 import { Money, negate, signOf } from "./money.js";
+import { TransferProof } from "./page_proofs.js";
 import { Status, TransferAmount, declineText, kindText, transferAddress } from "./transfers.js";
 import { zonedMoment } from "./format.js";
 
@@ -28,7 +29,8 @@ export function TransferView({ subject: id, clusterState: { cluster } }) {
     <${Outcome} transfer=${transfer} />
     ${transfer.postings.length > 0 && html`<section aria-label="Postings" class="panel"><${Postings} postings=${transfer.postings} /></section>`}
     <section class="card"><h2>Details</h2><${Details} transfer=${transfer} /></section>
-    ${transfer.metadata !== null && html`<section class="card"><h2>Metadata</h2><${Payload} payload=${transfer.metadata} /></section>`}`}<//>`;
+    ${transfer.metadata !== null && html`<section class="card"><h2>Metadata</h2><${Payload} payload=${transfer.metadata} /></section>`}
+    <${TransferProof} transfer=${transfer} cluster=${cluster} />`}<//>`;
 }
 
 /** A note that explains any status other than "posted". */

@@ -1,44 +1,73 @@
 // The user view: totals, filters and a paginated list of transactions with expandable payloads.
 
-import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { addressOf, go } from "./router.js";
 import { writeJson } from "./api.js";
 import { Payload } from "./fields.js";
-import { fetchFresh, filterQuery, historyPath, readAll } from "./history.js";
-import { amountOf, exactAmount, showAmount } from "./money.js";
-import { QueryResult, BlockLink, Code, Facts, Freshness, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
+import { fetchFresh, filterQuery, hasDate, historyPath, readSelected, selectionOf } from "./history.js";
+import { amountOf, byCurrency, exactAmount, groupBy, showAmount, sumOf } from "./money.js";
+import { QueryResult, BlockLink, Code, Day, Facts, Freshness, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
 import { csvOf } from "./csv.js";
-import { count, label, number, timeZone } from "./format.js";
+import { PeriodForm, periodProblem } from "./period.js";
+import { count, fileName, label, number, zonedMoment } from "./format.js";
 
 const PAGE_ROWS = 50;
 const MAX_CSV_ROWS = 100_000;
 const KINDS = ["deposit", "fee", "payment", "reversal", "transfer", "withdrawal"];
 
 export function UserView({ subject: user, filters }) {
-  const { from, to, kind, after } = filters;
-  const query = filterQuery(filters);
-  const name = `user ${user} ${JSON.stringify(filters)}`;
-  const page = useQuery(name, () => fetchFresh(historyPath(user), { ...query, after, limit: PAGE_ROWS }));
-  const choose = (change) => go(addressOf("user", user, { from, to, kind, ...change }));
+  const selection = selectionOf(filters);
+  const problem = periodProblem(selection);
   return html`
     <${Title} kind="User"><bdi>${user}</bdi><//>
-    <${Totals} user=${user} query=${query} />
-    <${Filters} ...${{ from, to, kind }} onChoose=${choose} />
-    <${QueryResult} of=${page}>${(data) => html`
-      <${Freshness} data=${data} />
-      ${data.transactions.length === 0
-        ? html`<p class="empty">${from || to || kind ? "No transactions match these filters." : "This user has no transactions."}</p>`
-        : html`<${Statement} rows=${data.transactions} />`}
-      <nav class="pages" aria-label="Pages">
-        <${PageLink} to=${after && addressOf("user", user, { from, to, kind })}>Newest<//>
-        <${PageLink} to=${data.next && addressOf("user", user, { from, to, kind, after: data.next })}>Older<//>
-      </nav>`}<//>
-    <${ExportButtons} user=${user} filters=${{ from, to, kind }} />`;
+    <${PeriodForm} period=${selection} onChoose=${(chosen) => go(addressOf("user", user, chosen))}>
+      <label>Kind<input type="text" name="kind" list="kinds" defaultValue=${selection.kind} placeholder="all" autocomplete="off" /></label>
+      <datalist id="kinds">${KINDS.map((one) => html`<option value=${one} />`)}</datalist>
+    <//>
+    ${problem ? html`<${ErrorNote} problem=${problem} />` : html`<${History} key=${selection.by} user=${user} selection=${selection} filters=${filters} />`}`;
 }
 
-export function Totals({ user, query }) {
+function History({ user, selection, filters: { after, ...filters } }) {
+  const { from, to, kind, by, tz } = selection;
+  const name = `user ${user} ${JSON.stringify(selection)}`;
+  // By booking date, one read serves all pages, and `after` counts rows.
+  const found = useQuery(by === "date" ? name : `${name} ${after}`, () => (by === "date"
+    ? readSelected(user, selection, 0)
+    : fetchFresh(historyPath(user), { ...filterQuery(selection), after, limit: PAGE_ROWS })));
+  return html`
+    <${Totals} user=${user} selection=${selection} rows=${found.data?.selected} />
+    <${QueryResult} of=${found}>${(data) => {
+      const end = (Number(after) || 0) + PAGE_ROWS;
+      const rows = data.transactions ?? data.selected.slice(end - PAGE_ROWS, end);
+      const next = data.transactions ? data.next : end < data.selected.length && end;
+      const nothing = `No transactions match these filters.${by === "time" ? " To select imported rows by their own dates, choose “Booking date”." : ""}`;
+      return html`
+        <${Freshness} data=${data} />
+        ${rows.length > 0 ? html`<${Statement} rows=${rows} zone=${tz} />` : html`<p class="empty">${from || to || kind ? nothing : "This user has no transactions."}</p>`}
+        <nav class="pages" aria-label="Pages">
+          <${PageLink} to=${after && addressOf("user", user, filters)}>Newest<//>
+          <${PageLink} to=${next && addressOf("user", user, { ...filters, after: next })}>Older<//>
+        </nav>`;
+    }}<//>
+    <${ExportButtons} user=${user} selection=${selection} filters=${filters} />`;
+}
+
+/** Sum records like the node's totals route, which selects only by recording time. */
+function totalsOf(rows) {
+  const counted = rows.flatMap(({ kind, payload }) => {
+    const amount = exactAmount(payload)?.decimal;
+    return amount ? [{ kind, amount, currency: payload.currency ?? "" }] : [];
+  });
+  const totals = groupBy(counted, ({ kind }) => kind).flatMap(([kind, ofKind]) => byCurrency(ofKind).map(([currency, items]) => (
+    { kind, currency, amount: sumOf(items.map(({ amount }) => amount)), transactions: items.length })));
+  return { totals, without_amount: rows.length - counted.length };
+}
+
+/** The totals of a selection. By booking date, `rows` are the selected records once they are loaded. */
+export function Totals({ user, selection, rows }) {
   const path = `api/v1/ledger/totals/${encodeURIComponent(user)}`;
-  const { data, problem } = useQuery(`totals ${user} ${JSON.stringify(query)}`, () => fetchFresh(path, query));
+  const load = async () => (selection.by === "date" ? totalsOf(rows ?? []) : fetchFresh(path, filterQuery(selection)));
+  const { data, problem } = useQuery(`totals ${user} ${JSON.stringify(selection)} ${rows?.length}`, load);
   const overLimit = problem?.faults?.find((fault) => fault.path === "query.limit");
   if (overLimit) {
     // The first sentence names the limit. The second is advice for API clients.
@@ -58,51 +87,33 @@ export function Totals({ user, query }) {
         <span>The amount is missing, or is not decimal text or an integer</span></div>`}</section>`;
 }
 
-function Filters({ from, to, kind, onChoose }) {
-  const field = (name) => (event) => onChoose({ [name]: event.target.value });
-  return html`
-    <form class="filters" aria-label="Filters" onSubmit=${(event) => event.preventDefault()}>
-      <label>From <${FilterInput} type="date" value=${from} max=${to} onChange=${field("from")} /></label>
-      <label>To <${FilterInput} type="date" value=${to} min=${from} onChange=${field("to")} /></label>
-      <label>Kind <${FilterInput} type="text" list="kinds" value=${kind} placeholder="all" autocomplete="off" onChange=${field("kind")} /></label>
-      <datalist id="kinds">${KINDS.map((one) => html`<option value=${one} />`)}</datalist>
-      ${(from || to || kind) && html`<button type="button" onClick=${() => onChoose({ from: "", to: "", kind: "" })}>Show all</button>`}
-      <span class="soft zone">Time zone: ${timeZone()}</span>
-    </form>`;
-}
-
-/** An input that is set only when `value` changes, so that polling does not erase text while it is typed. */
-function FilterInput({ value, ...attributes }) {
-  const input = useRef(null);
-  useLayoutEffect(() => {
-    if (input.current.value !== (value ?? "")) input.current.value = value ?? "";
-  }, [value]);
-  return html`<input ref=${input} ...${attributes} />`;
-}
-
-const Statement = ({ rows }) => html`
+const Statement = ({ rows, zone }) => html`
   <div class="panel"><table class="statement">
     <thead><tr><th scope="col">Date</th><th scope="col">Kind</th><th scope="col" class="n">Amount</th>
       <th scope="col">Memo</th><th scope="col">Reference</th></tr></thead>
-    ${rows.map((row) => html`<${StatementRow} key=${row.id} row=${row} />`)}
+    ${rows.map((row) => html`<${StatementRow} key=${row.id} row=${row} zone=${zone} />`)}
   </table></div>`;
 
-function StatementRow({ row }) {
+function StatementRow({ row, zone }) {
   const [isOpen, setOpen] = useState(false);
   return html`
     <tbody class=${isOpen ? "open" : ""}>
       <tr><td class="when"><button type="button" class="opener" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)}>
-          <svg viewBox="0 0 16 16" aria-hidden="true"><path d="M6 4l4 4-4 4" /></svg><${Timestamp} at=${row.timestamp} /></button></td>
+          <svg viewBox="0 0 16 16" aria-hidden="true"><path d="M6 4l4 4-4 4" /></svg><${RecordDate} row=${row} zone=${zone} /></button></td>
         <${StatementCells} row=${row} /></tr>
       ${isOpen && html`<tr class="details"><td colspan="5">
         <${Facts} rows=${[
           ["Transaction", html`<${TransactionLink} id=${row.id}>View details and proof<//>`],
           ["Id", html`<${Code} text=${row.id} what="the id" isWhole />`],
+          ["Recorded", html`<${Timestamp} at=${row.timestamp} show=${zonedMoment} zone=${zone} />`],
           ["Block", html`<${BlockLink} index=${row.index} />`],
         ]} />
         <${Payload} payload=${row.payload} /></td></tr>`}
     </tbody>`;
 }
+
+/** The date of an imported row, or else the time at which the transaction was recorded. */
+export const RecordDate = ({ row, zone }) => (hasDate(row) ? html`<${Day} date=${row.payload.date} />` : html`<${Timestamp} at=${row.timestamp} zone=${zone} />`);
 
 /** The table cells for a transaction's kind, amount, memo and reference. */
 export function StatementCells({ row }) {
@@ -122,11 +133,11 @@ function textOf(payload, name) {
 }
 
 /** The buttons that print the statement or download it as CSV. */
-function ExportButtons({ user, filters }) {
+function ExportButtons({ user, selection, filters }) {
   const [read, setRead] = useState(0);
   const [save, isBusy, problem] = useAction(async () => {
-    const { rows, isWhole } = await readAll(user, filterQuery(filters), MAX_CSV_ROWS, setRead);
-    saveFile(`statement-${user.replace(/[^\p{L}\p{N}._-]+/gu, "-")}.csv`, csvOf(rows), "text/csv;charset=utf-8");
+    const { rows, isWhole } = await readSelected(user, selection, MAX_CSV_ROWS, setRead);
+    saveFile(`statement-${fileName(user)}.csv`, csvOf(rows), "text/csv;charset=utf-8");
     if (!isWhole) throw new Error(`The file contains only the newest ${number(rows.length)} transactions. Choose a date range to export older ones`);
   });
   return html`

@@ -98,7 +98,7 @@ def test_search_and_kind_filter_accept_spaces_and_plus_signs(page, cluster, text
     for _ in range(2):  # each poll renders the page again, which must not erase the typed text
         with page.expect_response("**/api/v1/cluster*"):
             pass
-    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
     expect(page.locator(".statement .memo")).to_have_text(["yes"])
     page.get_by_role("button", name="Show all").click()
     expect(page.get_by_label("Kind")).to_have_value("")

@@ -1,0 +1,70 @@
+// The proofs of the things that the explorer shows: how to fetch each proof, and how to compare it with the page.
+
+import { html } from "./vendor/preact.js";
+import { writeJson } from "./api.js";
+import { accountPath, fetchFreshText } from "./history.js";
+import { isEqual, showAmount } from "./money.js";
+import { ProofCheck } from "./proof_check.js";
+import { fileName, number } from "./format.js";
+
+const proofPath = (id) => `api/v1/ledger/proofs/${id}`;
+const comparison = (ok, compared, summary) => ({
+  ok, summary, detail: ok ? `The ${compared} are identical.` : `The proof differs from this page in at least one of these: ${compared}.`,
+});
+
+export function RecordProof({ transaction, cluster }) {
+  const { id } = transaction;
+  // A record with a condition is proved as a decision.
+  const read = () => fetchFreshText(proofPath(id)).catch((error) => (error.status === 404 ? fetchFreshText(`${proofPath(id)}/decision`) : Promise.reject(error)));
+  const compare = ({ transaction: plain, decision }) => {
+    const proved = plain ?? (decision?.outcome === "recorded" ? { id: decision.id, payload: null, ...decision.operation } : {});
+    return comparison(textOf(proved) === textOf(transaction), "user, kind and payload", "this transaction is in the ledger, as shown above");
+  };
+  return html`<${ProofCheck} noun="transaction" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
+}
+
+export function TransferProof({ transfer, cluster }) {
+  const { id, kind, postings } = transfer;
+  const recordedAs = transfer.status === "declined" ? "declined" : { hold: "held", void: "voided", expire: "expired" }[kind] ?? "posted";
+  const compare = ({ decision }) => {
+    const { operation, state } = decision ?? {};
+    const isSame = Boolean(operation) && decision.id === id && decision.outcome === recordedAs && decision.reason === transfer.reason
+      && ["memo", "reference", "original"].every((name) => (operation[name] ?? null) === transfer[name]);
+    const summary = `this request was recorded as ${recordedAs}. The proof does not cover later changes of its status`;
+    if (!isSame || operation.postings || postings.length === 0) {
+      return comparison(isSame && isSameList(operation.postings ?? [], postings, isSamePosting), "outcome, postings, memo and reference", summary);
+    }
+    // The request for a capture or a reversal has no postings, and a proof discloses the result of only one account.
+    const ok = state !== null && postings.some((posting) => isSamePosting(posting, state));
+    return comparison(ok, `outcome, memo, reference and the posting to ${state?.account}`, summary);
+  };
+  const read = () => fetchFreshText(`${proofPath(id)}/decision`);
+  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
+}
+
+/** The proof is made for the block that the page shows, so later transfers cannot cause a mismatch. */
+export function BalanceProof({ account, cluster }) {
+  const { account: name, currency, read_index: index } = account;
+  const read = () => fetchFreshText(`${accountPath(name)}/proof`, { balance_only: true, size: index + 1 });
+  const compare = ({ statement }) => {
+    const isCurrent = statement?.to === null && statement.closing !== null;
+    const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor"].every((one) => statement.closing[one] === account[one]);
+    return comparison(ok, "balance, held amount, floor and version", `the balance was ${showAmount(account.balance, "")} ${currency} as of block ${number(index)}`);
+  };
+  return html`<${ProofCheck} noun="balance" file="balance-${fileName(name)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
+}
+
+const isSameList = (one, two, isSame) => one.length === two.length && one.every((item, place) => isSame(item, two[place]));
+const isSamePosting = (one, two) => one.account === two.account && one.currency === two.currency && isEqual(one.amount, two.amount);
+
+/** Serialize a transaction with sorted keys, for comparison. */
+function textOf({ id, user_id: user, kind, payload }) {
+  const sort = (value) => {
+    // Browsers without JSON.rawJSON round large integers when parsing, so round the proved value too.
+    if (typeof value === "bigint" && !JSON.rawJSON) return Number(value);
+    if (value === null || typeof value !== "object") return value;
+    if (Array.isArray(value)) return value.map(sort);
+    return Object.keys(value).sort().map((name) => [name, sort(value[name])]);
+  };
+  return writeJson([id, user, kind, sort(payload)], 0);
+}
