@@ -1,6 +1,6 @@
 // The accounts view: a searchable tree that groups accounts by their ":"-separated names, with subtotals per currency.
 
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 import { addressOf } from "./router.js";
 import { AccountLink, Freshness, QueryResult, Title, useLiveQuery } from "./components.js";
 import { fetchFresh } from "./history.js";
@@ -37,19 +37,20 @@ export function AccountsView({ filters, clusterState, access }) {
   const found = useAccounts(clusterState, prefix);
   // If the page cannot hold all accounts, the node searches, and it matches only the start of a name.
   const isLarge = Boolean(found.data && (found.data.prefix || !found.data.isWhole));
-  useEffect(() => setText(filters.search ?? ""), [filters]);
+  useLayoutEffect(() => setText(filters.search ?? ""), [filters]);
   useEffect(() => {
-    const due = setTimeout(() => {
-      history.replaceState(history.state, "", addressOf("accounts", null, { search: text }));
-      if (isLarge) setPrefix(text.trim());
-    }, PAUSE_MS);
+    const due = setTimeout(() => isLarge && setPrefix(text.trim()), PAUSE_MS);
     return () => clearTimeout(due);
   }, [text, isLarge]);
+  const type = ({ target: { value } }) => {
+    setText(value);
+    history.replaceState(history.state, "", addressOf("accounts", null, { search: value }));
+  };
   const wanted = text.trim().toLowerCase();
   return html`
     <div class="heading"><${Title}>Accounts<//><${NewButtons} access=${access} /></div>
     <input type="search" class="filter" aria-label="Filter accounts" placeholder=${isLarge ? "Start of a name" : "Filter by name"}
-      value=${text} onInput=${(event) => setText(event.target.value)} />
+      value=${text} onInput=${type} />
     <${QueryResult} of=${found}>${(data) => {
       const accounts = data.accounts.filter(({ account }) => account.toLowerCase().includes(wanted));
       return html`

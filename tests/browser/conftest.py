@@ -60,7 +60,13 @@ def browser(chromium):
 
 
 @pytest.fixture
-def page(browser):
+def context_options():
+    """Parametrize this fixture to pass other options to `new_context`, such as a time zone."""
+    return {}
+
+
+@pytest.fixture
+def page(browser, context_options):
     """A tab without a past, 1280 by 800. Errors of its scripts and policy are failures."""
     faults = []
 
@@ -68,7 +74,8 @@ def page(browser):
         if "Content Security Policy" in message.text:
             faults.append(message.text)
 
-    with browser.new_context(viewport={"width": 1280, "height": 800}) as context:
+    options = {"viewport": {"width": 1280, "height": 800}, "reduced_motion": "reduce"}
+    with browser.new_context(**options | context_options) as context:
         context.set_default_timeout(TIMEOUT_MS)
         context.on("weberror", lambda error: faults.append(str(error.error)))
         context.on("console", hear)

@@ -57,7 +57,8 @@ def test_the_backup_shows_its_age_and_its_error(page, cluster):
 def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
     """Without a majority the page shows what is here, says so, and leads to the other nodes."""
     with Ledger(cluster.urls) as ledger:
-        ledger.record_transaction(user_id="kept", kind="order", payload={"memo": "still here"})
+        payload = {"memo": "still here"}
+        kept = ledger.record_transaction(user_id="kept", kind="order", payload=payload)
     page.goto(cluster.url("node1"))
     verdict = page.get_by_role("heading", level=1)
     expect(verdict).to_have_text("All 3 nodes in sync")
@@ -66,8 +67,15 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
         expect(page.get_by_role("article").filter(has_text="node2")).to_contain_text(
             "unreachable for"
         )
+        expect(page.get_by_text("Recording still works")).to_be_visible()
         with cluster.nemesis.kill("node3"):
             expect(verdict).to_contain_text("No majority is reachable from this node")
+            expect(page.get_by_text("Recording has stopped")).to_be_visible()
+            page.goto(f"{cluster.url('node1')}/#transaction/{kept.id}")
+            page.get_by_role("button", name="Use the id reported by this node").click()
+            page.get_by_role("button", name="Verify proof").click()
+            expect(page.get_by_text("The proof is valid")).to_be_visible()
+            expect(page.get_by_text("made the proof from its own blocks")).to_be_visible()
             page.goto(cluster.url("node1") + "/#user/kept")
             expect(page.get_by_text("still here")).to_be_visible()
             note = page.get_by_role("complementary", name="Data may be out of date")

@@ -26,11 +26,11 @@ def test_a_proof_is_held_against_what_the_page_shows(page, cluster):
     expect(page.get_by_text(HOLDS)).to_be_visible()
 
     def lie(route):
-        block = route.fetch().json()
-        block["transactions"][receipt.position]["payload"]["amount"] = "900.00"
-        route.fulfill(body=json.dumps(block), content_type="application/json")
+        transaction = route.fetch().json()
+        transaction["payload"]["amount"] = "900.00"
+        route.fulfill(body=json.dumps(transaction), content_type="application/json")
 
-    page.route(f"**/api/v1/ledger/blocks/{receipt.index}", lie)
+    page.route("**/api/v1/ledger/transactions-by-id/*", lie)
     page.reload()
     expect(page.get_by_role("heading", level=1)).to_contain_text("CHF 900.00")
     expect(page.get_by_text("Saved in this browser on")).to_be_visible()

@@ -102,3 +102,40 @@ def test_search_and_kind_filter_accept_spaces_and_plus_signs(page, cluster, text
     expect(page.locator(".statement .memo")).to_have_text(["yes"])
     page.get_by_role("button", name="Show all").click()
     expect(page.get_by_label("Kind")).to_have_value("")
+
+
+@pytest.mark.parametrize("context_options", [{"timezone_id": "America/New_York"}])
+def test_typed_period_selects_imported_rows_by_their_dates(page, cluster):
+    with Ledger(cluster.urls) as ledger:
+        for date in ("2025-12-31", "2025-11-30", "2025-12-01", "2026-01-01"):
+            payload = {"date": date, "memo": date, "amount": "0.10", "currency": "EUR"}
+            ledger.record_transaction(user_id="imported", kind="bank", payload=payload)
+    page.goto(cluster.url("node1") + "/#user/imported")
+    page.get_by_role("combobox", name="By", exact=True).select_option("Booking date")
+    for name, keys in (("From", "12012025"), ("To", "12312025")):
+        page.get_by_label(name, exact=True).focus()
+        page.keyboard.type(keys)
+    assert page.url.endswith("#user/imported")
+    page.keyboard.press("Enter")
+    expect(page.locator(".statement .when")).to_have_text(["31 Dec 2025", "1 Dec 2025"])
+    expect(page.get_by_role("region", name="Totals")).to_contain_text("EUR 0.20")
+    page.get_by_role("link", name="Print").click()
+    period = "1 December 2025 to 31 December 2025, by booking date. Time zone: UTC."
+    expect(page.get_by_text(period)).to_be_visible()
+    assert ["2025-12-31", "2025-12-01"] == memos(page)
+
+
+@pytest.mark.parametrize("context_options", [{"timezone_id": "Pacific/Auckland"}])
+def test_day_is_in_the_stated_time_zone(page, cluster):
+    """On 6 September 2026, the clocks in Santiago skip midnight."""
+    for zone, first, last in (
+        ("", "2026-09-06T00:00:00.000Z", "2026-09-06T23:59:59.999999Z"),
+        ("&tz=Asia/Kolkata", "2026-09-05T18:30:00.000Z", "2026-09-06T18:29:59.999999Z"),
+        ("&tz=America/Santiago", "2026-09-06T04:00:00.000Z", "2026-09-07T02:59:59.999999Z"),
+    ):
+        with page.expect_request("**/ledger/transactions/ada?*") as request:
+            page.goto(f"{cluster.url('node1')}/#user/ada?from=2026-09-06&to=2026-09-06{zone}")
+        query = httpx.URL(request.value.url).params
+        assert (first, last) == (query["from"], query["to"])
+    page.goto(cluster.url("node1") + "/#user/ada?tz=Mars")
+    expect(page.get_by_role("alert")).to_contain_text('"Mars" is not a time zone')

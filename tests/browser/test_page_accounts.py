@@ -1,0 +1,178 @@
+"""The explorer's views of accounts and transfers, on a real cluster that requires tokens."""
+
+import asyncio
+import re
+import threading
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.node.books_stage import served_books
+
+pytestmark = pytest.mark.cluster
+
+MARKUP = '<img src="x" onerror="document.title = 1"><i>tea</i>'
+PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_scheme": "dark"}
+
+
+@pytest.fixture(scope="module")
+def books(tmp_path_factory):
+    """`Books` on a thread, because Playwright has this thread's event loop. `run` awaits there."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    def run(work):
+        return asyncio.run_coroutine_threadsafe(work, loop).result(120)
+
+    stage = served_books(tmp_path_factory.mktemp("books"))
+    try:
+        served = run(stage.__aenter__())
+        served.run = run
+        yield served
+        run(stage.__aexit__(None, None, None))
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+def visit(page, books, address, token="admin"):  # noqa: S107 - the name of a token
+    page.add_init_script(f"sessionStorage.setItem('bitnexus-token', '{books.tokens[token]}')")
+    page.goto(f"{books.http.base_url.join('/')}#{address}")
+
+
+def search(page, text):
+    page.get_by_role("combobox", name="Search").fill(text)
+    page.keyboard.press("Enter")
+
+
+def verify(page):
+    page.get_by_role("button", name="Use the id reported by this node").click()
+    page.get_by_role("button", name="Verify proof").click()
+
+
+def falsify(page, pattern, change):
+    def lie(route):
+        body = route.fetch().json()
+        change(body)
+        route.fulfill(json=body)
+
+    page.route(pattern, lie)
+    page.reload()
+
+
+def test_overview_and_tree_sum_exactly(page, books):
+    node, large = books.node, "9007199254740993.000000000000000001"
+    for name in ("mint", "gold:vault:a", "gold:vault:b", f"gold:{MARKUP}"):
+        books.run(node.open_account(name, currency="GOLD", decimals=18, floor=None))
+    visit(page, books, "overview")
+    expect(page.get_by_role("region", name="Totals")).to_contain_text("GOLD")
+    for name in ("gold:vault:a", "gold:vault:b"):
+        books.run(node.transfer("mint", name, large, "GOLD", memo=MARKUP))
+    books.run(books.post("transfers", {"from": "x", "to": "y", "amount": "1", "currency": "EUR"}))
+    total = "18,014,398,509,481,986.000000000000000002"
+    expect(page.get_by_role("region", name="Totals")).to_contain_text(total)
+    expect(page.get_by_role("region", name="Latest transfers")).to_contain_text(MARKUP)
+    expect(page.get_by_role("region", name="Latest declines")).to_contain_text("Unknown account")
+    page.get_by_role("link", name="All accounts").click()
+    expect(page.get_by_role("row", name="vault 2 accounts")).to_contain_text(total)
+    page.get_by_role("button", name="vault").click()
+    expect(page.get_by_title("gold:vault:a")).to_have_count(0)
+    page.get_by_label("Filter accounts").fill("TEA")
+    expect(page.locator(".tree tbody a")).to_have_text([f"gold:{MARKUP}"])
+    page.locator(".tree tbody a").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text(MARKUP)
+    assert 0 == page.locator("main :is(img, i)").count()
+
+
+def test_hold_capture_and_reversal_link_to_each_other(page, books):
+    _, ada, shop = books.run(books.open())
+    hold = books.run(books.node.transfer(ada, shop, "30", "EUR", hold_s=600, reference="4711"))
+    visit(page, books, "health", token="ada")
+    search(page, ada)
+    expect(page.get_by_role("region", name="Open holds")).to_contain_text("30.00 EUR")
+    search(page, "4711")
+    page.get_by_role("link", name="Hold", exact=True).click()
+    expect(page.get_by_text("reserved but has not moved")).to_be_visible()
+    verify(page)
+    expect(page.get_by_text("valid: this request was recorded as held")).to_be_visible()
+    capture = books.run(books.node.capture(hold.id, amount="20"))
+    books.run(books.node.reverse(capture.id))
+    page.get_by_role("link", name="View the capture").click()
+    expect(page.get_by_role("row", name=ada)).to_contain_text("80.00 EUR")
+    expect(page.get_by_role("row", name=shop).get_by_role("cell").last).to_have_text("\u2013")
+    page.get_by_role("link", name="View the reversal").click()
+    expect(page.get_by_role("link", name=capture.id)).to_be_visible()
+    page.get_by_role("button", name="Verify proof").click()
+    expect(page.get_by_text("valid: this request was recorded as posted")).to_be_visible()
+    search(page, hold.id)
+    expect(page.get_by_text("This hold was captured")).to_be_visible()
+    falsify(page, "**/transfers/*", lambda body: body["postings"][1].update(amount="31.00"))
+    page.get_by_role("button", name="Verify proof").click()
+    expect(page.get_by_text("The proof is invalid")).to_be_visible()
+    page.evaluate("(name) => location.hash = `#account/${name}`", shop)
+    expect(page.get_by_role("alert")).to_contain_text("no access to this account")
+
+
+def test_balance_is_charted_by_booking_date_and_verified(page, books):
+    bank, ada, _ = books.run(books.open(deposit=None))
+    for date, amount in (("2025-03-03", "5"), ("2025-03-01", "7")):
+        books.run(books.node.transfer(bank, ada, amount, "EUR", date=date))
+    visit(page, books, f"account/{ada}")
+    page.get_by_role("img", name="Closing balance by booking date").press("ArrowLeft")
+    expect(page.locator("figcaption")).to_have_text("1 Mar 2025: 7.00 EUR")
+    page.get_by_role("button", name="Verify balance").click()
+    verify(page)
+    expect(page.get_by_text("valid: the balance was 12.00 EUR")).to_be_visible()
+    falsify(page, f"**/accounts/{ada}?*", lambda body: body.update(balance="13.00"))
+    page.get_by_role("button", name="Verify balance").click()
+    expect(page.get_by_text("The proof is invalid")).to_be_visible()
+
+
+def test_forms_record_once_and_work_with_the_keyboard(page, books):
+    _, ada, _ = books.run(books.open())
+    visit(page, books, "open-account")
+    page.get_by_label("Name").focus()
+    page.keyboard.type("typed\teur\n")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Accounttyped")
+    visit(page, books, f"new-transfer?from={ada}&currency=EUR")
+    expect(page.get_by_text("100.00 EUR available")).to_be_visible()
+    page.get_by_label("To", exact=True).focus()
+    page.keyboard.type("typed\t500\n")
+    expect(page.get_by_role("alert")).to_contain_text("Declined: insufficient funds")
+    page.get_by_label("Amount").fill("10")
+    page.get_by_role("button", name="Start a new attempt").press("Enter")
+
+    def lose(route):
+        route.fetch()
+        route.abort()
+
+    page.route("**/ledger/transfers", lose)
+    page.get_by_role("button", name="Transfer", exact=True).dblclick()
+    expect(page.get_by_text("It is safe to send it again")).to_be_visible()
+    page.unroute_all(behavior="wait")
+    page.reload()
+    page.get_by_role("button", name="Transfer", exact=True).dblclick()
+    expect(page).to_have_url(re.compile("#transfer/"))
+    assert "10.00" == str(books.run(books.node.account("typed")).balance)
+
+
+@pytest.mark.parametrize("context_options", [PHONE])
+def test_pages_fit_a_phone(page, books):
+    bank, ada, _ = books.run(books.open())
+    name = "long" * 50
+    books.run(books.node.open_account(name, currency="EUR"))
+    paid = books.run(books.node.transfer(bank, name, "9" * 12, "EUR", memo=name, reference=name))
+    books.run(books.node.transfer(ada, name, "1", "EUR", hold_s=600))
+    for address, last in (
+        ("overview", ".transfers"),
+        ("accounts", ".tree"),
+        (f"account/{ada}", "[aria-label='Open holds'] table"),
+        (f"transfer/{paid.id}", ".postings"),
+        (f"block/{paid.index}", ".transfers"),
+        ("new-transfer", "form.record"),
+    ):
+        visit(page, books, address)
+        expect(page.locator(last)).to_be_visible()
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), address

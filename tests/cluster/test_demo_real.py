@@ -1,0 +1,54 @@
+"""`bitnexus up --demo` with a real node."""
+
+import datetime as dt
+from collections import Counter
+
+import httpx
+import pytest
+
+from tests.cluster.up_stage import DEADLINE_S, running
+
+pytestmark = pytest.mark.cluster
+
+
+def demo(data_dir):
+    options = ("--nodes", "1", "--http-port", "0", "--postgres", "none", "--json")
+    return running(
+        data_dir, "-m", "bitnexus.cluster", "up", "--demo", "--data-dir", data_dir, *options
+    )
+
+
+def transfers_of_one_run(data_dir):
+    with demo(data_dir) as up:
+        url = f"{up.next_line()['explorer']}api/v1/ledger/activity"
+        assert "recorded a year of transfers" in up.next_line()["event"]
+        transfers, query = [], {"limit": 1000}
+        while query.get("after", "") is not None:
+            page = httpx.get(url, params=query, timeout=DEADLINE_S, trust_env=False).json()
+            transfers += page["transfers"]
+            query["after"] = page["next"]
+        up.process.terminate()
+        assert 0 == up.process.wait(DEADLINE_S)
+    return transfers
+
+
+def test_demo_records_a_year_once(tmp_path):
+    first = transfers_of_one_run(tmp_path)
+    last_day = dt.date.fromisoformat((tmp_path / "demo.txt").read_text().strip())
+    dates = {one["date"] for one in first if one["date"] <= last_day.isoformat()}
+    assert 364 == len(dates)
+    statuses = Counter(one["status"] for one in first)
+    assert {"posted", "held", "captured", "reversed"} <= statuses.keys()
+    assert statuses["declined"] < statuses["posted"] / 10
+    second = transfers_of_one_run(tmp_path)
+    past = [[one for one in run if one["date"] < last_day.isoformat()] for run in (first, second)]
+    assert past[0] == past[1]
+
+
+def test_demo_refuses_a_directory_with_other_data(tmp_path):
+    (tmp_path / "cluster.toml").write_text("")
+    with demo(tmp_path) as up:
+        output = "".join(up.process.communicate(timeout=DEADLINE_S))
+    assert 0 != up.process.returncode
+    assert "--demo needs a new ledger" in output
+    assert ["cluster.toml"] == [path.name for path in tmp_path.iterdir()]
