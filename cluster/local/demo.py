@@ -18,12 +18,13 @@ from uuid import UUID
 
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.node.account_types import DeclinedError
+from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.errors import LedgerClientError
 from bitnexus.node.input.account_requests import NewPosting, NewTransfer
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
     from pathlib import Path
 
     from bitnexus.node.account_types import Transfer
@@ -39,7 +40,7 @@ _BUYERS: Final = {
     "EUR": ("copperkettle-cafe", "fernhollow-hotel", "quillwort-deli", "saltmarsh-bistro"),
     "USD": ("bluegrain-diner", "tinroof-market"),
 }
-_SELLERS: Final = {
+_SELLERS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "EUR": {
         "emberpeak-roasters": ("Espresso beans", "Filter coffee", "Decaf beans"),
         "larkmill-bakery": ("Sourdough loaves", "Croissants", "Rye flour"),
@@ -56,19 +57,21 @@ def check_directory(data_dir: Path) -> None:
     """Raise ClusterError if a directory holds other data, which invented transfers would spoil."""
     if data_dir.is_dir() and any(data_dir.iterdir()) and not (data_dir / MARKER_FILE).exists():
         raise ClusterError(
-            f"--demo needs a new ledger, but {data_dir} is not empty. Pass another --data-dir"
+            f"--demo needs a new ledger, but {data_dir} is not empty. Pass another --data-dir",
+            ExitCode.USAGE,
         )
 
 
 async def run_demo(data_dir: Path, urls: Sequence[str], report: Callable[[str], None]) -> NoReturn:
     """Record the first year, and then one order every few seconds until cancelled."""
-    last_day, is_filled = _first_start(data_dir / MARKER_FILE), False
+    last_day = _first_start(data_dir / MARKER_FILE)
+    market: Market | None = None
     async with LedgerClient(urls) as ledger:
         while True:
             try:
-                if not is_filled:
+                if market is None:
                     market = await fill(ledger, last_day)
-                    market.random, is_filled = Random(), True
+                    market.random = Random()
                     report("demo: recorded a year of transfers. New orders follow continuously")
                 await market.record(ledger, list(market.order(_today())), _today())
             except LedgerClientError as error:
@@ -131,6 +134,7 @@ class Market:
         """Record transfers. Then end their holds and refund some orders, booked on `day`."""
         results = await ledger.transfers(transfers)
         self._note_balances(results)
+        end: Callable[..., Awaitable[Transfer]]
         for one in results:
             if one.status == "held":
                 is_void = self._is("void")
@@ -188,7 +192,7 @@ def _first_start(marker: Path) -> dt.date:
     try:
         return dt.date.fromisoformat(marker.read_text(encoding="ascii").strip())
     except ValueError as error:
-        raise ClusterError(f"{marker} must contain a date: {error}") from error
+        raise ClusterError(f"{marker} must contain a date: {error}", ExitCode.INPUT) from error
 
 
 def _today() -> dt.date:
