@@ -29,6 +29,7 @@ USER: Final = "user-4711"
 BATCH: Final = 1_000
 ACCOUNTS: Final = 10_000
 _POLL_S: Final = 0.005
+_BACKOFF_S: Final = 0.1
 _METRIC_PREFIX: Final = "bitnexus_"
 _REQUEST_TIMEOUT_S: Final = 5.0
 _REST_TIMEOUT_S: Final = 60.0
@@ -226,6 +227,7 @@ def submit_for(url: str, body: bytes, seconds: float) -> list[float]:
 def exchange_for(url: str, requests: Iterable[bytes], seconds: float = math.inf) -> list[float]:
     """Send requests sequentially for `seconds`, and return the latency of each.
 
+    A request that finds the queue full is sent again, and the wait counts toward its latency.
     Raises BenchError if a request fails, or if a transfer in a batch is not posted.
     """
     latencies_s: list[float] = []
@@ -236,6 +238,9 @@ def exchange_for(url: str, requests: Iterable[bytes], seconds: float = math.inf)
             if started >= deadline:
                 break
             response = connection.exchange(request)
+            while response.status == HTTPStatus.TOO_MANY_REQUESTS:  # for example with a cold cache
+                time.sleep(_BACKOFF_S)
+                response = connection.exchange(request)
             latencies_s.append(time.perf_counter() - started)
             body = response.body
             is_short = body.startswith(b'{"results"') and body.count(b'"posted"') < BATCH

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 from heapq import nsmallest
 from itertools import chain, count, islice, repeat
+from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
@@ -27,6 +28,7 @@ import msgspec
 
 from bitnexus.consensus.accounts.results import count_plain, decode_decision
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, TRANSACTION_ID_BYTES, transaction_ids
+from bitnexus.consensus.decisions import has_decisions
 from bitnexus.storage.errors import DuplicateTransactionError
 from bitnexus.storage.index.subjects import MARKS, decode_subject, subjects_of, transfer_subjects
 
@@ -193,6 +195,28 @@ class _Entry:
     users: list[str] | None = None
 
 
+class _DecidedBlock(NamedTuple):
+    """The history entries of a block with decisions.
+
+    A block of transfers lists thousands of accounts. Adding each to a history of its own and
+    removing it again would take longer than deciding the transfer.
+    """
+
+    start: int
+    """The packed location of the block's first transaction."""
+    listings: Listings
+    subjects: set[str]
+
+    def history(self, subject: str) -> list[int]:
+        """Return the tagged locations of a subject's entries."""
+        positions, subjects, tags = self.listings
+        found, at = [], -1
+        for _ in range(subjects.count(subject)):
+            at = subjects.index(subject, at + 1)
+            found.append(self.start + positions[at] << TAG_BITS | tags[at])
+        return found
+
+
 class RecentIndex:
     """An in-memory index over a window of consecutive blocks."""
 
@@ -203,7 +227,8 @@ class RecentIndex:
         self._dropped_at_once = dropped_at_once
         self._places: dict[bytes, int] = {}
         self._histories: dict[str, list[int]] = {}
-        """The locations and kind tags of each user's transactions."""
+        """The locations and kind tags of each user's transactions, in blocks without decisions."""
+        self._decided: deque[_DecidedBlock] = deque()
         self._entries: deque[_Entry] = deque()
         self._unread: deque[_Entry] = deque()
         """The newest entries, whose user ids are not decoded yet."""
@@ -266,6 +291,8 @@ class RecentIndex:
             if entry.users is None:
                 self._take_unread()
                 continue
+            if self._decided and self._decided[0].start >> POSITION_BITS == entry.index:
+                self._decided.popleft()
             end = (entry.index + 1) << POSITION_BITS << TAG_BITS
             for user in dict.fromkeys(entry.users):
                 history = self._histories[user]
@@ -285,9 +312,11 @@ class RecentIndex:
         """Decode the oldest undecoded block and add its transactions to the users' histories."""
         entry = self._take_unread()
         listings = listings_of(entry.transactions)
-        entry.users = listings.subjects
-        entry.transactions = ()
-        start = entry.index << POSITION_BITS
+        start, is_decided = entry.index << POSITION_BITS, has_decisions(entry.transactions)
+        entry.users, entry.transactions = [] if is_decided else listings.subjects, ()
+        if is_decided:
+            self._decided.append(_DecidedBlock(start, listings, set(listings.subjects)))
+            return
         histories = self._histories
         for position, subject, tag in zip(*listings, strict=True):
             tagged = start + position << TAG_BITS | tag
@@ -324,6 +353,9 @@ class RecentIndex:
         while self._unread:
             self._read_users()
         history = self._histories.get(user_id, [])
+        wanted = limit if kind is None else inf
+        if decided := self._decided_history(user_id, after, wanted, newest_first=newest_first):
+            history = sorted(history + decided)
         if newest_first:
             end = len(history) if after is None else bisect_left(history, _pack(after) << TAG_BITS)
             first = 0 if kind is not None else max(0, end - limit)
@@ -337,11 +369,34 @@ class RecentIndex:
             page = [tagged for tagged in page if tagged & TAG_MASK == tag][:limit]
         return [_unpack(tagged >> TAG_BITS) for tagged in page]
 
+    def _decided_history(
+        self, subject: str, after: Place | None, limit: float, *, newest_first: bool
+    ) -> list[int]:
+        """Return at least the first `limit` entries after `after` in the blocks with decisions."""
+        blocks = [block for block in self._decided if subject in block.subjects]
+        if newest_first:
+            blocks.reverse()
+        border = None if after is None else after.index << POSITION_BITS
+        found: list[int] = []
+        for block in blocks:
+            if border is not None and (
+                block.start > border if newest_first else block.start < border
+            ):
+                continue
+            own = block.history(subject)
+            found += own
+            if block.start == border:
+                limit += len(own)  # some of these entries precede the cursor
+            if len(found) >= limit:
+                break
+        return found
+
     def users(self, prefix: str, *, after: str, limit: int) -> list[str]:
         """Return up to `limit` sorted user ids that start with `prefix` and sort after `after`."""
         while self._unread:
             self._read_users()
-        found = (user for user in self._histories if user.startswith(prefix) and user > after)
+        subjects = set(self._histories).union(*(block.subjects for block in self._decided))
+        found = (user for user in subjects if user.startswith(prefix) and user > after)
         if not prefix:
             found = (user for user in found if not user.startswith(MARKS))
         return nsmallest(limit, found)
