@@ -684,7 +684,17 @@ void ledger_list_subjects(const uint8_t *bytes, const uint32_t *sizes, size_t co
 
 /* Responses (`transfer_view` in `node/runtime/account_views.py`) */
 
-/* Write `[postings, date, memo, reference, metadata]` for a verified, posted, simple transfer. */
+/* Return true if a text needs no escapes in JSON. */
+static int is_literal(Text text)
+{
+    for (size_t i = 0; i < text.size; i++)
+        if (text.bytes[i] < ' ' || text.bytes[i] == '"' || text.bytes[i] == '\\')
+            return 0;
+    return 1;
+}
+
+/* Write `[postings, date, memo, reference, metadata]` for a verified, posted, simple transfer.
+ * The postings are JSON. */
 static int write_description(Writer *writer, Text raw)
 {
     Decision decision;
@@ -692,21 +702,25 @@ static int write_description(Writer *writer, Text raw)
     if (!read_request(raw, 1, &decision, &transfer))
         return 0;
     WRITE(writer, "\x95");
-    write_number(writer, 0x90 + transfer.count, 0, 0);
+    const Writer header = begin_length(writer);
     for (size_t i = 0; i < transfer.count; i++) {
         Account account;
         uint8_t buffer[NUMBER_TEXT];
-        if (!read_account(unsalted(decision.parts[1 + i]), &account))
+        if (!read_account(unsalted(decision.parts[1 + i]), &account) || !is_literal(account.name))
             return 0;
-        WRITE(writer, "\x84\xa7" "account");
-        write_optional(writer, account.name);
-        WRITE(writer, "\xa6" "amount");
-        write_optional(writer, format_units(buffer, account.amount, account.decimals));
-        WRITE(writer, "\xa8" "currency");
-        write_optional(writer, account.currency);
-        WRITE(writer, "\xa7" "balance");
-        write_optional(writer, format_units(buffer, account.balance, account.decimals));
+        write_raw(writer, i ? "," : "[", 1);
+        WRITE(writer, "{\"account\":\"");
+        write_text(writer, account.name);
+        WRITE(writer, "\",\"amount\":\"");
+        write_text(writer, format_units(buffer, account.amount, account.decimals));
+        WRITE(writer, "\",\"currency\":\"");
+        write_text(writer, account.currency);
+        WRITE(writer, "\",\"balance\":\"");
+        write_text(writer, format_units(buffer, account.balance, account.decimals));
+        WRITE(writer, "\"}");
     }
+    WRITE(writer, "]");
+    end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
     write_optional(writer, transfer.date);
     write_optional(writer, transfer.memo);
     write_optional(writer, transfer.reference);

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from functools import cached_property, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from bitnexus.consensus.accounts.fast_path import accept_transfers, remaining
 from bitnexus.consensus.accounts.operations import (
@@ -167,8 +167,12 @@ class BlockState:
         self.free_bytes -= sum(map(len, decisions)) + len(decisions) * TRANSACTION_OVERHEAD_BYTES
         return len(decisions)
 
-    def _states_of(self, cache: Cache, names: list[str]) -> list[bytes]:
-        states = map(self.changes.states.get, names, cache(names))
+    def _states_of(self, cache: Cache, names: list[str]) -> Sequence[bytes]:
+        states = cache(names)
+        if self.changes.states:
+            states = list(map(self.changes.states.get, names, states))
+        if all(states):
+            return cast("Sequence[bytes]", states)
         return [state or self._read_state(name) for name, state in zip(names, states, strict=True)]
 
     def _read_state(self, name: str) -> bytes:

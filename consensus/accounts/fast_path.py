@@ -100,7 +100,7 @@ def describe_transfers(decisions: Sequence[bytes]) -> memoryview | None:
     """Return a msgpack list that describes verified decisions, or None if the library is missing.
 
     A posted simple transfer yields `[postings, date, memo, reference, metadata]`, and any other
-    decision yields nil. A posting maps account, amount, currency and balance to text.
+    decision yields nil. `postings` is the JSON of `account_types.Posting` objects, as bytes.
     """
     inputs = packed(decisions)
     output = Output(2 * len(inputs[0]) + _LIST_BYTES)

@@ -29,7 +29,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reads import encoded, make_each, read_id
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.api.simple_transfers import posted_views, read_simple_batch, read_simple_singles
+from bitnexus.node.api.simple_transfers import posted_bodies, read_simple_batch, read_simple_singles
 from bitnexus.node.api.submit import refused_batch, require_accounts_format
 from bitnexus.node.input import operations
 from bitnexus.node.input.account_requests import (
@@ -142,7 +142,8 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     ):
         return refused_batch([refusal_problem(refusal) for refusal in refusals])
     await api.fair.take(request.source)
-    results: list[object] = [*posted_views(outcomes)] if simple else [None] * len(outcomes)
+    bodies = posted_bodies(outcomes) if simple else [None] * len(outcomes)
+    results = [None if body is None else msgspec.Raw(body) for body in bodies]
     slots = [slot for slot, result in enumerate(results) if result is None]
     make = partial(_batch_result, scope=request.client.users)
     others = [outcomes[slot] for slot in slots], [raws[slot] for slot in slots]
@@ -166,8 +167,8 @@ def read_plain_transfers(node: Node, bodies: Sequence[bytes]) -> list[bytes] | N
 def transfer_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
     """Build the response to each single transfer of an unscoped token."""
     return [
-        transfer_reply(outcome, None) if view is None else Reply(_CREATED, encode_exact(view))
-        for outcome, view in zip(outcomes, posted_views(outcomes), strict=True)
+        transfer_reply(outcome, None) if body is None else Reply(_CREATED, body)
+        for outcome, body in zip(outcomes, posted_bodies(outcomes), strict=True)
     ]
 
 

@@ -27,7 +27,7 @@ from bitnexus.node.outcomes import Decided
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.outcomes import Outcome, Receipt
 
 _MAX_SEPARATORS: Final = 30_000
 """Limits the JSON values in a batch, so that decoding it takes only a few milliseconds."""
@@ -39,18 +39,15 @@ _JSON_ENCODER: Final = msgspec.json.Encoder()
 _FAILURES: Final = (*DECODE_ERRORS, ValueError, OverflowError)
 
 
-class _Posting(msgspec.Struct, gc=False):
-    """An `account_types.Posting` whose amounts are already text."""
-
-    account: str
-    amount: str
-    currency: str
-    balance: str
-
-
 _DESCRIPTIONS: Final[msgspec.msgpack.Decoder[list[Any]]] = msgspec.msgpack.Decoder(
-    list[tuple[list[_Posting], str | None, str | None, str | None, Any] | None]
+    list[tuple[bytes, str | None, str | None, str | None, Any] | None]
 )
+_PLACEHOLDERS: Final[dict[str, Any]] = {
+    "id": msgspec.Raw(b'"%b"'),
+    "position": msgspec.Raw(b"%d"),
+    **dict.fromkeys(("postings", "date", "memo", "reference", "metadata"), msgspec.Raw(b"%b")),
+}
+"""The fields of a `Transfer` that differ between the transfers of one block."""
 
 
 def read_simple_batch(body: bytes) -> list[bytes] | None:
@@ -74,41 +71,45 @@ def read_simple_singles(bodies: Sequence[bytes]) -> list[bytes] | None:
         return None
 
 
-def posted_views(outcomes: Sequence[Outcome]) -> list[Transfer | None]:
-    """Return `transfer_view` without a scope for each posted simple transfer, for encoding only."""
+def posted_bodies(outcomes: Sequence[Outcome]) -> list[bytes | None]:
+    """Return the JSON of `transfer_view` without a scope for each posted simple transfer."""
     decided = [outcome for outcome in outcomes if type(outcome) is Decided]
     described = describe_transfers([outcome.decision for outcome in decided])
     if described is None or len(decided) < len(outcomes):
         return [None] * len(outcomes)
     receipts = [outcome.receipt for outcome in decided]
-    ids = uuid_texts([receipt.id for receipt in receipts])
-    views: list[Transfer | None] = []
-    index, block_hash, timestamp, today = None, "", "", ""
+    ids = map(str.encode, uuid_texts([receipt.id for receipt in receipts]))
+    bodies: list[bytes | None] = []
+    index, template, today, encode = None, b"", "", _JSON_ENCODER.encode
+    defaults: tuple[bytes, ...] = ()
     for text, receipt, found in zip(ids, receipts, _DESCRIPTIONS.decode(described), strict=True):
         if found is None:
-            views.append(None)
+            bodies.append(None)
             continue
         if receipt.index != index:
-            index, block_hash = receipt.index, receipt.block_hash.hex()
-            timestamp = time_text(receipt.timestamp_us)
-            today = timestamp[:_DATE_LENGTH]
+            index, template = receipt.index, _template(receipt)
+            today = time_text(receipt.timestamp_us)[:_DATE_LENGTH]
+            defaults = encode(today), b"null", b"null", b"null"
         postings, date, memo, reference, metadata = found
-        view = Transfer(
-            id=text,
-            kind=_KIND,
-            status="posted",
-            postings=postings,
-            index=receipt.index,
-            position=receipt.position,
-            block_hash=block_hash,
-            timestamp=timestamp,
-            date=date or today,
-            memo=memo,
-            reference=reference,
-            metadata=metadata,
-        )
-        views.append(view)
-    return views
+        if date is memo is reference is metadata is None:
+            bodies.append(template % (text, postings, receipt.position, *defaults))
+        else:
+            details = map(encode, (date or today, memo, reference, metadata))
+            bodies.append(template % (text, postings, receipt.position, *details))
+    return bodies
+
+
+def _template(receipt: Receipt) -> bytes:
+    """Return the JSON of a posted transfer in the receipt's block, with `_PLACEHOLDERS`."""
+    transfer = Transfer(
+        kind=_KIND,
+        status="posted",
+        index=receipt.index,
+        block_hash=receipt.block_hash.hex(),
+        timestamp=time_text(receipt.timestamp_us),
+        **_PLACEHOLDERS,
+    )
+    return _JSON_ENCODER.encode(transfer)
 
 
 def _encode_all(text: bytes, decoded: object, transfers: list[NewTransfer]) -> list[bytes] | None:

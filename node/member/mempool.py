@@ -6,6 +6,7 @@ The caller validates the transactions and excludes ids that are in the chain or 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import repeat
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import (
@@ -89,8 +90,7 @@ class Mempool:
         if ids is self._queue:
             self._queue, self.size_bytes = {}, 0
             return
-        for transaction_id in ids:
-            self.size_bytes -= len(self._queue.pop(transaction_id, b""))
+        self.size_bytes -= sum(map(len, map(self._queue.pop, ids, repeat(b""))))
 
     @property
     def _fits_block(self) -> bool:

@@ -611,7 +611,9 @@ class Replica:
                 continue
             for transaction_id in part:
                 self._pending.note_queued(transaction_id)
-            new = {one: raw for one, raw in part.items() if not self._dedup.is_in_flight(one)}
+            new = part
+            if not (self._dedup.unapplied.isdisjoint(part) and self._mempool.is_disjoint(part)):
+                new = {one: raw for one, raw in part.items() if not self._dedup.is_in_flight(one)}
             size_bytes = sum(map(len, new.values()))
             if self._mempool.has_room(size_bytes, len(new)):
                 self._mempool.add_all(new, size_bytes)

@@ -224,7 +224,8 @@ DEFECTS = (
         Defect(
             f"a block's {rule} is not checked",
             (overlooks(rule),),
-            f"{rule}|broken link|another|same term|Log Matching|differs from the committed",
+            f"{rule}|broken link|another|same term|Log Matching|differs from the committed"
+            "|rejects block",
             first_seed=first_seed,
         )
         for rule, first_seed in (

@@ -89,7 +89,7 @@ MEMBERSHIP_DEFECTS = (
     defect(
         "a wiped disk comes back under its old key",
         (Machine, "set_up", comes_back_as_it_was),
-        (bitnexus.consensus.membership.history, "_refuse_former", replaced(takes_former)),
+        (bitnexus.consensus.membership.history, "_refuse_used_key", replaced(takes_former)),
         found_by="wiped disk|member again",
     ),
     defect(

@@ -31,7 +31,7 @@ from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks
 pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python decides")
 
 SEEDS = [*range(30), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(30, 300))]
-NAMES = ["a", "ab", "b", "ü", "\U0010ffff", "x" * 31, "x" * 32, "y" * 256, *"cdefghijkl"]
+NAMES = ["a", "ab", "b", "ü", "\U0010ffff", "x" * 31, "x" * 32, "y" * 256, *'cdefgh%"\\\n']
 AMOUNTS = ["1", "2", "3", "10", "0.5", "0.25"] * 8 + [
     *("0.001", "0." + "0" * 17 + "1", "9" * 15, "9" * 17, "9" * 18, "9" * 36)
 ]
@@ -84,7 +84,7 @@ def make_transfer(random):
 
 def make_requests(random):
     def other():
-        name, own = random.choice(NAMES), random.randbytes(16)
+        name, own = random.choice(NAMES[:-1]), random.randbytes(16)
         return random.choice(
             [
                 open_operation(name, currency="EUR", operation_id=own),
@@ -214,6 +214,12 @@ def test_both_ways_index_the_same(seed, monkeypatch):
     monkeypatch.setattr(subjects, "LIBRARY", None)
     monkeypatch.setattr(records, "LIBRARY", None)
     assert indexed() == compiled
+
+
+def test_the_library_hashes_no_decision_with_an_overlong_length():
+    head = b"\x93\xc4\x10" + bytes(16) + b"\xa1v\x91"
+    assert hash_decisions(LIBRARY, [head + b"\xc4\x14" + bytes(20)]) is not None
+    assert hash_decisions(LIBRARY, [head + b"\xc5\x00\x14" + bytes(20)]) is None
 
 
 def test_simple_transfers_bypass_python_and_fill_a_block_with_distinct_salts(monkeypatch):

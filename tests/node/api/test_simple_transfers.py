@@ -10,7 +10,7 @@ from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.operation_decoder import read_operation
-from bitnexus.node.api.simple_transfers import posted_views, read_simple_batch, read_simple_singles
+from bitnexus.node.api.simple_transfers import posted_bodies, read_simple_batch, read_simple_singles
 from bitnexus.node.input.account_requests import NewTransfer, encode_transfer
 from bitnexus.node.outcomes import Decided, Receipt
 from bitnexus.node.runtime.account_views import Recorded, transfer_view
@@ -109,7 +109,7 @@ def test_both_ways_build_the_same_response(seed):
         Decided(Receipt(raw[3:19], at // 9, at % 9, bytes([at // 9]) * 32, at // 9 * 10**11), raw)
         for at, raw in enumerate(filter(is_decision, transactions))
     ]
-    pairs = [pair for pair in zip(outcomes, posted_views(outcomes), strict=True) if pair[1]]
+    pairs = [pair for pair in zip(outcomes, posted_bodies(outcomes), strict=True) if pair[1]]
     assert pairs
-    for outcome, view in pairs:
-        assert encode_exact(transfer_view(Recorded.of(outcome), None)) == encode_exact(view)
+    for outcome, body in pairs:
+        assert encode_exact(transfer_view(Recorded.of(outcome), None)) == body
