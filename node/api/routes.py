@@ -379,6 +379,14 @@ _ACCOUNT_ROUTES: Final = (
         shape=account_types.EntryPage,
     ),
     _read_route(
+        "accounts/{account}/statement",
+        "getStatement",
+        "Get a page of an account's statement, with opening and closing balances",
+        account_reads.read_statement,
+        parameters=account_reads.STATEMENT_PARAMETERS,
+        shape=account_types.Statement,
+    ),
+    _read_route(
         "accounts/{account}/proof",
         "proveStatement",
         "Get a page of the proof that a statement is complete, or the proof of a balance",

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-from bisect import insort
 from collections import Counter
 from contextlib import aclosing
-from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,11 +23,12 @@ from bitnexus.consensus.decisions import ACCEPTED, decode_stored, is_decision
 from bitnexus.node.input.times import Moment
 from bitnexus.node.outcomes import Receipt
 from bitnexus.node.runtime.account_views import Recorded, account_view, entry_view, transfer_view
+from bitnexus.node.runtime.booking_dates import LAST_DAY, DateOrder, DateOrders, EntryKey
 from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
 from bitnexus.storage.index.subjects import ACCOUNT, REFERENCE, TRANSFER, describe, subjects_of
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState, Decision
     from bitnexus.node import account_types as types
@@ -53,13 +52,6 @@ _BLOCK_BYTES: Final = 4 << 10
 _STEP_PLACES: Final = 1_000
 
 
-class EntryKey(NamedTuple):
-    """The sort key of an entry. `date` is the booking date, or empty in recording order."""
-
-    date: str
-    place: Place
-
-
 class EntryQuery(msgspec.Struct, frozen=True):
     """Selects an account's entries up to block `index`. `first` and `last` are inclusive."""
 
@@ -72,15 +64,6 @@ class EntryQuery(msgspec.Struct, frozen=True):
     by_date: bool = False
     """If true, `first` and `last` must be days, and select by booking date."""
     after: EntryKey | None = None
-
-
-class _Change(NamedTuple):
-    """What one entry adds to the balance and the held amount, in units."""
-
-    key: EntryKey
-    amount: int
-    held: int
-    size_bytes: int
 
 
 class AccountReader:
@@ -96,6 +79,7 @@ class AccountReader:
         """`cached` returns an account as of the applied index, if the account is in memory."""
         self._queries = queries
         self._cached = cached
+        self._orders = DateOrders()
         self._applied_index = applied_index
 
     async def pin(self, index: int, at: Moment | None, *, by_date: bool) -> tuple[int, str | None]:
@@ -115,10 +99,7 @@ class AccountReader:
         index = self._applied_index() if index is None else index
         state = await self.state(name, index)
         if state is not None and day is not None:
-            balance = held = 0
-            async for change in self._changes(name, index):
-                if change.key.date <= day:
-                    balance, held = balance + change.amount, held + change.held
+            balance, held = await (await self._date_order(name, index)).sums(day, index)
             state = replace(state, balance=balance, held=held)
         return None if state is None else account_view(state, index)
 
@@ -189,6 +170,11 @@ class AccountReader:
         """Return a transfer with its current status, or None if `scope` may not see it."""
         recorded = await self.recorded(transfer_id)
         return None if recorded is None else await self._current(recorded, scope)
+
+    async def ending(self, transfer_id: bytes, index: int) -> Decision | None:
+        """Return a transfer's capture, void, expiry or reversal up to block `index`, if any."""
+        end = await self._newest(TRANSFER + transfer_id.hex(), index)
+        return None if end is None else end.decision
 
     async def transfers(
         self, reference: str, *, after: Place | None, limit: int, scope: Scope = None
@@ -309,62 +295,44 @@ class AccountReader:
         is_transfer = isinstance(decision.operation.terms, Movement)
         if not is_transfer or not await self.is_visible(decision, scope):
             return None
-        end = await self._newest(TRANSFER + recorded.receipt.id.hex(), self._applied_index())
-        return transfer_view(recorded, scope, None if end is None else end.decision)
+        end = await self.ending(recorded.receipt.id, self._applied_index())
+        return transfer_view(recorded, scope, end)
 
     async def _entries_by_date(
         self, wanted: EntryQuery
     ) -> tuple[list[types.Entry], EntryKey | None]:
-        page, balance, held, has_more = await self._scan_by_date(wanted)
-        is_down = wanted.newest_first
-        entries, changes = [], iter(page)
-        places = [change.key.place for change in page]
-        async for recorded in self._read(ACCOUNT + wanted.account, places):
-            change = next(changes)
-            balance, held = balance + change.amount, held + change.held
-            state = replace(_state_in(recorded, wanted.account), balance=balance, held=held)
-            entries.append(entry_view(recorded, state))
-        following = page[0 if is_down else -1].key if has_more else None
-        return entries[::-1] if is_down else entries, following
+        name, index, is_down = wanted.account, wanted.index, wanted.newest_first
+        low = EntryKey((wanted.first and wanted.first.day) or "", Place(0, 0))
+        high = EntryKey((wanted.last and wanted.last.day) or LAST_DAY, Place(index + 1, 0))
+        if wanted.after is not None:
+            low, high = (
+                (low, min(high, wanted.after)) if is_down else (max(low, wanted.after), high)
+            )
+        order = await self._date_order(name, index)
+        page = await order.page(low, high, index, wanted.limit + 1, is_down=is_down)
+        entries: list[types.Entry] = []
+        size_bytes = 0
+        read = self._read(ACCOUNT + name, [one.key.place for one in page[: wanted.limit]])
+        async with aclosing(read):
+            async for recorded in read:
+                _, balance, held = page[len(entries)]
+                state = replace(_state_in(recorded, name), balance=balance, held=held)
+                entries.append(entry_view(recorded, state))
+                if (size_bytes := size_bytes + _size_of(recorded)) > PAGE_BYTES:
+                    break
+        return entries, page[len(entries) - 1].key if len(entries) < len(page) else None
 
-    async def _scan_by_date(self, wanted: EntryQuery) -> tuple[list[_Change], int, int, bool]:
-        """Scan the whole account, keeping only one page of changes.
-
-        Return the ascending page, the balance and held amount before it, and whether more follow.
-        """
-        first = "" if wanted.first is None else wanted.first.day or ""
-        last = "~" if wanted.last is None else wanted.last.day or ""
-        after, is_down = wanted.after, wanted.newest_first
-        page: list[_Change] = []
-        balance = held = count = 0
-        async for change in self._changes(wanted.account, wanted.index):
-            key = change.key
-            if key.date > last or (is_down and after is not None and key >= after):
-                continue
-            is_in_range = key.date >= first and (is_down or after is None or key > after)
-            if is_down or not is_in_range:
-                balance, held = balance + change.amount, held + change.held
-            if is_in_range:
-                count += 1
-                insort(page, change, key=attrgetter("key"))
-                if len(page) > wanted.limit:
-                    page.pop(0 if is_down else -1)
-        size_bytes = sum(change.size_bytes for change in page)
-        while size_bytes > PAGE_BYTES and len(page) > 1:
-            size_bytes -= page.pop(0 if is_down else -1).size_bytes
-        if is_down:  # the sums so far include the page
-            balance -= sum(change.amount for change in page)
-            held -= sum(change.held for change in page)
-        return page, balance, held, count > len(page)
-
-    async def _changes(self, name: str, index: int) -> AsyncIterator[_Change]:
-        """Yield all changes of an account up to block `index`, in recording order."""
-        held = 0
-        async for recorded in self._listed(ACCOUNT + name, Place(0, 0), Place(index + 1, 0)):
-            state, receipt = _state_in(recorded, name), recorded.receipt
-            key = EntryKey(recorded.date, Place(receipt.index, receipt.position))
-            yield _Change(key, state.amount, state.held - held, _size_of(recorded))
-            held = state.held
+    async def _date_order(self, name: str, index: int) -> DateOrder:
+        """Return an account's cached order, after scanning the entries that it lacks."""
+        order = self._orders.of(name)
+        try:
+            async for recorded in self._listed(ACCOUNT + name, order.last, Place(index + 1, 0)):
+                state, receipt = _state_in(recorded, name), recorded.receipt
+                key = EntryKey(recorded.date, Place(receipt.index, receipt.position))
+                order.add(key, state.amount, state.held)
+        finally:
+            self._orders.keep(name, order)
+        return order
 
     async def _newest(self, subject: str, index: int) -> Recorded | None:
         end = Place(index + 1, 0)
@@ -387,7 +355,7 @@ class AccountReader:
             after = own[-1]
             await asyncio.sleep(0)
 
-    async def _read(self, subject: str, places: Sequence[Place]) -> AsyncIterator[Recorded]:
+    async def _read(self, subject: str, places: Sequence[Place]) -> AsyncGenerator[Recorded]:
         """Yield the decisions at `places`, and check that each belongs to `subject`."""
         size_bytes = 0
         for start in range(0, len(places), STEP_ROWS):
