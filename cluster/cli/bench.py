@@ -69,7 +69,7 @@ def bench(
 ) -> None:
     """Benchmark the ledger, and measure this machine's limits in the same run.
 
-    Starts its own clusters in a temporary directory. Set TMPDIR to choose the disk. Takes about ten
+    Starts its own clusters in a temporary directory. Set TMPDIR to choose the disk. Takes about 15
     minutes and reports any workload that it skips. Absolute results vary between runs and machines.
     Save them with --output and compare them with `bitnexus bench compare`.
     """

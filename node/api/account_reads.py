@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
 from bitnexus.node.account_types import (
+    Account,
     AccountPage,
     EntryPage,
     TransferPage,
@@ -48,15 +50,14 @@ from bitnexus.node.api.reply import Reply
 from bitnexus.node.input.times import FORM, parse_zone
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.runtime.account_reads import EntryQuery
-from bitnexus.node.runtime.account_views import account_view
 from bitnexus.node.runtime.booking_dates import EntryKey
 from bitnexus.node.runtime.statements import statement_page
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
 
-    from bitnexus.node.account_types import Account
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.runtime.node import Node
@@ -141,7 +142,22 @@ def cached_account_reply(node: Node, name: str) -> Reply | None:
     state = node.account_at_hand(name)
     if state is None:
         return None
-    return Reply(_OK, encode_exact(account_view(state, node.applied_index)))
+    # This is `account_view` without Decimals, which would only be converted back to text.
+    text: Callable[[int, int], Any] = format_units
+    decimals, floor = state.decimals, state.floor
+    account = Account(
+        account=state.name,
+        currency=state.currency,
+        decimals=decimals,
+        balance=text(state.balance, decimals),
+        held=text(state.held, decimals),
+        available=text(state.available, decimals),
+        floor=None if floor is None else text(floor, decimals),
+        closed=state.closed,
+        version=state.version,
+        read_index=node.applied_index,
+    )
+    return Reply(_OK, encode_exact(account))
 
 
 async def account_reply(

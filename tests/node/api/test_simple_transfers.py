@@ -2,6 +2,7 @@
 
 import json
 from random import Random
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -9,11 +10,12 @@ import pytest
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.account_types import encode_exact
+from bitnexus.node.api.account_reads import cached_account_reply
 from bitnexus.node.api.operation_decoder import read_operation
 from bitnexus.node.api.simple_transfers import posted_bodies, read_simple_batch, read_simple_singles
 from bitnexus.node.input.account_requests import NewTransfer, encode_transfer
 from bitnexus.node.outcomes import Decided, Receipt
-from bitnexus.node.runtime.account_views import Recorded, transfer_view
+from bitnexus.node.runtime.account_views import Recorded, account_view, transfer_view
 from tests.consensus.accounts.test_fast_path import SEEDS, decided, make_books, make_requests
 
 pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so there is no fast path")
@@ -113,3 +115,11 @@ def test_both_ways_build_the_same_response(seed):
     assert pairs
     for outcome, body in pairs:
         assert encode_exact(transfer_view(Recorded.of(outcome), None)) == body
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_both_ways_describe_an_account_alike(seed):
+    accounts = make_books(Random(seed)).accounts
+    node = SimpleNamespace(account_at_hand=accounts.get, applied_index=7)
+    for name, state in accounts.items():
+        assert encode_exact(account_view(state, 7)) == cached_account_reply(node, name).body
