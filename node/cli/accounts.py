@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
+import msgspec
 import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
@@ -24,6 +25,7 @@ from bitnexus.node.cli.output import (
 )
 from bitnexus.node.cli.proof import keep_file
 from bitnexus.node.cli.proof_report import report_statement
+from bitnexus.node.reports.groups import groups_of
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -40,6 +42,10 @@ ProofOption = Annotated[
     typer.Option(
         "--proof", metavar="FILE", help="Verify the result, and save its proof to a new file."
     ),
+]
+ByOption = Annotated[
+    Literal["date", "time"] | None,
+    typer.Option(help="Select by booking date or by recording time. (default: date, for a day)"),
 ]
 
 account_app = typer.Typer(
@@ -75,13 +81,26 @@ class PastOptions:
 
     at: Annotated[
         str | None,
-        typer.Option(
-            "--at", metavar="DAY", help="As of the end of this date (UTC), or an RFC 3339 time."
-        ),
+        typer.Option("--at", metavar="DAY", help="As of the end of this day, or an RFC 3339 time."),
     ] = None
     at_index: Annotated[
         int | None, typer.Option("--at-index", metavar="N", min=0, help="As of this block.")
     ] = None
+    by: ByOption = None
+
+    @property
+    def basis(self) -> Literal["date", "time"]:
+        """Whether `--at` is a booking date or a recording time."""
+        return basis_for(self.by, self.at)
+
+    async def account(self, ledger: LedgerClient, name: str) -> Account:
+        """Read the selected state of an account."""
+        return await ledger.account(name, at=self.at, at_index=self.at_index, by=self.basis)
+
+
+def basis_for(by: Literal["date", "time"] | None, *moments: str | None) -> Literal["date", "time"]:
+    """Return `--by`. By default, days are booking dates and times are recording times."""
+    return by or ("time" if any(":" in text for text in moments if text) else "date")
 
 
 @account_app.command("open", cls=NamesCommand)
@@ -118,7 +137,7 @@ def open_account(
 @with_options()
 def show_account(account: AccountArgument, *, past: PastOptions, nodes: ClientOptions) -> None:
     """Show an account's balance, held amount, floor and version."""
-    found = nodes.call(lambda ledger: ledger.account(account, at=past.at, at_index=past.at_index))
+    found = nodes.call(lambda ledger: past.account(ledger, account))
     if nodes.as_json:
         write_json(found)
         return
@@ -202,12 +221,13 @@ def balance(
 ) -> None:
     """Show an account's balance, now or in the past."""
     if proof is not None:
-        if past.at_index is not None:
-            raise CommandError("--proof works with --at, but not with --at-index", ExitCode.USAGE)
+        if past.at_index is not None or past.by == "date":
+            detail = "--proof works with --at, but not with --at-index or --by date"
+            raise CommandError(detail, ExitCode.USAGE)
         proved = nodes.call(lambda ledger: ledger.balance_proof(account, at=past.at))
         save_proof(proved, proof, as_json=nodes.as_json)
         return
-    found = nodes.call(lambda ledger: ledger.account(account, at=past.at, at_index=past.at_index))
+    found = nodes.call(lambda ledger: past.account(ledger, account))
     print_result(found, _balance_text(found), as_json=nodes.as_json)
 
 
@@ -216,21 +236,31 @@ def trial_balance(
     prefix: Annotated[str, typer.Argument(help="Include only accounts with this prefix.")] = "",
     *,
     past: PastOptions,
+    depth: Annotated[
+        int | None, typer.Option(metavar="N", min=1, help="Show only N levels of the names.")
+    ] = None,
     nodes: ClientOptions,
 ) -> None:
-    """Show the balances of all accounts at one block, and their sum in each currency."""
+    """Show all balances, grouped by the :-separated parts of the names, and their sums."""
     found = nodes.call(
-        lambda ledger: ledger.trial_balance(prefix=prefix, at=past.at, at_index=past.at_index)
+        lambda ledger: ledger.trial_balance(
+            prefix=prefix, at=past.at, at_index=past.at_index, by=past.basis
+        )
     )
+    groups = groups_of(found.accounts, depth)
     if nodes.as_json:
-        write_json(found)
+        write_json(msgspec.structs.asdict(found) | {"groups": groups})
         return
-    rows = [(one.account, f"{one.balance:f}", one.currency) for one in found.accounts]
+    rows = [
+        ("  " * one.name.count(":") + one.name, f"{one.balance:f}", one.currency) for one in groups
+    ]
     if rows:
         sums = [("sum", f"{one.balance:f}", one.currency) for one in found.sums]
         table = [*rows, ("", "", ""), *sums]
         print_table(("account", "balance", "currency"), table, right="balance")
-    print_line(f"{counted(len(rows), 'account')} as of block {found.read_index}")
+    verb = "booked" if past.basis == "date" else "recorded"
+    until = "" if past.at is None else f", {verb} through {past.at}"
+    print_line(f"{counted(len(found.accounts), 'account')} as of block {found.read_index}{until}")
 
 
 def save_proof(proved: ProvedStatement, file: Path, *, as_json: bool) -> None:

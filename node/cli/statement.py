@@ -1,67 +1,105 @@
-"""`bitnexus statement`, `totals` and `users`.
-
-A statement of a user's records is CSV with a byte-order mark, which Excel needs to detect UTF-8.
-Text that a spreadsheet would evaluate as a formula is prefixed with an apostrophe.
-"""
+"""`bitnexus statement`, `totals` and `users`."""
 
 from __future__ import annotations
 
-import csv
-import io
-import re
+import datetime as dt
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
+from typing import TYPE_CHECKING, Annotated, BinaryIO, Final, Literal
 
 import msgspec
 import typer
 
 from bitnexus.node.account_types import encode_exact
-from bitnexus.node.amounts import amount_of
-from bitnexus.node.cli.accounts import ProofOption, save_proof
+from bitnexus.node.cli.accounts import ByOption, ProofOption, basis_for, save_proof
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.ledger import has_account
-from bitnexus.node.cli.node_options import (
-    ClientOptions,
-    FilterOptions,
-    with_options,
-)
+from bitnexus.node.cli.node_options import ClientOptions, FilterOptions, with_options
 from bitnexus.node.cli.output import (
     TextTable,
     counted,
-    one_line,
     print_line,
     print_note,
     print_table,
     write_json,
 )
+from bitnexus.node.input.times import parse_moment, parse_zone, time_text
 from bitnexus.node.printable import printable
+from bitnexus.node.reports import tables
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
 
-    from bitnexus.node.account_types import Entry
+    from bitnexus.node.account_types import Statement, StatementRow
     from bitnexus.node.api.shapes import HistoryItem
     from bitnexus.node.client.ledger import LedgerClient
 
+Format = Literal["table", "csv", "xlsx"]
+OutputOption = Annotated[
+    Path | None,
+    typer.Option("--output", "-o", help="A new file to write. (default: standard output)"),
+]
+
 _PAGE_ROWS: Final = 1_000
-_BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
-_SECONDS_END: Final = len("2026-12-20T14:30:00")
-COLUMNS: Final = ("time_utc", "kind", "amount", "currency", "details", "id", "block")
-_ENTRY_COLUMNS: Final = (
-    *("date", "kind", "amount", "balance", "held", "currency"),
-    *("counterparties", "memo", "reference", "transfer"),
+_SUFFIXES: Final[dict[str, Format]] = {".csv": "csv", ".xlsx": "xlsx"}
+_SHOWN: Final = (
+    *("date", "kind", "amount", "balance", "held", "status"),
+    *("counterparty", "memo", "reference", "transfer"),
 )
-_FORMULA: Final = re.compile(r"(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])")
-"""Matches the start of a formula, also after `;` or a tab, and with full-width signs."""
+"""The columns of an account's table. A terminal cuts long lines, so the amounts come early."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatementOptions(FilterOptions):
+    """The options that select the rows of a statement, and its format."""
+
+    by: ByOption = None
+    time_zone: Annotated[
+        str,
+        typer.Option(metavar="NAME", help="The zone of recording times, such as Europe/Berlin."),
+    ] = "UTC"
+    output: OutputOption = None
+    form: Annotated[
+        Format | None,
+        typer.Option(
+            "--format",
+            help="(default: by the name of --output, else a table for an account, CSV for records)",
+        ),
+    ] = None
+
+    @property
+    def zone(self) -> dt.tzinfo:
+        """The value of `--time-zone`. Raises CommandError if it is invalid."""
+        try:
+            return parse_zone(self.time_zone)
+        except ValueError as error:
+            raise CommandError(f"--time-zone {error}", ExitCode.USAGE) from None
+
+    def period(self, *, needs_day: bool = False) -> tuple[str | None, str | None]:
+        """Return `--from` and `--to` as booking dates, or as recording times in UTC."""
+        if self.zone is dt.UTC and not needs_day:
+            return self.first, self.last
+        try:
+            first, last = (
+                None if text is None else parse_moment(text, needs_day=needs_day, zone=self.zone)
+                for text in (self.first, self.last)
+            )
+            if first and last and first.first_us >= last.end_us:
+                raise CommandError("--to is before --from", ExitCode.USAGE)
+            if needs_day:
+                return self.first, self.last
+            return first and time_text(first.first_us), last and time_text(last.end_us - 1)
+        except (ValueError, OverflowError) as error:
+            raise CommandError(f"--from or --to: {error}", ExitCode.USAGE) from None
 
 
 @with_options(timeout=30.0)
 def statement(
     name: Annotated[str, typer.Argument(help="The account's name, or the user id.")],
     *,
-    selected: FilterOptions,
+    wanted: StatementOptions,
     of_account: Annotated[
         bool | None,
         typer.Option(
@@ -71,33 +109,36 @@ def statement(
             show_default=False,
         ),
     ] = None,
-    output: Annotated[
-        Path | None,
-        typer.Option("--output", "-o", help="A new file to write. (default: standard output)"),
-    ] = None,
     proof: ProofOption = None,
     nodes: ClientOptions,
 ) -> None:
-    """Show an account's entries with running balances, or write a user's records as CSV.
+    """Write the statement of an account or of a user's records, as a table, CSV or .xlsx.
 
-    Both start with the oldest. --json writes JSON Lines instead. `bitnexus submit --file` can
-    import those of a user's records. --proof proves that an account's statement is complete.
+    Records and proofs are selected by recording time by default. --json writes JSON Lines, which
+    `bitnexus submit --file` can import for records. --proof proves that a statement is complete.
     """
+    output, (since, until) = wanted.output, wanted.period()
     if proof is not None:
-        if of_account is False or selected.kind is not None or output is not None:
-            detail = "--proof cannot be combined with --records, --kind or --output"
-            raise CommandError(detail, ExitCode.USAGE)
-        proved = nodes.call(
-            lambda ledger: ledger.statement_proof(name, since=selected.first, until=selected.last)
-        )
+        if of_account is False or wanted.by == "date" or wanted.kind or output or wanted.form:
+            others = "--records, --by date, --kind, --format or --output"
+            raise CommandError(f"--proof cannot be combined with {others}", ExitCode.USAGE)
+        proved = nodes.call(lambda ledger: ledger.statement_proof(name, since=since, until=until))
         save_proof(proved, proof, as_json=nodes.as_json)
         return
+    if wanted.form is not None and nodes.as_json:
+        raise CommandError("--format cannot be combined with --json", ExitCode.USAGE)
+    if wanted.form == "xlsx" and output is None:
+        raise CommandError("--format xlsx requires --output", ExitCode.USAGE)
+    if wanted.form is None and output is not None:
+        wanted = replace(wanted, form=_SUFFIXES.get(output.suffix.lower()))
 
     async def work(ledger: LedgerClient) -> str:
         if await _means_account(ledger, name) if of_account is None else of_account:
-            count = await _write_entries(ledger, name, selected, output, as_json=nodes.as_json)
+            count = await _write_entries(ledger, name, wanted, as_json=nodes.as_json)
             return f"{count:,} {'entry' if count == 1 else 'entries'}"
-        count = await _write_records(ledger, name, selected, output, as_json=nodes.as_json)
+        count = await _write_records(ledger, name, wanted, as_json=nodes.as_json)
+        if not count and (since or until) and wanted.by is None:
+            print_note("no record was recorded in this period. For imported dates, pass --by date")
         return counted(count, "transaction")
 
     written = nodes.call(work)
@@ -116,74 +157,149 @@ async def _means_account(ledger: LedgerClient, name: str) -> bool:
 
 
 async def _write_entries(
-    ledger: LedgerClient,
-    account: str,
-    selected: FilterOptions,
-    output: Path | None,
-    *,
-    as_json: bool,
+    ledger: LedgerClient, account: str, wanted: StatementOptions, *, as_json: bool
 ) -> int:
-    """Write an account's entries as a table or as JSON Lines, and return their number."""
-    count = 0
+    """Write an account's statement, and return its number of entries."""
+    pages = ledger.statement(
+        account,
+        since=wanted.first,
+        until=wanted.last,
+        by=basis_for(wanted.by, wanted.first, wanted.last),
+        time_zone=wanted.time_zone,
+        page_size=_PAGE_ROWS,
+    )
+    head, count = await anext(pages), 0  # create the file only after the first response
 
-    async def entries() -> AsyncIterator[Entry]:
+    async def entries() -> AsyncIterator[StatementRow]:
         nonlocal count
-        async for entry in ledger.entries(
-            account,
-            since=selected.first,
-            until=selected.last,
-            newest_first=False,
-            page_size=_PAGE_ROWS,
-        ):
-            if selected.kind in {None, entry.kind}:
-                count += 1
-                yield entry
+        page: Statement | None = head
+        while page is not None:
+            for entry in page.rows:
+                if wanted.kind in {None, entry.kind}:
+                    count += 1
+                    yield entry
+            page = await anext(pages, None)
 
-    table = TextTable(_ENTRY_COLUMNS, right="amount balance held", to_file=output is not None)
-    with _opened(output) as stream:
+    async def rows() -> AsyncIterator[Sequence[tables.Cell]]:
+        yield tables.balance_cells(head, is_opening=True)
+        async for entry in entries():
+            yield tables.account_cells(entry)
+        yield tables.balance_cells(head, is_opening=False)
+
+    with new_output(wanted.output) as stream:
         if as_json:
             async for entry in entries():
                 stream.write(encode_exact(entry) + b"\n")
-            return count
-        async for lines in table.stream(_entry_row(entry) async for entry in entries()):
-            stream.write("".join(f"{line}\n" for line in lines).encode())
-        if not count:
-            stream.write(f"{printable(account)} has no matching entries\n".encode())
+        elif wanted.form in {None, "table"}:
+            period = f"{wanted.first or 'the beginning'} to {wanted.last or 'the end'}"
+            title = f"{account} in {head.currency}, from {period}, {tables.basis_of(head)}"
+            stream.write(f"{printable(title)}\n".encode())
+            await _write_rows(
+                stream, _SHOWN, (_shown(row, head.by) async for row in rows()), wanted
+            )
+        else:
+            await _write_rows(stream, tables.ACCOUNT_COLUMNS, rows(), wanted)
     return count
 
 
-def _entry_row(entry: Entry) -> tuple[str, ...]:
-    amounts = (f"{entry.amount:f}", f"{entry.balance:f}", f"{entry.held:f}", entry.currency)
-    texts = (", ".join(entry.counterparties), entry.memo, entry.reference, entry.transfer)
-    return (entry.date, entry.kind, *amounts, *(text or "" for text in texts))
+def _shown(row: Sequence[tables.Cell], by: str) -> list[tables.Cell]:
+    """Select the cells of the table. Its `date` is the date or time by which it is sorted."""
+    cells = dict(zip(tables.ACCOUNT_COLUMNS, row, strict=True))
+    if not cells["transfer"]:
+        cells["memo"] = ""  # the title names the basis
+    if by == "time":
+        cells["date"] = cells["recorded"]
+    return [cells[name] for name in _SHOWN]
 
 
 async def _write_records(
-    ledger: LedgerClient, user: str, selected: FilterOptions, output: Path | None, *, as_json: bool
+    ledger: LedgerClient, user: str, wanted: StatementOptions, *, as_json: bool
 ) -> int:
-    """Write a user's records as CSV or as JSON Lines, and return their number."""
-    count, after = 0, None
-    with ExitStack() as opened:
-        stream: BinaryIO | None = None
-        while stream is None or after is not None:
-            page = await ledger.history_page(
-                user,
-                limit=_PAGE_ROWS,
-                after=after,
-                order="asc",
-                since=selected.first,
-                until=selected.last,
-                kind=selected.kind,
-            )
-            if stream is None:  # create the file only after the first response
-                stream = opened.enter_context(_opened(output))
-                stream.write(b"" if as_json else _BYTE_ORDER_MARK + _csv_line(COLUMNS))
-            for item in page.transactions:
-                stream.write(
-                    msgspec.json.encode(item) + b"\n" if as_json else _csv_line(cells_of(item))
-                )
-            count, after = count + len(page.transactions), page.next
+    """Write a user's records, and return their number."""
+    items = (_records_by_date if wanted.by == "date" else _records)(ledger, user, wanted)
+    item, count = await anext(items, None), 0  # create the file only after the first response
+
+    async def rest() -> AsyncIterator[HistoryItem]:
+        nonlocal item, count
+        while item is not None:
+            count += 1
+            yield item
+            item = await anext(items, None)
+
+    with new_output(wanted.output) as stream:
+        if as_json:
+            async for one in rest():
+                stream.write(msgspec.json.encode(one) + b"\n")
+        else:
+            zone = wanted.zone
+            rows = (tables.record_cells(one, zone) async for one in rest())
+            wanted = replace(wanted, form=wanted.form or "csv")
+            await _write_rows(stream, tables.RECORD_COLUMNS, rows, wanted)
     return count
+
+
+async def _records(
+    ledger: LedgerClient, user: str, wanted: StatementOptions
+) -> AsyncIterator[HistoryItem]:
+    (since, until), after = wanted.period(), None
+    while True:
+        page = await ledger.history_page(
+            user,
+            limit=_PAGE_ROWS,
+            after=after,
+            order="asc",
+            since=since,
+            until=until,
+            kind=wanted.kind,
+        )
+        for item in page.transactions:
+            yield item
+        if (after := page.next) is None:
+            return
+
+
+async def _records_by_date(
+    ledger: LedgerClient, user: str, wanted: StatementOptions
+) -> AsyncIterator[HistoryItem]:
+    """Read the whole history, and sort the records of the period in memory."""
+    (first, last), zone = wanted.period(needs_day=True), wanted.zone
+    dated = []
+    async for item in _records(ledger, user, replace(wanted, first=None, last=None)):
+        day = tables.record_date(item, zone).isoformat()
+        if (first or day) <= day <= (last or day):
+            dated.append((day, item))
+    for _, item in sorted(dated, key=lambda pair: pair[0]):
+        yield item
+
+
+async def _write_rows(
+    stream: BinaryIO,
+    columns: Sequence[str],
+    rows: AsyncIterator[Sequence[tables.Cell]],
+    wanted: StatementOptions,
+) -> None:
+    if wanted.form == "csv":
+        stream.write(tables.BYTE_ORDER_MARK + tables.csv_line(columns))
+        async for row in rows:
+            stream.write(tables.csv_line(row))
+    elif wanted.form == "xlsx":
+        from bitnexus.node.reports.workbook import EXACT_DIGITS, WorkbookLimitError, new_sheet
+
+        try:
+            with new_sheet(stream, columns) as sheet:
+                async for row in rows:
+                    sheet.add(row)
+        except WorkbookLimitError as error:
+            raise CommandError(str(error), ExitCode.USAGE) from error
+        if sheet.inexact:
+            print_note(
+                f"wrote {counted(sheet.inexact, 'amount')} as text, which sums ignore, because a "
+                f"spreadsheet would round numbers with more than {EXACT_DIGITS} digits"
+            )
+    else:
+        table = TextTable(columns, right="amount balance held", to_file=wanted.output is not None)
+        async for lines in table.stream(list(map(tables.cell_text, row)) async for row in rows):
+            stream.write("".join(f"{line}\n" for line in lines).encode())
 
 
 @with_options(timeout=30.0)
@@ -244,31 +360,8 @@ def users(
     nodes.call(work)
 
 
-def cells_of(item: HistoryItem) -> tuple[str, ...]:
-    """Return the CSV cells of a transaction, with formulas escaped."""
-    payload = item.payload
-    amount = amount_of(payload)
-    if amount is not None:
-        read = "amount" if amount_of({"amount": payload.get("amount")}) else "amount_cents"
-        payload = {name: value for name, value in payload.items() if name not in {read, "currency"}}
-    return (
-        item.timestamp[:_SECONDS_END].replace("T", " "),
-        as_text(item.kind),
-        "" if amount is None else f"{amount.value:f}",
-        "" if amount is None else as_text(amount.currency or ""),
-        "" if payload == {} else as_text(one_line(payload)),
-        item.id,
-        str(item.index),
-    )
-
-
-def as_text(cell: str) -> str:
-    """Prefix with an apostrophe anything that a spreadsheet would evaluate as a formula."""
-    return _FORMULA.sub(r"\1'", cell)
-
-
 @contextmanager
-def _opened(output: Path | None) -> Iterator[BinaryIO]:
+def new_output(output: Path | None) -> Iterator[BinaryIO]:
     """Open stdout or a new file. The file is removed if writing fails."""
     if output is None:
         sys.stdout.flush()
@@ -286,9 +379,3 @@ def _opened(output: Path | None) -> Iterator[BinaryIO]:
         raise CommandError(f"{output} already exists", ExitCode.ALREADY_THERE) from error
     except OSError as error:
         raise CommandError(f"{output}: {error.strerror}", ExitCode.INPUT) from error
-
-
-def _csv_line(cells: Sequence[str]) -> bytes:
-    line = io.StringIO()
-    csv.writer(line).writerow(cells)
-    return line.getvalue().encode()

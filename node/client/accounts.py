@@ -20,6 +20,7 @@ from bitnexus.node.account_types import (
     AccountPage,
     Entry,
     EntryPage,
+    Statement,
     Transfer,
     TransferPage,
     TrialBalance,
@@ -76,7 +77,7 @@ _TRANSFERS: Final = LEDGER_PATH + "transfers"
 _LARGEST_PAGE: Final = 1_000
 
 _Result = TypeVar("_Result", Account, Transfer)
-_Page = TypeVar("_Page", AccountPage, EntryPage, TransferPage, TrialBalance)
+_Page = TypeVar("_Page", AccountPage, EntryPage, Statement, TransferPage, TrialBalance)
 
 
 class AccountCalls(HttpCalls):
@@ -316,6 +317,35 @@ class AccountCalls(HttpCalls):
         async for page in self._pages(path, EntryPage, query):
             for entry in page.entries:
                 yield entry
+
+    async def statement(
+        self,
+        account: str,
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        by: By = "date",
+        time_zone: str = "UTC",
+        at_index: int | None = None,
+        consistency: Consistency = "linearizable",
+        page_size: int = 100,
+    ) -> AsyncIterator[Statement]:
+        """Yield the pages of a statement, oldest first and as of one block. Raises NotFoundError.
+
+        `since` and `until` are inclusive booking dates. With `by="time"`, they are recording times,
+        or days in `time_zone`. Every page has the opening and closing balance of the whole period.
+        """
+        query = _query(
+            **{"from": moment_text(since), "to": moment_text(until)},
+            by=by,
+            time_zone=_text("time_zone", time_zone),
+            at_index=at_index,
+            limit=page_size,
+            consistency=consistency,
+        )
+        path = f"{_ACCOUNTS}/{path_segment(account)}/statement"
+        async for page in self._pages(path, Statement, query):
+            yield page
 
     async def get_transfer(
         self,

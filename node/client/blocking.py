@@ -285,6 +285,7 @@ class Ledger:
     entries = _iterating(LedgerClient.entries)
     get_transfer = _blocking(LedgerClient.get_transfer)
     find_transfers = _iterating(LedgerClient.find_transfers)
+    statement = _iterating(LedgerClient.statement)
     trial_balance = _blocking(LedgerClient.trial_balance)
     receipt = _blocking(LedgerClient.receipt)
     block = _blocking(LedgerClient.block)

@@ -2,12 +2,14 @@
 
 import asyncio
 import itertools
+import shlex
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 
 import pytest
 
 from bitnexus import Ledger
 from tests.node.books_stage import served_books
+from tests.node.cli_stage import run
 
 _NUMBERS = itertools.count()
 
@@ -49,3 +51,16 @@ def served(tmp_path_factory):
         finally:
             stopped.set_result(None)
             running.result()
+
+
+@pytest.fixture
+def command(served):
+    """Run a command line, and check its exit code."""
+
+    def run_line(line, code=0, token="admin"):  # noqa: S107 - a name
+        environment = {"BITNEXUS_NODES": served.url, "BITNEXUS_TOKEN": served.tokens[token]}
+        result = run(*shlex.split(line, comments=True), env=environment)
+        assert code == result.code, result.stderr
+        return result
+
+    return run_line

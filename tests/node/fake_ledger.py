@@ -6,6 +6,7 @@ fail at is set by the test. Relies on the core alone.
 
 import asyncio
 import random
+from types import SimpleNamespace
 
 from nacl.signing import SigningKey
 
@@ -56,6 +57,9 @@ class _NoAccounts:
         return []
 
     listed = users
+
+    async def block(self, _):
+        return SimpleNamespace(transactions=(), size_bytes=0)
 
 
 class FakeNode:

@@ -1,32 +1,17 @@
 """The commands for accounts and transfers, against a follower of a real cluster."""
 
 import re
-import shlex
 from pathlib import Path
 
 import pytest
 
 from bitnexus.node.cli.errors import ExitCode
-from tests.node.books_thread import served
-from tests.node.cli_stage import run
+from tests.node.books_thread import command, served
 
-__all__ = ["served"]
+__all__ = ["command", "served"]
 pytestmark = pytest.mark.cluster
 
 README = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
-
-
-@pytest.fixture
-def command(served):
-    """Run a command line, and check its exit code."""
-    environment = {"BITNEXUS_NODES": served.url, "BITNEXUS_TOKEN": served.tokens["admin"]}
-
-    def run_line(line, code=0):
-        result = run(*shlex.split(line, comments=True), env=environment)
-        assert code == result.code, result.stderr
-        return result
-
-    return run_line
 
 
 def cells(result):
@@ -74,10 +59,11 @@ def test_holds_postings_and_reversals(served, command):
     assert "reversed" == command(f"transfer --reference r-{ada} --json").document["status"]
     assert "65.00 EUR\n" == command(f"balance {ada} --at {paid['timestamp']}").stdout
     assert "65.00 EUR\n" == command(f"balance {ada} --at-index {paid['index']}").stdout
-    rows = cells(command(f"statement {ada}"))
-    assert ["0.00", "100.00", "100.00", "100.00", "75.00", "75.00", "65.00", "75.00"] == [
-        row[3] for row in rows[1:]
+    rows = cells(command(f"statement {ada} --by time"))
+    assert ["100.00", "100.00", "100.00", "75.00", "75.00", "65.00", "75.00"] == [
+        row[3] for row in rows[3:-1]
     ]
+    assert ["closing balance", "75.00", "0.00"] == rows[-1]
     assert ["sum", "0.00", "EUR"] in cells(command("trial-balance"))
     assert [ada, "75.00", "EUR"] == cells(command(f"trial-balance {ada}"))[1]
 
@@ -107,12 +93,12 @@ def test_an_account_does_not_change_the_statement_of_a_user(served, command, tmp
     assert f"statement --account {ada}" in command(f"transactions {ada}").stderr
     written = command(f"statement {ada} --kind transfer --output {tmp_path}/ada.txt")
     assert written.stdout.startswith("wrote 1 entry of ")
-    assert 2 == len((tmp_path / "ada.txt").read_text().splitlines())
+    assert 5 == len((tmp_path / "ada.txt").read_text().splitlines())
     command(f"submit --user {ada} --kind note --payload 1")
     records = command(f"statement {ada} --json")
     assert ("note", True) == (records.document["kind"], "--account" in records.stderr)
     entries = command(f"statement {ada} --account --json").documents
-    assert ["0.00", "100.00"] == [one["balance"] for one in entries]
+    assert ["100.00"] == [one["balance"] for one in entries]
     command(f"statement unknown --account --output {tmp_path}/none.txt", ExitCode.NOT_FOUND)
     assert not (tmp_path / "none.txt").exists()
 

@@ -72,6 +72,7 @@ def test_all_the_commands_are_there():
         ("reverse",),
         ("balance",),
         ("trial-balance",),
+        ("journal",),
         ("submit",),
         ("transactions",),
         ("statement",),

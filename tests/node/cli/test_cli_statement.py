@@ -1,6 +1,7 @@
 """`bitnexus statement` and `bitnexus totals`, read back as a spreadsheet reads them."""
 
 import csv
+import datetime as dt
 import io
 import sys
 
@@ -9,7 +10,7 @@ import pytest
 from bitnexus import Ledger
 from bitnexus.node.api.shapes import HistoryItem
 from bitnexus.node.cli.output import TextTable, cut, width_of
-from bitnexus.node.cli.statement import as_text, cells_of
+from bitnexus.node.reports.tables import as_text, cell_text, record_cells
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 
@@ -71,6 +72,25 @@ def test_a_statement_of_some_days_and_a_kind(url):
             "transactions"
         ]
     )
+
+
+def test_records_have_the_imported_date_or_the_day_in_the_time_zone(url):
+    with Ledger(url) as ledger:
+        for day in ("2020-03-02", "2020-02-30", "2020-03-01", "2020-04-01"):
+            ledger.record_transaction(user_id="eve", kind="bank", payload={"date": day})
+
+    def dates(*options):
+        result = run("statement", "eve", "--node", url, *options)
+        assert 0 == result.code, result.stderr
+        return [row["date"] for row in table_in(result.stdout.encode())]
+
+    march, tokyo = ("--from", "2020-03-01", "--to", "2020-03-31"), ("--time-zone", "Asia/Tokyo")
+    assert ["2020-03-02", "2023-11-14", "2020-03-01", "2020-04-01"] == dates()
+    assert ["2020-03-01", "2020-03-02"] == dates(*march, "--by", "date")
+    assert "--by date" in run("statement", "eve", "--node", url, *march).stderr
+    assert [] == dates("--from", "2023-11-15")
+    assert "2023-11-15" == dates("--from", "2023-11-15", "--to", "2023-11-15", *tokyo)[1]
+    assert 2 == run("statement", "eve", "--node", url, "--time-zone", "Mars").code
 
 
 def test_a_statement_is_read_as_a_table(url, tmp_path):
@@ -152,10 +172,16 @@ def test_empty_history_and_empty_selection_have_different_messages(url, command)
 )
 def test_an_amount_beside_the_one_that_counts_is_in_the_details(payload, shown):
     item = HistoryItem(
-        id="", user_id="ada", kind="fee", payload=payload, index=1, position=0, timestamp=""
+        id="",
+        user_id="ada",
+        kind="fee",
+        payload=payload,
+        index=1,
+        position=0,
+        timestamp="2026-01-01T00:00:00Z",
     )
-    cells = cells_of(item)
-    assert shown == (cells[2], cells[4])
+    cells = record_cells(item, dt.UTC)
+    assert shown == (cell_text(cells[2]), cells[4])
 
 
 def test_columns_widen_and_the_header_stands_once():
