@@ -16,6 +16,7 @@ from bitnexus.node.cli.accounts import account_app, balance, trial_balance
 from bitnexus.node.cli.checkpoint import checkpoint_app
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import IndexCommand, NamesCommand, OneLineGroup
+from bitnexus.node.cli.import_command import import_file
 from bitnexus.node.cli.journal import journal
 from bitnexus.node.cli.ledger import block, receipt, submit, transaction, transactions
 from bitnexus.node.cli.member import member_app, transfer_leadership
@@ -94,6 +95,7 @@ app.add_typer(account_app, name="account", rich_help_panel=_ACCOUNTS)
 for account_command in (transfer, capture, void, reverse, balance, statement, trial_balance):
     app.command(rich_help_panel=_ACCOUNTS, cls=NamesCommand)(account_command)
 app.command(rich_help_panel=_ACCOUNTS)(journal)
+app.command("import", rich_help_panel=_ACCOUNTS)(import_file)
 for ledger_command in (submit, transaction, transactions, totals, users, receipt):
     app.command(rich_help_panel=_LEDGER)(ledger_command)
 app.command(rich_help_panel=_LEDGER, cls=IndexCommand)(block)

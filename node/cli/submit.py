@@ -122,10 +122,14 @@ class Summary:
             self.refused += 1
             self.codes.add(exit_code_of(outcome))
             return
-        self.recorded += 1
-        self.before += outcome.index <= known_index
-        self.first_index = min(outcome.index, self.first_index or outcome.index)
-        self.last_index = max(outcome.index, self.last_index or 0)
+        self.count(outcome.index, known_index)
+
+    def count(self, index: int, known_index: int = -1, number: int = 1) -> None:
+        """Count `number` transactions that are recorded in block `index`."""
+        self.recorded += number
+        self.before += number * (index <= known_index)
+        self.first_index = min(index, self.first_index or index)
+        self.last_index = max(index, self.last_index or 0)
 
     def __str__(self) -> str:
         text = f"{self.recorded:,} recorded"
@@ -186,7 +190,7 @@ def submit_file(
 ) -> None:
     """Record the transactions of a file and print the results, or preview them."""
     flags = {name: getattr(request, name, None) for name in FileOptions.__struct_fields__}
-    options = file_options(flags | {"user": user, "kind": kind}, request.mapping)
+    options = file_options(flags | {"user": user, "kind": kind}, request.mapping, FileOptions)
     is_whole = request.rest or request.again or request.dry_run
     with (
         _stopped_by_signals() as stopped,

@@ -1,4 +1,4 @@
-"""The command-line options of `bitnexus submit --file`."""
+"""The command-line options of `bitnexus submit --file` and `bitnexus import`."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ _column: Final = partial(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ImportRequest:
-    """The options of `submit --file`, except --user and --kind."""
+class FileRequest:
+    """The options that both commands have."""
 
     amount: Annotated[str | None, _column(help="The amount. Money out is negative.")] = None
     debit: Annotated[str | None, _column(help="Money out, instead of --amount.")] = None
@@ -105,6 +105,12 @@ class ImportRequest:
     again: Annotated[
         bool, file_option("--again", help="Record the whole file, even if it is already recorded.")
     ] = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImportRequest(FileRequest):
+    """The options of `submit --file`, except --user and --kind."""
+
     in_flight: Annotated[
         int,
         file_option(
@@ -114,3 +120,37 @@ class ImportRequest:
             help="How many batches to send at once. Above 1, file order is not preserved.",
         ),
     ] = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransfersRequest(FileRequest):
+    """The options of `import`. See `TransferOptions` for `user` and `kind`."""
+
+    account: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The account of a bank statement.")
+    ] = None
+    counter_account: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The other account of each of its rows.")
+    ] = None
+    kind: Annotated[
+        str | None, _column("--from", help="The debited account, or =NAME. (default: from)")
+    ] = None
+    user: Annotated[
+        str | None, _column("--to", help="The credited account, or =NAME. (default: to)")
+    ] = None
+    open_accounts: Annotated[
+        bool, typer.Option("--open-accounts", help="Open the accounts that do not exist.")
+    ] = False
+    floor: Annotated[
+        str, typer.Option(metavar="AMOUNT|none", help="The floor of the accounts that are opened.")
+    ] = "none"
+    opening_from: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="If --account has no entries, transfer the opening balance from this account.",
+        ),
+    ] = None
+    retry_declined: Annotated[
+        bool, typer.Option("--retry-declined", help="Submit declined rows again, under new ids.")
+    ] = False

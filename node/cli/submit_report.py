@@ -48,11 +48,11 @@ class ImportReport:
         """`unit` is `row` for a table and `line` for JSON."""
         self.file = file
         self._unit = unit
-        self._as_json = as_json
+        self.as_json = as_json
 
     def note(self, text: str) -> None:
         """Print a human-readable line, with or without --json."""
-        if self._as_json:
+        if self.as_json:
             sys.stderr.write(f"{printable(text)}\n")
         else:
             print_line(text)
@@ -68,7 +68,7 @@ class ImportReport:
         """List the first validation errors and raise CommandError."""
         shown = sorted(faults)[:SHOWN_FAULTS]
         for fault in shown:
-            if self._as_json:
+            if self.as_json:
                 write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})
             elif len(faults) > 1:
                 print_line(f"{self._unit} {fault.line}: {fault.detail}")

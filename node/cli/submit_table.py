@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -15,13 +16,15 @@ from bitnexus.node.imports.preview import Preview
 from bitnexus.node.imports.staging import Staging
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
+    from bitnexus.node.api.shapes import NewTransaction
     from bitnexus.node.cli.node_options import ClientOptions
-    from bitnexus.node.cli.submit_options import ImportRequest
+    from bitnexus.node.cli.submit_options import FileRequest
     from bitnexus.node.cli.submit_report import ImportReport
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.staging import StagedRow
     from bitnexus.node.imports.tables import Record, Skipped, Table
 
 
@@ -29,7 +32,7 @@ class TableImport:
     """A table that was read completely and has no invalid row."""
 
     def __init__(
-        self, table: Table, scratch: BinaryIO, request: ImportRequest, report: ImportReport
+        self, table: Table, scratch: BinaryIO, request: FileRequest, report: ImportReport
     ) -> None:
         """Read and stage all rows. Raises CommandError if a row is invalid or ambiguous."""
         self.staging = Staging(scratch, table.options.source)
@@ -40,7 +43,9 @@ class TableImport:
         self._copy = 0
         self._is_compared = False
         with reading(report.file), progress_bar("read", total=None) as move:
-            faults = list(islice(self.staging.load(_counting(table, move)), SHOWN_FAULTS + 1))
+            faults = list(
+                islice(self.staging.load(_counting(self._outcomes(), move)), SHOWN_FAULTS + 1)
+            )
         if faults:
             report.refuse(faults, ExitCode.INPUT)
         report.note_rows(list(self.staging.skipped), "skipped")
@@ -74,11 +79,11 @@ class TableImport:
             if not is_reachable:
                 warn("no node is reachable, so the output can include rows that are recorded")
             for entry in self._new_entries() if error is None else ():
-                write_json(entry.as_new())
+                write_json(self._document(entry))
         else:
             preview = Preview("row")
             for entry in self._new_entries():
-                preview.add(entry.line, entry.as_new())
+                preview.add(entry.line, self._sample(entry))
             print_fields((f"{role}:", column) for role, column in self._table.describe())
             self._report.show_preview(preview, self._counts(error))
         if error is not None:
@@ -128,6 +133,18 @@ class TableImport:
         for batch in batches(entries):
             yield batch, True
 
+    def _outcomes(self) -> Iterator[Record | Skipped | Fault]:
+        """Yield the rows to stage."""
+        return self._table.read()
+
+    def _document(self, entry: Entry) -> object:
+        """Return the request that records a row."""
+        return entry.as_new()
+
+    def _sample(self, entry: Entry) -> NewTransaction:
+        """Return a row as the preview shows it."""
+        return entry.as_new()
+
     def _counts(self, error: CommandError | None) -> str:
         matches = self.matches
         counts = f"{self.new_count:,} new, {len(matches.known):,} known"
@@ -144,17 +161,21 @@ class TableImport:
 
     async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
         """Select the set of row ids to use. Each completed `--again` import has its own set."""
-        self._copy, is_complete = await last_copy(ledger, self.staging)
+        self._copy, is_complete = await last_copy(self.staging, partial(self._recorded, ledger))
         is_again = self._request.again and not self._request.rest
         if is_again and is_complete and (self._copy or matches.known or matches.similar):
             self._copy += 1
         if self._copy:
+            for row in (row for row in self.staging if not row.has_own_id):
+                matches.known.pop(row.row, None)
+                matches.similar.pop(row.row, None)
             rows = (row for row in self.staging.rows(self._copy) if not row.has_own_id)
-            ids = {row.entry.id_bytes: row.row for row in rows}
-            for row in ids.values():
-                matches.known.pop(row, None)
-                matches.similar.pop(row, None)
-            matches.known |= {ids[one]: Match(one) for one in await committed(ledger, ids)}
+            matches.known |= await self._recorded(ledger, rows)
+
+    async def _recorded(self, ledger: LedgerClient, rows: Iterable[StagedRow]) -> dict[int, Match]:
+        """Return the rows whose ids are committed."""
+        ids = {row.entry.id_bytes: row.row for row in rows}
+        return {ids[one]: Match(one) for one in await committed(ledger, ids)}
 
     def _resolve(self) -> None:
         """Apply `--similar` and `--rest` to the possible duplicates, or raise CommandError."""
@@ -196,8 +217,10 @@ def _recorded_as(match: Match) -> str:
     return f"a recorded transaction: {match.description}".removesuffix(": ")
 
 
-def _counting(table: Table, move: Callable[[int], None]) -> Iterator[Record | Skipped | Fault]:
-    for count, outcome in enumerate(table.read()):
+def _counting(
+    outcomes: Iterator[Record | Skipped | Fault], move: Callable[[int], None]
+) -> Iterator[Record | Skipped | Fault]:
+    for count, outcome in enumerate(outcomes):
         if count % 1_000 == 0:
             move(count)
         yield outcome

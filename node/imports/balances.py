@@ -28,6 +28,11 @@ class _Account:
     ends: Counter[Decimal] = field(default_factory=Counter)
     """Counts +1 for the balance after each row and -1 for the balance before it. Whatever the row
     order, all balances cancel out except the opening and the closing balance."""
+    total: Decimal = Decimal(0)
+    first: tuple[Decimal, Decimal] | None = None
+    """The opening balance if the oldest row is first, and the closing balance if it is last."""
+    days: tuple[str, str] = ("", "")
+    """The dates of the first and the last row."""
 
 
 class BalanceCheck:
@@ -35,7 +40,7 @@ class BalanceCheck:
 
     def __init__(self, stated: Mapping[int, Decimal]) -> None:
         """`stated` maps the numbers of rows such as `Closing balance` to their balances."""
-        self._stated = {_rounded(balance): (row, balance) for row, balance in stated.items()}
+        self._stated = {rounded(balance): (row, balance) for row, balance in stated.items()}
         self.steps = 0
         """How many pairs of consecutive balances were compared."""
         self._accounts: defaultdict[Hashable, _Account] = defaultdict(_Account)
@@ -46,16 +51,26 @@ class BalanceCheck:
         self._first_miss: list[tuple[int, str] | None] = [None, None]
 
     def add(
-        self, row: int, account_key: Hashable, amount: Decimal, balance: Decimal | None
+        self,
+        row: int,
+        account_key: Hashable,
+        amount: Decimal,
+        balance: Decimal | None,
+        day: str | None = None,
     ) -> None:
         """Add the next row. `balance` is the balance after the row, if the row states it."""
         account = self._accounts[account_key]
+        if balance is not None and account.first is None:
+            before = EXACT.subtract(balance, EXACT.add(account.total, amount))
+            account.first = before, EXACT.add(balance, account.total)
+        account.total = EXACT.add(account.total, amount)
+        account.days = account.days[0] or day or "", day or ""
         if balance is None:
             account.between = EXACT.add(account.between, amount)
             self._has_gaps = True
             return
         for end, count in ((balance, 1), (EXACT.subtract(balance, amount), -1)):
-            key = _rounded(end)
+            key = rounded(end)
             self._stated.pop(key, None)
             account.ends[key] += count
             if not account.ends[key]:
@@ -66,8 +81,8 @@ class BalanceCheck:
             forward = EXACT.add(account.between, amount)
             backward = EXACT.minus(EXACT.add(account.between, account.amount))
             for direction, expected in enumerate((forward, backward)):
-                self._related += _rounded(change.copy_abs()) == _rounded(expected.copy_abs())
-                if _rounded(change) != _rounded(expected):
+                self._related += rounded(change.copy_abs()) == rounded(expected.copy_abs())
+                if rounded(change) != rounded(expected):
                     self._misses[direction] += 1
                     computed = EXACT.add(account.balance, expected)
                     detail = f"the balance is {balance:f}, but the amounts imply {computed:f}"
@@ -78,6 +93,19 @@ class BalanceCheck:
     def is_unrelated(self) -> bool:
         """True if the balance never changes by a row's amount, even ignoring the sign."""
         return self.steps >= _UNRELATED_STEPS and not self._related
+
+    def openings(self) -> list[Decimal]:
+        """Return the possible opening balances of a table of one account, the likeliest first."""
+        accounts = list(self._accounts.values())
+        if len(accounts) != 1 or (account := accounts[0]).first is None:
+            return []
+        ends = [balance for balance, count in account.ends.items() if count < 0]
+        both = account.first[0], EXACT.subtract(account.first[1], account.total)
+        ordered = [one for one, misses in zip(both, self._misses, strict=True) if not misses]
+        first_day, last_day = account.days
+        if first_day != last_day:
+            ordered = ordered[-1:] if first_day > last_day else ordered[:1]
+        return ordered or ends
 
     def mismatch(self) -> tuple[int, str] | None:
         """Return the first row whose balance contradicts the amounts, and a description."""
@@ -94,5 +122,6 @@ class BalanceCheck:
         return self._first_miss[self._misses.index(min(self._misses))]
 
 
-def _rounded(value: Decimal) -> Decimal:
+def rounded(value: Decimal) -> Decimal:
+    """Round a balance to the precision at which balances are compared."""
     return Decimal(f"{value:.{_DECIMALS}f}")

@@ -107,7 +107,7 @@ class Columns:
         if found:
             self.roles[role] = found[0]
         elif value != NO_COLUMN or role == "id_from":
-            flag = f"--{role.replace('_', '-')}"
+            flag = self._options.flag(role)
             constant = f" For that text in every row, pass `{flag} ={value}`."
             advice = constant if role in _CONSTANT_ROLES else ""
             raise TableError(f"{flag} {value}: no such column.{advice} {self._listing()}")

@@ -138,14 +138,14 @@ def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[En
         yield from _read_each(part, id_from)
 
 
-def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+def batches(entries: Iterable[Entry], max_bytes: int = BATCH_BYTES) -> Iterator[list[Entry]]:
     """Split entries into batches that fit into one request."""
     batch: list[Entry] = []
     size_bytes = 0
     for entry in entries:
         batch.append(entry)
         size_bytes += len(entry.raw) + len(entry.key or "")
-        if size_bytes >= BATCH_BYTES or len(batch) == BATCH_TRANSACTIONS:
+        if size_bytes >= max_bytes or len(batch) == BATCH_TRANSACTIONS:
             yield batch
             batch, size_bytes = [], 0
     if batch:

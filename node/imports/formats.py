@@ -26,7 +26,7 @@ _JSON_NAMES: Final = (".json", ".jsonl", ".ndjson")
 
 
 def open_file(
-    stream: BinaryIO, name: str, options: FileOptions
+    stream: BinaryIO, name: str, options: FileOptions, *, needs_table: bool = False
 ) -> Table | Callable[[], Iterator[Text]]:
     """Return a table, or for JSON a function that yields the transactions from the start.
 
@@ -43,15 +43,24 @@ def open_file(
     if stream.read(4) in {ZIP_SIGNATURE, XLS_SIGNATURE}:
         return _open_table(stream, None, options)
     head = next(chunks(), b"").lstrip()
-    if not head:
-        return lambda: iter(())
     if head[:1] not in b"{[" and not name.lower().endswith(_JSON_NAMES):
         return _open_table(stream, chunks, options)
+    if needs_table:
+        raise TableError(f"the file is {'JSON' if head else 'empty'}. Expected CSV or a workbook")
+    if not head:
+        return lambda: iter(())
     if flags := options.table_options():
         raise TableError(f"the file is JSON, and only tables accept {', '.join(flags)}")
     if are_lines(head):
         return lambda: split_lines(chunks())
     return lambda: split_values(chunks())
+
+
+def open_table(stream: BinaryIO, name: str, options: FileOptions) -> Table:
+    """Return a table. Raises like `open_file`, and also if the file is empty or is JSON."""
+    opened = open_file(stream, name, options, needs_table=True)
+    assert not callable(opened), "JSON was rejected"
+    return opened
 
 
 def _open_table(

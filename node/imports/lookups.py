@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _Item = TypeVar("_Item")
 _CONCURRENT_REQUESTS: Final = 16
-_PAGE_SIZE: Final = 1_000
+PAGE_SIZE: Final = 1_000
 
 
 class Rights(msgspec.Struct, frozen=True):
@@ -56,7 +56,7 @@ async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, R
         if lookup.receipt is not msgspec.UNSET:
             found[identifier] = lookup.receipt
 
-    await _for_each(ids, look_up)
+    await for_each(ids, look_up)
     return found
 
 
@@ -66,13 +66,14 @@ async def scan_histories(
     """Call `visit` with every transaction of the given users."""
 
     async def scan(user: str) -> None:
-        async for item in ledger.transactions(user, page_size=_PAGE_SIZE):
+        async for item in ledger.transactions(user, page_size=PAGE_SIZE):
             visit(item)
 
-    await _for_each(users, scan)
+    await for_each(users, scan)
 
 
-async def _for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[None]]) -> None:
+async def for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[None]]) -> None:
+    """Call `work` with each item, a few at a time."""
     remaining = iter(items)
     while group := list(islice(remaining, _CONCURRENT_REQUESTS)):
         for outcome in await asyncio.gather(*map(work, group), return_exceptions=True):

@@ -7,7 +7,7 @@ recorded transaction accounts for at most one row.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -23,7 +23,7 @@ from bitnexus.node.imports.staging import normalized, number_text
 from bitnexus.node.imports.tables import ROLE_KEYS, SOURCE_KEY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
     from bitnexus.node.api.shapes import HistoryItem, NewTransaction
     from bitnexus.node.client.ledger import LedgerClient
@@ -84,26 +84,29 @@ async def match_rows(
     for skipped in staging.skipped:  # Version 0.2 also recorded rows such as totals.
         matches.known.pop(skipped.row, None)
         matches.similar.pop(skipped.row, None)
-    if not table.is_dated:
-        # Without a date, an equal row can be another sale of the same item.
-        for row in staging:
-            if not row.has_own_id and row.row in matches.known:
-                matches.similar[row.row] = matches.known.pop(row.row)
+    doubt_undated(table, staging, matches)
     return matches
 
 
-async def last_copy(ledger: LedgerClient, staging: Staging) -> tuple[int, bool]:
+def doubt_undated(table: Table, staging: Staging, matches: Matches) -> None:
+    """Mark known rows without a date as similar, because they can be repeated sales."""
+    for row in () if table.is_dated else staging:
+        if not row.has_own_id and row.row in matches.known:
+            matches.similar[row.row] = matches.known.pop(row.row)
+
+
+async def last_copy(
+    staging: Staging, recorded: Callable[[list[StagedRow]], Awaitable[dict[int, Match]]]
+) -> tuple[int, bool]:
     """Return how many copies `--again` has started, and whether the last copy is complete."""
     copy = 0
     while True:
-        ids = (row.entry.id_bytes for row in staging.rows(copy + 1) if not row.has_own_id)
-        first = last = next(ids, None)
-        if first is None or not await committed(ledger, [first]):
+        rows = (row for row in staging.rows(copy + 1) if not row.has_own_id)
+        first = next(rows, None)
+        if first is None or not await recorded([first]):
             return copy, True
         copy += 1
-        for last in ids:  # noqa: B007 - only the last id is needed
-            pass
-        if not await committed(ledger, [last or first]):
+        if not await recorded([*deque(rows, maxlen=1)] or [first]):
             return copy, False
 
 

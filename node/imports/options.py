@@ -9,7 +9,7 @@ decimal = "comma"
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 
@@ -58,7 +58,12 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     def table_options(self) -> list[str]:
         """Return the flags that are set and that apply only to tables."""
         names = (name for name in self.__struct_fields__ if name not in {"id_from", "encoding"})
-        return [f"--{name.replace('_', '-')}" for name in names if getattr(self, name) is not None]
+        return [self.flag(name) for name in names if getattr(self, name) is not None]
+
+    def flag(self, name: str) -> str:
+        """Return the command-line flag of a field."""
+        key = self.__struct_encode_fields__[self.__struct_fields__.index(name)]
+        return f"--{key.replace('_', '-')}"
 
     def column_names(self) -> list[str]:
         """Return the option values that select a column by its name."""
@@ -70,22 +75,35 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ]
 
 
-def file_options(flags: dict[str, object], mapping: Path | None) -> FileOptions:
+class TransferOptions(FileOptions, frozen=True, kw_only=True):
+    """How to read transfers. A positive amount moves from the account `kind` to `user`."""
+
+    user: str | None = msgspec.field(default=None, name="to")
+    kind: str | None = msgspec.field(default=None, name="from")
+    account: str | None = None
+    counter_account: str | None = None
+
+
+_Options = TypeVar("_Options", bound=FileOptions)
+
+
+def file_options(flags: dict[str, object], mapping: Path | None, shape: type[_Options]) -> _Options:
     """Merge command-line flags over the settings of a mapping file. Raises ConfigError."""
-    saved = FileOptions() if mapping is None else _convert(read_toml(mapping), mapping)
+    saved = shape() if mapping is None else _convert(read_toml(mapping), mapping, shape)
+    keys = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
     # An empty flag leaves the mapping file's setting in place. Without a mapping file, the empty
     # value is kept so that the reader rejects it.
     given = {
-        name: ",".join(value) if isinstance(value, list) else value
+        keys[name]: ",".join(value) if isinstance(value, list) else value
         for name, value in flags.items()
         if value is not None and (value != "" or mapping is None)
     }
-    return _convert(msgspec.structs.asdict(saved) | given, mapping)
+    return _convert(msgspec.to_builtins(saved) | given, mapping, shape)
 
 
-def _convert(given: dict[str, object], mapping: Path | None) -> FileOptions:
+def _convert(given: dict[str, object], mapping: Path | None, shape: type[_Options]) -> _Options:
     try:
-        return msgspec.convert(given, FileOptions)
+        return msgspec.convert(given, shape)
     except msgspec.ValidationError as error:
         detail = str(error).replace("`", "'")
         raise ConfigError(file=mapping or Path(), key="", detail=detail) from error

@@ -10,7 +10,7 @@ import re
 from contextlib import suppress
 from decimal import Decimal
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from bitnexus.node.amounts import EXACT, Amount
@@ -64,7 +64,7 @@ class Record(NamedTuple):
     amount: Amount | None
     day: str | None
     """The date as YYYY-MM-DD."""
-    payload: dict[str, str]
+    payload: dict[str, Any]
     """The values of `ROLE_KEYS`, and the other cells under their column names."""
     cells: list[str]
     """The cells that describe the row, in column order: all but the user and the money."""
@@ -96,6 +96,8 @@ class Table:
         """For CSV, returns the rows that a given delimiter produces."""
         self.warnings: list[str] = []
         """Set by `read`."""
+        self.openings: list[Decimal] = []
+        """The possible balances before the first transaction. Set by `read`."""
         self._rows = rows
         self._skip = _row_ranges("--skip-rows", options.skip_rows)
         self._keep = _row_ranges("--keep-rows", options.keep_rows)
@@ -147,7 +149,7 @@ class Table:
         for role in found.keys() & {"amount", "debit", "credit"} if self._money.mark else ():
             found[role] += f", decimal {self._money.mark}"
         fields = self.options.__struct_fields__
-        return [(role.replace("_", "-"), found[role]) for role in fields if role in found]
+        return [(self.options.flag(role)[2:], found[role]) for role in fields if role in found]
 
     def read(self) -> Iterator[Record | Skipped | Fault]:
         """Yield the outcome of each row that is not blank, and then any balance mismatch.
@@ -177,7 +179,7 @@ class Table:
                 total, count = EXACT.add(total, amount), count + 1
                 if "balance" in self.columns.roles and self.columns.has_amount:
                     balance = self._money.balance(padded)
-                    by_currency.add(row, currency, amount, balance)
+                    by_currency.add(row, currency, amount, balance, record.day)
                     by_user.add(row, (record.user, currency), amount, balance)
             except CellError as error:
                 is_valid = False
@@ -231,6 +233,7 @@ class Table:
                 "amount, pass `--amount COLUMN`."
             )
         mismatch = by_currency.mismatch()
+        self.openings = [] if mismatch else by_currency.openings()
         is_per_user = 2 * by_user.steps >= by_currency.steps and by_user.steps
         if mismatch is None or (is_per_user and by_user.mismatch() is None):
             return
@@ -332,9 +335,7 @@ class Table:
         columns, options = self.columns, self.options
         for role in ("user", "kind", "id_from"):
             if role in columns.roles and not columns.value(role, cells).strip():
-                raise CellError(
-                    f"{columns.name(role)} is empty, but --{role.replace('_', '-')} needs it"
-                )
+                raise CellError(f"{columns.name(role)} is empty, but {options.flag(role)} needs it")
         payload = {
             key: str(cells[at])
             for at, key in self._keys.items()

@@ -29,9 +29,17 @@ EXACT_DIGITS: Final = 15
 _FIRST_YEAR: Final = 1901
 """Spreadsheets disagree about earlier dates."""
 _WIDTHS: Final = {
-    "memo": 40, "details": 60, "counterparty": 28, "transfer": 38, "id": 38,
-    "recorded": 19, "time_utc": 19, "date": 11, "status": 10, "currency": 10,
-}  # fmt: skip
+    "memo": 40,
+    "details": 60,
+    "counterparty": 28,
+    "transfer": 38,
+    "id": 38,
+    "recorded": 19,
+    "time_utc": 19,
+    "date": 11,
+    "status": 10,
+    "currency": 10,
+}
 _WIDTH: Final = 16
 
 

@@ -73,6 +73,7 @@ def test_all_the_commands_are_there():
         ("balance",),
         ("trial-balance",),
         ("journal",),
+        ("import",),
         ("submit",),
         ("transactions",),
         ("statement",),

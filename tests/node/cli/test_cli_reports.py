@@ -53,8 +53,13 @@ def payer(served):
             ledger.open_account(name, currency="EUR", floor=None)
         ledger.transfers(
             NewTransfer(
-                source="payer", target=text, memo=text, reference=text,
-                amount="1.5", currency="EUR", date=f"2020-03-{31 - number:02}",
+                source="payer",
+                target=text,
+                memo=text,
+                reference=text,
+                amount="1.5",
+                currency="EUR",
+                date=f"2020-03-{31 - number:02}",
             )
             for number, text in enumerate(TEXTS)
         )

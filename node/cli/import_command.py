@@ -1,0 +1,28 @@
+"""`bitnexus import`: records a bank statement or a list of transfers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from bitnexus.node.cli.node_options import ClientOptions, with_options
+from bitnexus.node.cli.submit_options import TransfersRequest
+
+
+@with_options(timeout=30.0)
+def import_file(
+    file: Annotated[Path, typer.Argument(help="A CSV or TSV file, or a workbook.")],
+    *,
+    request: TransfersRequest,
+    nodes: ClientOptions,
+) -> None:
+    """Import a list of transfers, or the bank statement of an account, in file order.
+
+    If a row is invalid, nothing is recorded. Recorded rows are skipped, so the same command resumes
+    an interrupted import. --json prints one object per row.
+    """
+    from bitnexus.node.cli.import_transfers import import_transfers
+
+    import_transfers(nodes, file, request)

@@ -1,0 +1,419 @@
+"""Decides which rows `bitnexus import` records as transfers, and records them in file order."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import replace
+from decimal import Decimal
+from functools import reduce
+from typing import TYPE_CHECKING, BinaryIO, Final
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.consensus.accounts.amounts import canonical_amount, to_units
+from bitnexus.consensus.currencies import DECIMALS
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.amounts import EXACT
+from bitnexus.node.api.shapes import NewTransaction
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.files import open_scratch_file
+from bitnexus.node.cli.lines import Pipe, open_input
+from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
+from bitnexus.node.cli.submit import Summary
+from bitnexus.node.cli.submit_report import ImportReport, reading
+from bitnexus.node.cli.submit_table import TableImport
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.imports.balances import rounded
+from bitnexus.node.imports.entries import Fault, batches
+from bitnexus.node.imports.formats import open_table
+from bitnexus.node.imports.lookups import for_each, read_rights
+from bitnexus.node.imports.matching import Match, Matches, doubt_undated
+from bitnexus.node.imports.options import CONSTANT, TransferOptions, file_options
+from bitnexus.node.imports.tables import Record, Skipped
+from bitnexus.node.imports.transfers import (
+    Attempt,
+    PostedEntries,
+    Row,
+    latest_attempts,
+    staged_record,
+)
+from bitnexus.node.input.account_requests import encode_transfer
+from bitnexus.node.input.operations import open_operation
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from pathlib import Path
+
+    from bitnexus.node.account_types import Account, Transfer
+    from bitnexus.node.cli.node_options import ClientOptions
+    from bitnexus.node.cli.submit_options import TransfersRequest
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.lookups import Rights
+    from bitnexus.node.imports.staging import StagedRow
+    from bitnexus.node.imports.tables import Table
+    from bitnexus.node.input.account_requests import NewTransfer
+
+_BATCH_BYTES: Final = 256 << 10
+"""Staged rows of this size fit into an ordered batch of 1 MiB."""
+_NO_CURRENCY: Final = "XXX"
+"""The ISO 4217 placeholder, which stands in until the accounts are read."""
+_SHOWN_ACCOUNTS: Final = 10
+_DECLINED: Final = Match(None)
+
+
+def import_transfers(nodes: ClientOptions, file: Path, request: TransfersRequest) -> None:
+    """Record the rows of a table as transfers and print the results, or preview them."""
+    options = _options(request)
+    if request.retry_declined and not request.again:
+        request = replace(request, rest=True)
+    report = ImportReport(file, "row", as_json=nodes.as_json)
+    with open_input(file, is_whole=True) as stream, open_scratch_file() as scratch:
+        assert not isinstance(stream, Pipe), "the whole input was read"
+        with reading(file):
+            table = open_table(stream, file.name, options)
+        rows = TransferImport(table, scratch, request, report, account=options.account)
+        if request.dry_run:
+            rows.preview(nodes)
+        else:
+            nodes.call(rows.compare)
+            if not rows.declined:
+                rows.refuse_if_recorded()
+            try:
+                nodes.call(rows.record)
+            except CommandError as error:
+                detail = f"{error}; {rows.summary}; run the command again to resume"
+                raise CommandError(detail, error.exit_code) from error
+        rows.end()
+
+
+def _options(request: TransfersRequest) -> TransferOptions:
+    """Merge the flags with the mapping file, and select the columns of both accounts."""
+    flags = {name: getattr(request, name) for name in TransferOptions.__struct_fields__}
+    options = file_options(flags, request.mapping, TransferOptions)
+    if options.account is None and options.counter_account is None:
+        user, kind = options.user or "to", options.kind or "from"
+    elif (
+        options.account
+        and options.user is None
+        and (options.kind is None) != (options.counter_account is None)
+    ):
+        user, kind = (
+            CONSTANT + options.account,
+            options.kind or f"{CONSTANT}{options.counter_account}",
+        )
+    else:
+        advice = "or `--from COLUMN` if a column names the counter-account"
+        detail = (
+            f"for a bank statement, pass `--account NAME` and `--counter-account NAME`, {advice}"
+        )
+        raise CommandError(detail, ExitCode.USAGE)
+    return msgspec.structs.replace(options, user=user, kind=kind)
+
+
+class TransferImport(TableImport):
+    """A bank statement or a list of transfers that was read completely and has no invalid row."""
+
+    def __init__(
+        self,
+        table: Table,
+        scratch: BinaryIO,
+        request: TransfersRequest,
+        report: ImportReport,
+        *,
+        account: str | None,
+    ) -> None:
+        """`account` is the account of a bank statement, or None for a list of transfers."""
+        self.summary = Summary()
+        self.declined: dict[int, Attempt] = {}
+        """The rows whose latest attempt was declined."""
+        self._wanted = request
+        self._statement_of = account
+        self._days: set[str] = set()
+        self._currencies: dict[str, str] = {}
+        self._missing: list[str] = []
+        self._opening: Row | None = None
+        if not table.columns.has_amount:
+            detail = "no column contains the amount. Pass `--amount COLUMN`"
+            raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
+        super().__init__(table, scratch, request, report)
+
+    async def compare(self, ledger: LedgerClient) -> None:
+        """Check the rows against the accounts and their entries. Raises CommandError."""
+        rights = await read_rights(ledger)
+        self._check_rights(rights)
+        existing = await self._check_accounts(ledger, rights)
+        posted = PostedEntries()
+        await posted.read(ledger, {row.account for row in self._rows()} & existing, self._days)
+        matches = await self._match(ledger, posted)
+        await self._choose_copy(ledger, matches)
+        self.matches, self._is_compared = matches, True
+        self._resolve()
+        for line in list(self.declined):
+            if matches.known.get(line, _DECLINED) != _DECLINED:
+                del self.declined[line]  # a similar transfer stands in for it
+            elif self._wanted.retry_declined:
+                matches.known.pop(line, None)
+        await self._reconcile(ledger, posted, is_readable=self._statement_of in existing)
+        for name in self._missing if self._wanted.dry_run else ():
+            self._report.note(f"would open {name} in {self._currencies[name]}")
+
+    async def record(self, ledger: LedgerClient) -> None:
+        """Open the missing accounts, and record the new rows, one ordered batch at a time."""
+        for name in self._missing:
+            currency = self._currencies[name]
+            await ledger.open_account(name, currency=currency, floor=self._floor)
+            self._report.note(f"opened {name} in {currency}")
+        if self._opening is not None:
+            new = self._opening.transfer(self._currencies[self._opening.account])
+            await ledger.transfer(
+                *(new.source, new.target, new.amount, new.currency),
+                date=new.date,
+                memo="Opening balance",
+                if_version={self._opening.account: 1},  # a concurrent import must not repeat it
+            )
+        known = deque(sorted(self.matches.known))
+        self.summary.known = len(self.matches.known.keys() - self.declined.keys())
+        self.summary.skipped = len(self.staging.skipped)
+        with progress_bar("import", total=self.new_count) as move:
+            for batch in batches(self._new_entries(), _BATCH_BYTES):
+                transfers = await ledger.transfers(map(self._document, batch))
+                for entry, transfer in zip(batch, transfers, strict=True):
+                    self._show_known(known, entry.line)
+                    self._note(entry.line, transfer)
+                move(self.summary.recorded)
+        self._show_known(known, None)
+
+    def end(self) -> None:
+        """List the declined rows of this run and of earlier runs. Raises CommandError if any."""
+        is_retried = self._wanted.dry_run and self._wanted.retry_declined
+        notes = [(line, _decline_text(one.transfer)) for line, one in sorted(self.declined.items())]
+        self._report.note_rows(notes, "would retry declined" if is_retried else "declined")
+        if not (self._wanted.dry_run or self._report.as_json):
+            print_line(f"{self.summary}{f', {len(notes):,} declined' * bool(notes)}")
+        if notes and not is_retried:
+            detail = f"the ledger declined {counted(len(notes), 'row')}"
+            advice = "Remove the cause, and run the command again with `--retry-declined`."
+            raise CommandError(f"{self._report.file}: {detail}. {advice}", ExitCode.DECLINED)
+
+    @property
+    def _floor(self) -> str | None:
+        return None if self._wanted.floor.lower() == "none" else self._wanted.floor
+
+    def _outcomes(self) -> Iterator[Record | Skipped | Fault]:
+        for outcome in self._table.read():
+            yield self._checked(outcome) if isinstance(outcome, Record) else outcome
+
+    def _checked(self, record: Record) -> Record | Skipped | Fault:
+        staged = staged_record(self._table, record)
+        row = msgspec.convert({**staged.payload, "key": "key"}, Row)
+        if not row.amount:
+            return Skipped(record.row, "the amount is zero")
+        if row.amount < 0 and self._statement_of is None:
+            detail = "the amount is negative. For a bank statement, pass `--account NAME`"
+            return Fault(record.row, detail)
+        try:
+            encode_transfer(row.transfer(_NO_CURRENCY))
+        except InvalidTransactionError as error:
+            return Fault(record.row, str(error))
+        self._days.update([row.date] if row.date else [])
+        return staged
+
+    def _rows(self) -> Iterator[Row]:
+        return (Row.of(one.entry) for one in self.staging)
+
+    def _document(self, entry: Entry) -> NewTransfer:
+        row, declined = Row.of(entry), self.declined.get(entry.line)
+        currency = self._currencies.get(row.account) or self._currencies.get(
+            row.other, _NO_CURRENCY
+        )
+        return row.transfer(currency, 0 if declined is None else declined.number + 1)
+
+    def _sample(self, entry: Entry) -> NewTransaction:
+        new, row = self._document(entry), Row.of(entry)
+        amount = new.amount if self._statement_of is None else f"{row.amount:f}"
+        currency = None if new.currency == _NO_CURRENCY else new.currency
+        fields = {"date": row.date, "amount": amount, "currency": currency, "memo": row.memo}
+        payload = {name: value for name, value in fields.items() if value}
+        return NewTransaction(
+            user_id=f"from {new.source}", kind=f"to {new.target}", payload=payload
+        )
+
+    def _check_rights(self, rights: Rights) -> None:
+        if not {"transfer", "read"} <= set(rights.may):
+            detail = "the token needs the rights `transfer` and `read`; nothing was recorded"
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.NOT_ALLOWED)
+        faults = [
+            Fault(row.line, f"the token is not scoped to the account {row.debited!r}")
+            for row in (self._rows() if rights.users else ())
+            if not rights.allows(row.debited)
+        ]
+        if faults:
+            self._report.refuse(faults, ExitCode.NOT_ALLOWED)
+
+    async def _check_accounts(self, ledger: LedgerClient, rights: Rights) -> set[str]:
+        """Check that every amount fits its accounts. Return the accounts that could be read."""
+        accounts: dict[str, Account] = {}
+
+        async def look_up(name: str) -> None:
+            try:
+                accounts[name] = await ledger.account(name)
+            except NotFoundError:
+                self._missing.append(name)
+
+        names = {name for row in self._rows() for name in (row.account, row.other)}
+        names |= {self._wanted.opening_from} if self._wanted.opening_from else set()
+        await for_each(filter(rights.allows, names), look_up)
+        self._missing.sort()
+        if self._missing and not self._wanted.open_accounts:
+            shown = ", ".join(map(repr, self._missing[:_SHOWN_ACCOUNTS]))
+            detail = f"the ledger lacks {counted(len(self._missing), 'account')}: {shown}"
+            advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
+            raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
+        if (
+            self._missing
+            and (self._floor or "-").startswith("-")
+            and "administer" not in rights.may
+        ):
+            detail = "opening an account below a floor of 0 needs the right `administer`"
+            raise CommandError(f"{detail}. Pass `--floor 0`.", ExitCode.NOT_ALLOWED)
+        self._currencies = {name: one.currency for name, one in accounts.items()}
+        misfits = ((row.line, self._misfit(row, accounts)) for row in self._rows())
+        if faults := [Fault(line, detail) for line, detail in misfits if detail]:
+            self._report.refuse(faults, ExitCode.INPUT)
+        for name in self._missing:
+            default = self._currencies.get(self._statement_of or "", _NO_CURRENCY)
+            open_operation(
+                name, currency=self._currencies.setdefault(name, default), floor=self._floor
+            )
+        return set(accounts)
+
+    def _misfit(self, row: Row, accounts: dict[str, Account]) -> str | None:
+        """Return why a row does not fit its accounts. A missing account gets the row's currency."""
+        names = row.account, row.other
+        currency = row.currency or next(filter(None, map(self._currencies.get, names)), None)
+        if currency is None:
+            return "the currency is unknown. Pass `--currency =EUR` or another code"
+        for name in names:
+            if (own := self._currencies.setdefault(name, currency)) != currency:
+                return f"the amount is in {currency}, but account {name!r} is in {own}"
+            decimals = accounts[name].decimals if name in accounts else DECIMALS.get(currency)
+            if decimals is None and name in self._missing:
+                return f"{currency} has no standard decimals, so open account {name!r} first"
+            if (
+                decimals is not None
+                and to_units(canonical_amount(f"{row.amount:f}"), decimals) is None
+            ):
+                return f"{row.amount:f} has more than the {decimals} decimals of account {name!r}"
+        return None
+
+    async def _match(self, ledger: LedgerClient, posted: PostedEntries) -> Matches:
+        """Classify the rows. A declined row is known, as `_DECLINED`."""
+        matches = Matches()
+        for one in self.staging:
+            row = Row.of(one.entry)
+            if not one.has_own_id and (match := posted.take(row.account, row.id_of())):
+                matches.known[row.line] = match
+        attempts = await latest_attempts(
+            ledger, (row for row in self._rows() if row.line not in matches.known)
+        )
+        for one in (one for one in self.staging if one.row in attempts):
+            row, transfer = Row.of(one.entry), attempts[one.row].transfer
+            if transfer.status == "declined":
+                self.declined[row.line] = attempts[row.line]
+                continue
+            match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
+            is_changed = one.has_own_id and not row.equals(transfer)
+            (matches.conflicts if is_changed else matches.known)[row.line] = match
+        for row in self._rows():
+            if row.line in matches.known or row.line in matches.conflicts:
+                continue
+            is_sent = row.line not in self.declined or self._wanted.retry_declined
+            if near := is_sent and posted.take_near(row, needs_other=self._statement_of is None):
+                (matches.known if near[1] else matches.similar)[row.line] = near[0]
+        doubt_undated(self._table, self.staging, matches)
+        for line in self.declined.keys() - matches.similar.keys():
+            matches.known.setdefault(line, _DECLINED)
+        return matches
+
+    async def _recorded(self, ledger: LedgerClient, rows: Iterable[StagedRow]) -> dict[int, Match]:
+        attempts = await latest_attempts(ledger, (Row.of(one.entry) for one in rows))
+        return {line: Match(UUID(one.transfer.id).bytes) for line, one in attempts.items()}
+
+    async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
+        await super()._choose_copy(ledger, matches)
+        if self._copy:  # the declines of an earlier copy no longer count
+            rows = (Row.of(one.entry) for one in self.staging.rows(self._copy))
+            attempts = (await latest_attempts(ledger, rows)).items()
+            self.declined = {line: one for line, one in attempts if one.transfer.reason}
+            matches.known |= dict.fromkeys(self.declined, _DECLINED)
+
+    async def _reconcile(
+        self, ledger: LedgerClient, posted: PostedEntries, *, is_readable: bool
+    ) -> None:
+        """Check that the account will end with the file's closing balance. Raises CommandError."""
+        name, openings, source = self._statement_of, self._table.openings, self._wanted.opening_from
+        if name is None or not openings or not (is_readable or name in self._missing):
+            if source is not None:
+                detail = "--opening-from needs a bank statement with a running balance"
+                raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
+            return
+        last_day, known = max(self._days, default=None), self.matches.known
+        account = await ledger.account(name, at=last_day, by="date") if is_readable else None
+        total = _sum(row.amount for row in self._rows())
+        rows = (row for row in self._rows() if known.get(row.line, _DECLINED) == _DECLINED)
+        expected = _sum([account.balance if account else Decimal(0), *(row.amount for row in rows)])
+        is_empty = account is None or account.version == 1
+        if source is not None and openings[0] and is_empty:
+            first_day, amount = min(self._days, default=None), rounded(openings[0]).normalize(EXACT)
+            self._opening = Row(account=name, other=source, amount=amount, date=first_day)
+            self._report.note(f"opening balance: {amount:f} from {source}")
+            expected = EXACT.add(expected, amount)
+        # A download can end in the middle of a day that the ledger has in full.
+        ends = {
+            rounded(expected),
+            rounded(EXACT.subtract(expected, _sum(posted.amounts_on(last_day)))),
+        }
+        closings = [EXACT.add(opening, total) for opening in openings]
+        if ends.isdisjoint(map(rounded, closings)):
+            advice = (
+                "Pass `--opening-from ACCOUNT` to record the file's opening balance"
+                if is_empty
+                else "Import the missing periods first"
+            )
+            raise CommandError(
+                f"{self._report.file}: the file ends with a balance of {closings[0]:f}, but {name} "
+                f"would have {expected:f}; nothing was recorded. "
+                f"{advice}, or pass `--balance none`.",
+                ExitCode.INPUT,
+            )
+        self._report.note(f"reconciled: with all rows, {name} ends with the file's balance")
+
+    def _note(self, line: int, transfer: Transfer) -> None:
+        earlier = self.declined.pop(line, None)
+        if transfer.status == "declined":
+            self.declined[line] = Attempt(0 if earlier is None else earlier.number + 1, transfer)
+        else:
+            self.summary.count(transfer.index)
+        if self._report.as_json:
+            write_json({"line": line, "id": transfer.id, "transfer": transfer})
+
+    def _show_known(self, lines: deque[int], before: int | None) -> None:
+        while self._report.as_json and lines and (before is None or lines[0] < before):
+            line = lines.popleft()
+            identifier, result = self.matches.known[line].identifier, {"line": line, "known": True}
+            if identifier is None:
+                transfer = self.declined[line].transfer
+                write_json({**result, "id": transfer.id, "transfer": transfer})
+            else:
+                write_json({**result, "id": UUID(bytes=identifier)})
+
+
+def _sum(amounts: Iterable[Decimal]) -> Decimal:
+    return reduce(EXACT.add, amounts, Decimal(0))
+
+
+def _decline_text(transfer: Transfer) -> str:
+    text = f"{(transfer.reason or '').replace('_', ' ')} in account {transfer.account!r}"
+    return text if transfer.available is None else f"{text} ({transfer.available:f} available)"

@@ -1,0 +1,191 @@
+"""Converts the rows of a table to transfers, and finds the transfers that are already recorded.
+
+A table's `user` is the account that receives a positive amount, and its `kind` is the other
+account. A row's idempotency key contains the id that `staging` derives. A declined key stays
+declined, so each retry of a row uses that row's next key.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from decimal import Decimal
+from itertools import count
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.imports.lookups import PAGE_SIZE, for_each
+from bitnexus.node.imports.matching import Match
+from bitnexus.node.imports.series import series_key
+from bitnexus.node.imports.tables import ROLE_KEYS
+from bitnexus.node.input.account_requests import NewTransfer
+from bitnexus.node.input.operations import id_of_key
+from bitnexus.node.input.uuid7 import uuid_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from bitnexus.node.account_types import StatementRow, Transfer
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.tables import Record, Table
+
+_SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
+
+
+class Row(msgspec.Struct, kw_only=True, gc=False):
+    """A row that moves `amount` from `other` to `account`, or back if `amount` is negative."""
+
+    line: int = 0
+    key: str = ""
+    account: str
+    other: str
+    amount: Decimal
+    currency: str | None = None
+    date: str | None = None
+    memo: str | None = None
+    reference: str | None = None
+    metadata: dict[str, str] | None = None
+
+    @classmethod
+    def of(cls, entry: Entry) -> Row:
+        """Decode a row that was staged with `staged_record`."""
+        place = {"line": entry.line, "key": series_key(entry.id_bytes)}
+        return msgspec.convert(entry.as_new().payload | place, cls)
+
+    @property
+    def debited(self) -> str:
+        """The account that the money leaves."""
+        return self.other if self.amount > 0 else self.account
+
+    def transfer(self, currency: str, attempt: int = 0) -> NewTransfer:
+        """Return the transfer, after `attempt` earlier attempts were declined."""
+        return NewTransfer(
+            source=self.debited,
+            target=self.account if self.amount > 0 else self.other,
+            amount=f"{self.amount.copy_abs():f}",
+            currency=self.currency or currency,
+            date=self.date,
+            memo=self.memo,
+            reference=self.reference,
+            metadata=self.metadata,
+            key=self._key(attempt),
+        )
+
+    def id_of(self, attempt: int = 0, debited: str | None = None) -> str:
+        """Return the id of an attempt. It depends on the debited account."""
+        return uuid_text(id_of_key("transfer", debited or self.debited, self._key(attempt)))
+
+    def equals(self, transfer: Transfer) -> bool:
+        """Return whether a recorded transfer has this row's accounts, amount and details."""
+        amounts = {one.account: one.amount for one in transfer.postings}
+        details = (self.date or transfer.date, self.memo, self.reference)
+        is_equal = amounts == {self.account: self.amount, self.other: self.amount.copy_negate()}
+        return is_equal and details == (transfer.date, transfer.memo, transfer.reference)
+
+    def _key(self, attempt: int) -> str:
+        return f"{self.key}:{attempt}" if attempt else self.key
+
+
+def staged_record(table: Table, record: Record) -> Record:
+    """Replace a record's payload with the fields of a `Row`.
+
+    The other columns become metadata. The balance is omitted, because both parties can read it.
+    """
+    payload, columns = record.payload, table.columns
+    omitted = {*ROLE_KEYS, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
+    metadata = {name: cell for name, cell in payload.items() if cell and name not in omitted}
+    fields = {name: payload[name] for name in ROLE_KEYS if payload.get(name)}
+    if record.day is None:
+        fields.pop("date", None)
+    fields |= {"account": record.user, "other": record.kind}
+    return record._replace(kind="transfer", payload={**fields, "metadata": metadata or None})
+
+
+class Attempt(NamedTuple):
+    """The latest recorded attempt of a row, counted from 0."""
+
+    number: int
+    transfer: Transfer
+
+
+async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int, Attempt]:
+    """Look up each row's keys in turn. Return the attempts by line, omitting new rows."""
+    found: dict[int, Attempt] = {}
+
+    async def look_up(row: Row) -> None:
+        for number in count():
+            try:
+                found[row.line] = Attempt(number, await ledger.get_transfer(row.id_of(number)))
+            except NotFoundError:
+                return
+            if found[row.line].transfer.status != "declined":
+                return
+
+    await for_each(rows, look_up)
+    return found
+
+
+class _Posted(NamedTuple):
+    """An entry of one of the file's accounts."""
+
+    date: str
+    amount: Decimal
+    others: list[str]
+    description: str
+
+
+class PostedEntries:
+    """The entries of the file's accounts in the file's period that no row accounts for yet."""
+
+    def __init__(self) -> None:
+        self._entries: dict[tuple[str, str], _Posted] = {}
+        """By account and transfer id."""
+        self._near: defaultdict[tuple[str, str, Decimal], list[str]] = defaultdict(list)
+
+    async def read(self, ledger: LedgerClient, accounts: Iterable[str], days: set[str]) -> None:
+        """Read the statements of the accounts from the first to the last of `days`."""
+        since, until = min(days, default=None), max(days, default=None)
+
+        async def scan(name: str) -> None:
+            async for page in ledger.statement(name, since=since, until=until, page_size=PAGE_SIZE):
+                for one in page.rows:
+                    self._add(name, one)
+
+        await for_each(accounts, scan)
+
+    def take(self, account: str, transfer_id: str) -> Match | None:
+        """Account for the entry of a transfer, if there is such an entry."""
+        entry = self._entries.pop((account, transfer_id), None)
+        return entry and Match(UUID(transfer_id).bytes, entry.description)
+
+    def take_near(self, row: Row, *, needs_other: bool) -> tuple[Match, bool] | None:
+        """Take an entry with the row's date and amount. Also return whether it has the row's key.
+
+        It has that key if the row was imported with another counter-account.
+        """
+        ids = self._near.get((row.account, row.date or "", row.amount), [])
+        while ids and (row.account, ids[-1]) not in self._entries:
+            ids.pop()
+        for transfer_id in reversed(ids):
+            entry = self._entries.get((row.account, transfer_id))
+            if entry is not None and (not needs_other or row.other in entry.others):
+                match = self.take(row.account, transfer_id)
+                return match and (match, transfer_id == row.id_of(debited=entry.others[0]))
+        return None
+
+    def amounts_on(self, day: str | None) -> list[Decimal]:
+        """Return the amounts of the remaining entries of a day."""
+        return [one.amount for one in self._entries.values() if one.date == day]
+
+    def _add(self, account: str, row: StatementRow) -> None:
+        if not row.amount or row.transfer is None:
+            return
+        parts = (row.date, f"{row.amount:f}", *row.counterparties[:1], row.memo)
+        text = f"{' | '.join(filter(None, parts)):.100} (block {row.index})"
+        posted = _Posted(row.date, row.amount, row.counterparties, text)
+        self._entries[account, row.transfer] = posted
+        if row.status != "reversed" and row.kind != "reverse":
+            self._near[account, row.date, row.amount].append(row.transfer)
