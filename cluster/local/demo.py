@@ -58,7 +58,7 @@ def check_directory(data_dir: Path) -> None:
     if data_dir.is_dir() and any(data_dir.iterdir()) and not (data_dir / MARKER_FILE).exists():
         raise ClusterError(
             f"--demo needs a new ledger, but {data_dir} is not empty. Pass another --data-dir",
-            ExitCode.USAGE,
+            ExitCode.FOLDER_FOREIGN,
         )
 
 

@@ -33,3 +33,5 @@ function quoted(cell) {
   const text = String(cell);
   return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 }
+
+export function statementCsv() {}

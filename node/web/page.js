@@ -10,6 +10,7 @@ import { startPolling, stopPolling, useCluster } from "./cluster.js";
 import { StaleNotice } from "./stale_notice.js";
 import { Footer, Header } from "./header.js";
 import { AccountView } from "./account.js";
+import { AccountStatementView } from "./account_statement.js";
 import { AccountsView } from "./accounts.js";
 import { NewTransferView, OpenAccountView } from "./account_forms.js";
 import { HealthView } from "./health.js";
@@ -27,6 +28,7 @@ const INVALID_TOKEN = "This token is invalid or has been revoked.";
 const OPEN_ACCESS = { guarded: false, name: null, may: ["read", "record", "transfer", "administer"], users: [] };
 const SUBJECT_VIEWS = new Map([
   ["account", [AccountView, (subject) => subject]],
+  ["account-statement", [AccountStatementView, (subject) => `Statement of ${subject}`]],
   ["transfer", [TransferView, (subject) => `Transfer ${subject}`]],
   ["user", [UserView, (subject) => subject]],
   ["statement", [StatementView, (subject) => `Statement of ${subject}`]],

@@ -3,7 +3,8 @@
 import { html } from "./vendor/preact.js";
 import { writeJson } from "./api.js";
 import { accountPath, fetchFreshText } from "./history.js";
-import { isEqual, showAmount } from "./money.js";
+import { isEqual, showAmount, signOf } from "./money.js";
+import { timeRange } from "./period.js";
 import { ProofCheck } from "./proof_check.js";
 import { fileName, number } from "./format.js";
 
@@ -52,6 +53,44 @@ export function BalanceProof({ account, cluster }) {
     return comparison(ok, "balance, held amount, floor and version", `the balance was ${showAmount(account.balance, "")} ${currency} as of block ${number(index)}`);
   };
   return html`<${ProofCheck} noun="balance" file="balance-${fileName(name)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
+}
+
+/** The proof of a statement by recording time. It covers the whole period, even if the page has only the first rows. */
+export function StatementProof({ statement, period, cluster }) {
+  const { account, rows, read_index: index } = statement;
+  const range = timeRange(period);
+  const read = async () => {
+    const lines = [];
+    let page;
+    do {
+      page = await fetchFreshText(`${accountPath(account)}/proof`, { ...range, size: index + 1, after: page && JSON.parse(page.text).next });
+      lines.push(`${page.text.trim()}\n`);
+    } while (JSON.parse(page.text).next !== null);
+    return { ...page, text: lines.join("") };
+  };
+  const compare = ({ statement: proved }) => {
+    const isSamePeriod = proved?.balance_only === false && ["from", "to"].every((end) => Object.is(Date.parse(proved[end]), Date.parse(range[end])));
+    const ok = isSamePeriod && ["account", "currency", "opening_balance", "closing_balance"].every((name) => proved[name] === statement[name])
+      && isSameList(transfersIn(proved, statement).slice(0, statement.next ? rows.length : undefined), rows, isSameRow);
+    const summary = `no entry is missing or changed as of block ${number(index)}. The proof does not cover the status marks`;
+    return comparison(ok, "period, balances and rows", summary);
+  };
+  return html`<${ProofCheck} noun="statement" file="statement-${fileName(account)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
+}
+
+/** Return the proved entries that a statement must list. If a proof withholds an operation, the entry's effect decides. */
+function transfersIn({ entries }, { rows, opening_held: openingHeld }) {
+  const shown = new Set(rows.map(({ version }) => version));
+  return entries.filter(({ operation, state }, place) => (operation
+    ? !["open", "update"].includes(operation.type)
+    : shown.has(state.version) || signOf(state.amount) !== 0 || state.held !== (entries[place - 1]?.state.held ?? openingHeld)));
+}
+
+function isSameRow({ id, time, state, operation }, row) {
+  const others = operation?.postings && [...new Set(operation.postings.map(({ account }) => account))].filter((name) => name !== state.account);
+  return id === row.transfer && time === row.timestamp && ["version", "amount", "balance", "held"].every((name) => state[name] === row[name])
+    && (!operation || ["memo", "reference"].every((name) => (operation[name] ?? null) === row[name]))
+    && (!others || isSameList(others, row.counterparties, Object.is));
 }
 
 const isSameList = (one, two, isSame) => one.length === two.length && one.every((item, place) => isSame(item, two[place]));

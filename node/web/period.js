@@ -36,6 +36,14 @@ export const timeRange = ({ from, to, tz }) => ({
   to: to && new Date(Math.min(startOfDay(Date.parse(to) + DAY_MS, tz), Date.UTC(10000)) - 1).toISOString().replace("Z", "999Z"),
 });
 
+/** Return `[title, {from, to}]` for this month, last month and this year in a time zone. */
+export function recentPeriods(zone) {
+  const [year, month] = dateIn(Date.now(), zone).split("-").map(Number);
+  const date = (months, days) => new Date(Date.UTC(year, months, days)).toISOString().slice(0, "2026-12-20".length);
+  const months = (first, count) => ({ from: date(first, 1), to: date(first + count, 0) });
+  return [["This month", months(month - 1, 1)], ["Last month", months(month - 2, 1)], ["This year", months(0, 12)]];
+}
+
 const dateFormats = new Map();
 
 /** Return the date of an instant in a time zone, as YYYY-MM-DD. */

@@ -47,6 +47,14 @@ def search(page, text):
     page.keyboard.press("Enter")
 
 
+def type_in(page, label, first, second):
+    """Fill two consecutive fields and submit their form, using only the keyboard."""
+    page.get_by_label(label, exact=True).focus()
+    for text, key in ((first, "Tab"), (second, "Enter")):
+        page.keyboard.type(text)
+        page.keyboard.press(key)
+
+
 def verify(page):
     page.get_by_role("button", name="Use the id reported by this node").click()
     page.get_by_role("button", name="Verify proof").click()
@@ -93,6 +101,7 @@ def test_hold_capture_and_reversal_link_to_each_other(page, books):
     search(page, ada)
     expect(page.get_by_role("region", name="Open holds")).to_contain_text("30.00 EUR")
     search(page, "4711")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("4711")
     page.get_by_role("link", name="Hold", exact=True).click()
     expect(page.get_by_text("reserved but has not moved")).to_be_visible()
     verify(page)
@@ -133,13 +142,11 @@ def test_balance_is_charted_by_booking_date_and_verified(page, books):
 def test_forms_record_once_and_work_with_the_keyboard(page, books):
     _, ada, _ = books.run(books.open())
     visit(page, books, "open-account")
-    page.get_by_label("Name").focus()
-    page.keyboard.type("typed\teur\n")
+    type_in(page, "Name", "typed", "eur")
     expect(page.get_by_role("heading", level=1)).to_have_text("Accounttyped")
     visit(page, books, f"new-transfer?from={ada}&currency=EUR")
     expect(page.get_by_text("100.00 EUR available")).to_be_visible()
-    page.get_by_label("To", exact=True).focus()
-    page.keyboard.type("typed\t500\n")
+    type_in(page, "To", "typed", "500")
     expect(page.get_by_role("alert")).to_contain_text("Declined: insufficient funds")
     page.get_by_label("Amount").fill("10")
     page.get_by_role("button", name="Start a new attempt").press("Enter")
