@@ -171,7 +171,7 @@ class Market:
         hold_s: int | None = None,
     ) -> NewTransfer:
         if all(self.cents[name] + n >= 0 for name, n in changes.items() if name != _bank(currency)):
-            self.cents.update(changes)
+            self.cents.update({name: n for name, n in changes.items() if n < 0 or hold_s is None})
         return NewTransfer(
             id=UUID(int=self.random.getrandbits(128), version=4),
             postings=[

@@ -45,7 +45,7 @@ export function NewTransferView({ filters, access }) {
   const form = useDraft("bitnexus-transfer-draft", NO_TRANSFER);
   const { draft, change, field } = form;
   useEffect(() => {
-    if (filters.from && !draft.amount) change({ from: filters.from, currency: filters.currency ?? "" });
+    if (filters.from && filters.from !== draft.linkedFrom) change({ linkedFrom: filters.from, from: filters.from, currency: filters.currency ?? "" });
   }, [filters.from]);
   const [sources, targets] = [useSuggestions(draft.from), useSuggestions(draft.to)];
   const source = sources.find(({ account }) => account === draft.from.trim());
@@ -62,7 +62,7 @@ export function NewTransferView({ filters, access }) {
   const options = (id, accounts) => html`<datalist id=${id}>${accounts.map(({ account }) => html`<option value=${account} />`)}</datalist>`;
   return html`
     <${Form} title="New transfer" action="Transfer" access=${access} form=${form} send=${send}
-      lead="A recorded transfer cannot be changed or deleted. Sending this form twice records it only once.">
+      lead="A transfer is recorded only once, even if you send this form twice.">
       <div>${field("from", "From", { required: true, list: "sources" })}
         <small class="hint">${source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
       ${field("to", "To", { required: true, list: "targets" })}
