@@ -52,7 +52,8 @@ function Holds({ account: { account: name, held, currency } }) {
   const [more, setMore] = useState(null);
   const page = more && more.first === first.data ? more : first.data;
   const [readMore, isBusy, problem] = useAction(async () => {
-    const next = await read(page.next);
+    let next = await read(page.next);
+    while (next.transfers.length === 0 && next.next) next = await read(next.next);
     setMore({ first: first.data, transfers: [...page.transfers, ...next.transfers], next: next.next });
   });
   const reserved = (hold) => negate(sumOf(hold.postings.filter(({ account }) => account === name).map(({ amount }) => amount)));
@@ -67,7 +68,7 @@ function Holds({ account: { account: name, held, currency } }) {
           <td class="party"><${Names} names=${hold.postings.filter(({ amount }) => signOf(amount) > 0).map(({ account }) => account)} /></td>
           <td class="party" data-label="Expires"><${Timestamp} at=${hold.expires_at} show=${zonedMoment} /></td>
           <td class="n amount"><${Money} amount=${reserved(hold)} currency=${currency} /></td></tr>`)}</tbody></table>
-        ${page.next && !isComplete() && html`<p class="rest"><button type="button" class="link" disabled=${isBusy} onClick=${readMore}>Search older entries for more holds</button></p>`}
+        ${page.next && !isComplete() && html`<p class="rest"><button type="button" class="link" disabled=${isBusy} onClick=${readMore}>${isBusy ? "Searching…" : "Show older holds"}</button></p>`}
       </div>`}<//>
       ${problem && html`<${ErrorNote} problem=${problem} />`}
     </section>`;

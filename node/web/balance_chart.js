@@ -33,7 +33,7 @@ function seriesOf({ balances, step }) {
     return { points: [...days].map((entry) => onDay(...entry)), caption: "Closing balance by booking date" };
   }
   // Running balances cannot be recomputed from a sample, so they stay in recording order.
-  const start = balances[0].version > 1 ? `, from entry ${number(balances[0].version)}` : "";
+  const start = balances[0].version > step ? `, from entry ${number(balances[0].version)}` : "";
   const caption = `${step > 1 ? `Balance every ${number(step)} entries` : "Balance after each entry"}${start}`;
   const isOrdered = isDated && changes.every(({ date }, place) => place === 0 || changes[place - 1].date <= date);
   const points = isOrdered
