@@ -183,3 +183,55 @@ def test_pages_fit_a_phone(page, books):
         visit(page, books, address)
         expect(page.locator(last)).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), address
+
+
+@pytest.fixture(scope="module")
+def march(books):
+    """An account with a backdated transfer, a hold, a reversal and a change of its floor."""
+    node, (bank, ada, shop) = books.node, books.run(books.open(deposit=None))
+    for date, amount in (("2025-03-31", "40"), ("2025-02-28", "100"), ("2025-04-01", "1")):
+        books.run(node.transfer(bank, ada, amount, "EUR", date=date, memo="=1+1"))
+    paid = books.run(node.transfer(ada, shop, "9", "EUR", date="2025-03-01", memo=MARKUP))
+    books.run(node.transfer(ada, shop, "5", "EUR", date="2025-03-02", hold_s=600, reference="+1"))
+    books.run(node.update_account(ada, floor="1"))
+    books.run(node.reverse(paid.id, date="2025-04-02"))
+    return ada
+
+
+@pytest.mark.parametrize(
+    "context_options", [{"timezone_id": "America/New_York"}, {"timezone_id": "Asia/Tokyo"}]
+)
+def test_statement_is_the_same_in_every_browser_time_zone(page, books, march):
+    visit(page, books, f"account-statement/{march}?from=2025-03-01&to=2025-03-31")
+    period = "1 March 2025 to 31 March 2025, by booking date. Time zone: UTC."
+    expect(page.get_by_text(period)).to_be_visible()
+    expect(page.locator(".paper tbody tr")).to_have_text(
+        [
+            re.compile(pattern)
+            for pattern in (
+                r"^Opening balance100\.00$",
+                rf"^1 Mar 2025{re.escape(MARKUP)}\s*Reversed.*\u22129\.0091\.00$",
+                r"^2 Mar 2025Hold\s*Held.*5\.00 held91\.00$",
+                r"^31 Mar 2025=1\+1.*\+40\.00131\.00$",
+                r"^Closing balance131\.00$",
+            )
+        ]
+    )
+    page.emulate_media(media="print")
+    expect(page.get_by_role("button")).to_have_count(0)
+    expect(page.get_by_text(period)).to_be_visible()
+
+
+def test_statement_proof_detects_a_changed_or_missing_row(page, books, march):
+    address = f"account-statement/{march}?by=time&from=2025-01-01&to=2999-01-01&tz=Asia/Tokyo"
+    visit(page, books, address, token="ada")
+    page.get_by_role("button", name="Verify statement").click()
+    verify(page)
+    expect(page.get_by_text("valid: no entry is missing or changed")).to_be_visible()
+    for change in (
+        lambda body: body["rows"].pop(),
+        lambda body: body["rows"][1].update(amount="99.00"),
+    ):
+        falsify(page, "**/statement?*", change)
+        page.get_by_role("button", name="Verify statement").click()
+        expect(page.get_by_text("The proof is invalid")).to_be_visible()
