@@ -2,7 +2,8 @@
 
 Buyers top up prepaid accounts and pay sellers, the platform takes a fee, and sellers are paid out
 monthly. The first year is a function of the day in the marker file, ids included. A restart
-therefore resumes an interrupted fill and records nothing twice.
+therefore resumes an interrupted fill and records nothing twice. The marker file also notes the end
+of the fill, because another release may invent other transfers.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 MARKER_FILE: Final = "demo.txt"
 TRICKLE_S: Final = 4.0
+_FILLED: Final = "filled"
 _WEEKS: Final = 52
 _HOLD_S: Final = 900
 _OPEN_HOLD_S: Final = 7 * 86_400
@@ -64,14 +66,12 @@ def check_directory(data_dir: Path) -> None:
 
 async def run_demo(data_dir: Path, urls: Sequence[str], report: Callable[[str], None]) -> NoReturn:
     """Record the first year, and then one order every few seconds until cancelled."""
-    last_day = _first_start(data_dir / MARKER_FILE)
-    market: Market | None = None
+    marker, market = data_dir / MARKER_FILE, None
     async with LedgerClient(urls) as ledger:
         while True:
             try:
                 if market is None:
-                    market = await fill(ledger, last_day)
-                    market.random = Random()
+                    market = await _resume(ledger, marker)
                     report("demo: recorded a year of transfers. New orders follow continuously")
                 await market.record(ledger, list(market.order(_today())), _today())
             except LedgerClientError as error:
@@ -79,7 +79,18 @@ async def run_demo(data_dir: Path, urls: Sequence[str], report: Callable[[str], 
             await asyncio.sleep(TRICKLE_S)
 
 
-async def fill(ledger: LedgerClient, last_day: dt.date) -> Market:
+async def _resume(ledger: LedgerClient, marker: Path) -> Market:
+    """Complete the first year if necessary, and return a market with the current balances."""
+    last_day, is_filled = _read_marker(marker)
+    if not is_filled:
+        await _fill(ledger, last_day)
+        await asyncio.to_thread(marker.write_text, f"{last_day}\n{_FILLED}\n", encoding="ascii")
+    market = Market(Random())
+    market.cents.update({one.account: _cents(one.available) async for one in ledger.accounts()})
+    return market
+
+
+async def _fill(ledger: LedgerClient, last_day: dt.date) -> None:
     """Open the accounts and record the year that ends on `last_day`."""
     for currency, buyers in _BUYERS.items():
         await ledger.open_account(_bank(currency), currency=currency, floor=None, key="demo")
@@ -93,8 +104,6 @@ async def fill(ledger: LedgerClient, last_day: dt.date) -> Market:
         await market.record(ledger, transfers, days[-1])
     holds = [one for _ in range(8) for one in market.order(last_day, hold_s=_OPEN_HOLD_S)]
     await ledger.transfers(holds)
-    market.cents = Counter({one.account: _cents(one.available) async for one in ledger.accounts()})
-    return market
 
 
 class Market:
@@ -185,14 +194,15 @@ class Market:
         )
 
 
-def _first_start(marker: Path) -> dt.date:
-    """Return the day in the marker file, which is created if it does not exist."""
+def _read_marker(marker: Path) -> tuple[dt.date, bool]:
+    """Return the last day of the year and whether it is recorded. Create a missing marker file."""
     if not marker.exists():
         marker.write_text(f"{_today()}\n", encoding="ascii")
     try:
-        return dt.date.fromisoformat(marker.read_text(encoding="ascii").strip())
+        day, _, rest = marker.read_text(encoding="ascii").partition("\n")
+        return dt.date.fromisoformat(day), rest.strip() == _FILLED
     except ValueError as error:
-        raise ClusterError(f"{marker} must contain a date: {error}", ExitCode.INPUT) from error
+        raise ClusterError(f"{marker} must start with a date: {error}", ExitCode.INPUT) from error
 
 
 def _today() -> dt.date:

@@ -60,6 +60,7 @@ function Statement({ name, period, cluster }) {
         ? html`<button type="button" aria-expanded=${isVerifying} onClick=${() => setVerifying(!isVerifying)}>Verify statement</button>`
         : html`<small class="soft">To verify a statement, <a href=${addressOf("account-statement", name, { ...period, by: "time" })}>select it by recording time</a>.</small>`}</p>
     ${problem && html`<${ErrorNote} problem=${problem} />`}
+    ${isVerifying && data.next && html`<p class="soft screen-only">The proof covers the whole period. Verifying 100,000 entries can take two minutes.</p>`}
     ${isVerifying && html`<${StatementProof} statement=${data} period=${period} cluster=${cluster} />`}
     <${Sheet} name=${name} period=${period} data=${data} cluster=${cluster}>
       ${data.next && html`<p class="note warn"><span>This page has only the first ${number(data.rows.length)} rows. The CSV file has all rows.

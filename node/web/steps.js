@@ -1,6 +1,6 @@
 // Shows the steps of a verification one by one, followed by the result.
 
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 import { StatusIcon } from "./components.js";
 
 const STEP_MS = 220;
@@ -10,8 +10,9 @@ export function Steps({ result, good, bad }) {
   const prefersReducedMotion = matchMedia("(prefers-reduced-motion: reduce)").matches;
   const [shown, setShown] = useState(prefersReducedMotion ? result.steps.length : 1);
   const isDone = shown >= result.steps.length;
+  const verdict = useRef(null);
   useEffect(() => {
-    if (isDone) return undefined;
+    if (isDone) return void verdict.current.scrollIntoView({ block: "nearest" });
     const due = setTimeout(() => setShown(shown + 1), STEP_MS);
     return () => clearTimeout(due);
   }, [shown]);
@@ -19,5 +20,5 @@ export function Steps({ result, good, bad }) {
   return html`
     <ol class="steps">${result.steps.slice(0, shown).map((step) => html`
       <li key=${step.title}><${StatusIcon} tone=${step.ok ? "good" : "bad"} /><div><b>${step.title}</b><p>${step.detail}</p></div></li>`)}</ol>
-    ${isDone && html`<p class="verdict small ${tone}" role="status"><${StatusIcon} tone=${tone} /><b>${result.ok ? good : bad}</b></p>`}`;
+    ${isDone && html`<p class="verdict small ${tone}" role="status" ref=${verdict}><${StatusIcon} tone=${tone} /><b>${result.ok ? good : bad}</b></p>`}`;
 }

@@ -34,12 +34,13 @@ def transfers_of_one_run(data_dir):
 
 def test_demo_records_a_year_once(tmp_path):
     first = transfers_of_one_run(tmp_path)
-    last_day = dt.date.fromisoformat((tmp_path / "demo.txt").read_text().strip())
+    last_day = dt.date.fromisoformat((tmp_path / "demo.txt").read_text().split()[0])
     dates = {one["date"] for one in first if one["date"] <= last_day.isoformat()}
     assert 364 == len(dates)
     statuses = Counter(one["status"] for one in first)
     assert {"posted", "held", "captured", "reversed"} <= statuses.keys()
     assert statuses["declined"] < statuses["posted"] / 10
+    (tmp_path / "demo.txt").write_text(f"{last_day}\n")  # as after an interrupted fill
     second = transfers_of_one_run(tmp_path)
     past = [[one for one in run if one["date"] < last_day.isoformat()] for run in (first, second)]
     assert past[0] == past[1]
