@@ -1,26 +1,43 @@
-// Writes a history as CSV (RFC 4180). The output must match that of node/cli/statement.py.
+// Writes statements as CSV (RFC 4180). The output must match that of node/reports/tables.py.
 
 import { exactAmount } from "./money.js";
 import { writeJson } from "./api.js";
+import { bookingDate } from "./history.js";
 
-const NAMES = ["time_utc", "kind", "amount", "currency", "details", "id", "block"];
+const RECORD_COLUMNS = ["time_utc", "kind", "amount", "currency", "details", "id", "block", "date"];
+const ACCOUNT_COLUMNS = [
+  "date", "recorded", "kind", "status", "counterparty", "memo", "reference", "amount", "balance", "held", "currency", "transfer",
+];
 /** Matches the start of a spreadsheet formula, including after `;` or a tab, which some spreadsheets treat as separators. */
 const FORMULA = /(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])/g;
 
-/** Return the CSV text for `rows`. The input is newest first and the output is oldest first. */
-export function csvOf(rows) {
-  const lines = [NAMES, ...rows.map(cellsOf).reverse()];
-  // Excel needs the byte order mark to detect UTF-8.
-  return `\ufeff${lines.map((cells) => `${cells.map(quoted).join(",")}\r\n`).join("")}`;
+/** Return the CSV text for a user's records. The input is newest first and the output is oldest first. */
+export const recordsCsv = (rows, zone) => csvOf([RECORD_COLUMNS, ...rows.map((row) => [...recordCells(row), bookingDate(row, zone)]).reverse()]);
+
+/** Return the CSV text for an account's statement, whose `rows` must be complete. */
+export function statementCsv(statement) {
+  const basis = `by ${statement.by === "date" ? "booking date" : "recording time"}, time zone ${statement.time_zone}`;
+  const balance = (end) => ["", "", `${end} balance`, "", "", basis, "", "", statement[`${end}_balance`], statement[`${end}_held`], statement.currency, ""];
+  return csvOf([ACCOUNT_COLUMNS, balance("opening"), ...statement.rows.map(accountCells), balance("closing")]);
 }
 
-function cellsOf({ timestamp, kind, payload, id, index }) {
-  const time = timestamp.slice(0, "2026-12-20T14:30:00".length).replace("T", " ");
+// Excel needs the byte order mark to detect UTF-8.
+const csvOf = (lines) => `\ufeff${lines.map((cells) => `${cells.map(quoted).join(",")}\r\n`).join("")}`;
+
+function accountCells(row) {
+  const texts = [row.kind, row.status, row.counterparties.join(", "), row.memo ?? "", row.reference ?? ""];
+  return [row.date, timeCell(row.recorded), ...texts.map(asText), row.amount, row.balance, row.held, row.currency, row.transfer];
+}
+
+function recordCells({ timestamp, kind, payload, id, index }) {
+  const time = timeCell(timestamp);
   const money = exactAmount(payload);
   if (!money) return [time, asText(kind), "", "", detailsOf(payload), id, index];
   const { [money.name]: _read, currency, ...rest } = payload;
   return [time, asText(kind), money.decimal.replace("+", ""), asText(currency ?? ""), detailsOf(rest), id, index];
 }
+
+const timeCell = (time) => time.slice(0, "2026-12-20T14:30:00".length).replace("T", " ");
 
 function detailsOf(payload) {
   const text = writeJson(payload, 0);
@@ -33,5 +50,3 @@ function quoted(cell) {
   const text = String(cell);
   return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 }
-
-export function statementCsv() {}

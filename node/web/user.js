@@ -7,7 +7,7 @@ import { Payload } from "./fields.js";
 import { fetchFresh, filterQuery, hasDate, historyPath, readSelected, selectionOf } from "./history.js";
 import { amountOf, byCurrency, exactAmount, groupBy, showAmount, sumOf } from "./money.js";
 import { QueryResult, BlockLink, Code, Day, Facts, Freshness, Timestamp, PageLink, Title, TransactionLink, ErrorNote, asSentence, saveFile, useQuery, useAction } from "./components.js";
-import { csvOf } from "./csv.js";
+import { recordsCsv } from "./csv.js";
 import { PeriodForm, periodProblem } from "./period.js";
 import { count, fileName, label, number, zonedMoment } from "./format.js";
 
@@ -137,7 +137,7 @@ function ExportButtons({ user, selection, filters }) {
   const [read, setRead] = useState(0);
   const [save, isBusy, problem] = useAction(async () => {
     const { rows, isWhole } = await readSelected(user, selection, MAX_CSV_ROWS, setRead);
-    saveFile(`statement-${fileName(user)}.csv`, csvOf(rows), "text/csv;charset=utf-8");
+    saveFile(`statement-${fileName(user)}.csv`, recordsCsv(rows, selection.tz), "text/csv;charset=utf-8");
     if (!isWhole) throw new Error(`The file contains only the newest ${number(rows.length)} transactions. Choose a date range to export older ones`);
   });
   return html`

@@ -1,7 +1,10 @@
 """The explorer's views of accounts and transfers, on a real cluster that requires tokens."""
 
 import asyncio
+import os
 import re
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -39,7 +42,11 @@ def books(tmp_path_factory):
 
 def visit(page, books, address, token="admin"):  # noqa: S107 - the name of a token
     page.add_init_script(f"sessionStorage.setItem('bitnexus-token', '{books.tokens[token]}')")
-    page.goto(f"{books.http.base_url.join('/')}#{address}")
+    page.goto(f"{url_of(books)}#{address}")
+
+
+def url_of(books):
+    return str(books.http.base_url.join("/"))
 
 
 def search(page, text):
@@ -220,6 +227,25 @@ def test_statement_is_the_same_in_every_browser_time_zone(page, books, march):
     page.emulate_media(media="print")
     expect(page.get_by_role("button")).to_have_count(0)
     expect(page.get_by_text(period)).to_be_visible()
+
+
+@pytest.mark.parametrize(("by", "zone"), [("date", "America/New_York"), ("time", "Asia/Tokyo")])
+def test_page_and_command_write_the_same_csv(page, books, march, tmp_path, by, zone):
+    page.route("**/statement?*", lambda route: route.continue_(url=two_per_page(route.request.url)))
+    visit(page, books, f"account-statement/{march}?from=2025-03-01&by={by}&tz={zone}")
+    expect(page.get_by_text("Balance carried forward")).to_be_visible()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Download CSV").click()
+    command = (sys.executable, "-m", "bitnexus.cluster", "statement", march, "--format", "csv")
+    options = ("--from", "2025-03-01", "--by", by, "--time-zone", zone)
+    access = {"BITNEXUS_NODES": url_of(books).rstrip("/"), "BITNEXUS_TOKEN": books.tokens["ada"]}
+    written = subprocess.check_output([*command, *options], env=os.environ | access)
+    assert b"'=1+1" in written
+    assert written == download.value.path().read_bytes()
+
+
+def two_per_page(url):
+    return url.replace("limit=1000", "limit=2")
 
 
 def test_statement_proof_detects_a_changed_or_missing_row(page, books, march):

@@ -59,7 +59,7 @@ def test_the_page_and_the_command_write_the_same_statement(page, cluster, tmp_pa
     payloads = [
         {"amount": "-1234.50", "currency": "CHF", "memo": '=HYPERLINK("x")', "reference": "+1"},
         {"amount": 7, "amount_cents": 250, "currency": "-EUR"},
-        {"amount_cents": -5},
+        {"amount_cents": -5, "date": "2025-03-02"},
         {"amount": 1.5, "Zo\u00eb": '"quoted", and\nbroken'},
         "tea; =1+1",
     ]
