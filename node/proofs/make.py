@@ -35,7 +35,7 @@ from bitnexus.node.proofs.shapes import (
     StatementPage,
 )
 from bitnexus.node.proofs.signed_head import Head, newest_text, origin_of, sign_note
-from bitnexus.node.proofs.verify import FORMAT, signers_of
+from bitnexus.node.proofs.verify import format_for, signers_of
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:
@@ -171,7 +171,7 @@ class ProofBuilder:
         changes = self._changes(size)
         block = self._chain.block(receipt.index)
         return Proof(
-            format=FORMAT,
+            format=format_for(map(change_kind, changes[1:])),
             cluster_id=self._cluster_id.hex(),
             id=str(UUID(bytes=receipt.id)),
             transaction=block.transactions[receipt.position].hex(),

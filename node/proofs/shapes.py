@@ -13,6 +13,7 @@ from msgspec import Meta
 from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
 
+ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2"]
 DECISION_FORMAT: Final = "bitnexus-decision/1"
 STATEMENT_FORMAT: Final = "bitnexus-statement/1"
 
@@ -64,7 +65,10 @@ Members = Annotated[
 class Proof(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An inclusion proof: the data needed to verify offline that a transaction is in the chain."""
 
-    format: Literal["bitnexus-proof/1"]
+    format: Annotated[
+        ProofFormat,
+        Meta(description="Version 2 exactly if `members` contains a `recover-with-key` change"),
+    ]
     cluster_id: Hash
     id: TransactionId
     transaction: Annotated[Hex, Meta(description="The transaction's canonical bytes")]

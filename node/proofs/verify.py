@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 import msgspec
 
 from bitnexus.consensus.block import HASH_BYTES, InvalidTransactionError, check_transaction
+from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.merkle import verify_consistency
 from bitnexus.node.proofs.anchor import (
     MAX_PROOF_BYTES,
@@ -25,28 +26,27 @@ from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
 from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT, Consistency, Proof
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from bitnexus.consensus.block import Transaction
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.decisions import ProvedDecision
+    from bitnexus.node.proofs.shapes import ProofFormat
     from bitnexus.node.proofs.signed_head import Head, SignedHead
 
 __all__ = [
-    "FORMAT",
     "MAX_PROOF_BYTES",
     "ProofError",
     "ProvedTransaction",
     "check_consistency",
+    "format_for",
     "format_of",
     "record_of",
     "signers_of",
     "verify_proof",
 ]
-
-FORMAT: Final = "bitnexus-proof/1"
 
 
 class _Labelled(msgspec.Struct):
@@ -91,6 +91,9 @@ def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> Pro
         raise ProofError("format", "this is a statement proof. Use `verify_statement`")
     proof = decode_proof(raw, Proof)
     anchor = check_anchor(proof, cluster_id)
+    expected = format_for(kind for _, kind, _ in anchor.roster.recoveries)
+    if proof.format != expected:
+        raise ProofError("format", f"is {proof.format}, but the members require {expected}")
     block = anchor.check_block("block", proof.block)
     content = from_hex("transaction", proof.transaction)
     transaction = _check_record(content)
@@ -134,6 +137,11 @@ def record_of(proved: ProvedDecision) -> ProvedTransaction:
         members=proved.members,
         recoveries=proved.recoveries,
     )
+
+
+def format_for(changes: Iterable[ChangeKind | None]) -> ProofFormat:
+    """Return the format of a record's proof that contains these membership changes."""
+    return "bitnexus-proof/2" if ChangeKind.RECOVER_WITH_KEY in changes else "bitnexus-proof/1"
 
 
 def format_of(raw: bytes | str) -> str | None:

@@ -8,6 +8,7 @@
 import { Point } from "./vendor/noble.js";
 
 const FORMAT = "bitnexus-proof/1";
+const RECOVERED_FORMAT = "bitnexus-proof/2";
 const BLOCK_VERSION = 1n;
 const MAX_PROOF_BYTES = 16 << 20;
 const MAX_TRANSACTION_BYTES = 65_536;
@@ -110,9 +111,16 @@ function verifySigner(step, head, roster) {
 }
 
 async function verifyProof(step, given, clusterId) {
-  const proof = await step("The file is a proof", () => [`Its format is ${FORMAT}.`, readProof(given, PROOF)]);
+  const proof = await step("The file is a proof", () => {
+    const read = readProof(given, PROOF);
+    return [`Its format is ${read.format}.`, read];
+  });
   const { head, roster } = await verifyAnchor(step, proof, clusterId);
-  const block = await step("The block is in the chain, and a member sealed it", () => readBlock("block", proof.block, proof, head, roster));
+  const block = await step("The block is in the chain, and a member sealed it", () => {
+    const expected = roster.entries.some(({ change }) => change === WITH_KEY) ? RECOVERED_FORMAT : FORMAT;
+    if (proof.format !== expected) fail("format", `The proof states the format ${proof.format}, but its members require ${expected}.`);
+    return readBlock("block", proof.block, proof, head, roster);
+  });
   const transaction = await step("The transaction is in that block, unchanged", () => readTransaction(proof, block));
   const signer = await verifySigner(step, head, roster);
   return {
@@ -655,7 +663,7 @@ const MEMBERS = { ...SEALED, transaction: asHex };
 const asObjects = (shape) => (value, place) => (value?.length > 0 ? asList((one, at) => readShape(one, shape, at))(value, place) : undefined);
 const ANCHOR = { cluster_id: asHash, size: asSize, head: asText, members: asObjects(MEMBERS) };
 const PROOF = {
-  format: (value) => (value === FORMAT ? value : undefined),
+  format: (value) => (value === FORMAT || value === RECOVERED_FORMAT ? value : undefined),
   ...ANCHOR,
   id: asText,
   transaction: asHex,

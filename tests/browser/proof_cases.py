@@ -167,8 +167,11 @@ class Chain:
         raw = block.transactions[position]
         leaves = [leaf_hash(one) for one in block.transactions]
         identifier = transaction_id(raw).hex()
+        has_key = any(
+            b"recover-with-key" in self.blocks[one].transactions[0] for one in self.changes
+        )
         return {
-            "format": "bitnexus-proof/1",
+            "format": "bitnexus-proof/2" if has_key else "bitnexus-proof/1",
             "cluster_id": self.cluster_id,
             "id": "-".join(
                 identifier[start:end]
@@ -472,6 +475,9 @@ def recovery_cases():
     ):
         yield case_of(f"recovery: {name}", chain, index=index, by="node3"), is_valid
     yield case_of("recovery: a head of the key", recovered(key), index=1, by="recovery"), False
+    for chain, version in ((recovered(key), 1), (recovered(key), 3), (Chain().seal(encode(1)), 2)):
+        proof = chain.prove(index=1) | {"format": f"bitnexus-proof/{version}"}
+        yield Case(f"recovery: wrong version {version}", json.dumps(proof), chain.cluster_id), False
 
 
 ADDRESSES = (
