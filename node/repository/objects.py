@@ -56,13 +56,17 @@ class DirectoryObjects:
                     yield name
 
     def read(self, name: str) -> bytes | None:
-        """Return the contents of a file, or None if it does not exist."""
+        """Return a file's contents, or None if it is missing. The root's parent must exist."""
         with self._errors():
             try:
                 with (self._root / name).open("rb") as file:
                     return file.read(min(os.fstat(file.fileno()).st_size, MAX_OBJECT_BYTES + 1))
             except FileNotFoundError:
-                return None
+                if self._root.parent.exists():
+                    return None
+        raise RepositoryUnavailableError(
+            f"{self._root}: the parent directory does not exist. Mount or create it"
+        )
 
     def create(self, name: str, content: bytes) -> bool:
         """Write a temporary file, then link it to `name`. Unlike a rename, a link never replaces.

@@ -67,7 +67,7 @@ async def test_a_failure_raises_the_alarm_until_a_retry_succeeds(node_at, societ
     mount = tmp_path / "mount"
     member = Member(node_at(30), society, mount / "repository", is_leader=True)
     await member.at(0)
-    assert f"failed ({mount}/repository: No such file or directory)" in member.backup.alarm
+    assert f"failed ({mount}/repository: the parent directory does not" in member.backup.alarm
     assert 1 == member.backup.metrics["backup_failing"]
     mount.mkdir()
     assert (10, None) == ((await member.at(RETRY_S)).index, member.backup.alarm)
@@ -75,6 +75,21 @@ async def test_a_failure_raises_the_alarm_until_a_retry_succeeds(node_at, societ
     assert 10 == (await member.at(RETRY_S + IDLE_S)).index
     assert (mount / "repository" / "manifest.json").exists()
     assert 1 == member.backup.metrics["backup_errors_total"]
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+async def test_a_missing_volume_raises_the_alarm_and_keeps_the_age(
+    node_at, society, tmp_path, is_leader
+):
+    mount = tmp_path / "mount"
+    mount.mkdir()
+    back_up(node_at(5), mount / "repository")
+    member = Member(node_at(30), society, mount / "repository", is_leader=False)
+    await member.at(0)
+    mount.rename(tmp_path / "unmounted")
+    member.is_leader = is_leader
+    await member.at(60)
+    assert "Mount or create it). The newest backed-up block, 5, is 60 s old" in member.backup.alarm
 
 
 async def test_a_run_that_hangs_is_killed(node_at, society, tmp_path, monkeypatch):
