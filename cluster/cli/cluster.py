@@ -331,11 +331,14 @@ def recovery_key(
     """
     from bitnexus.node.identity import create_key, load_identity
 
-    key = (load_identity(file) if file.exists() else create_key(file)).public_key
+    is_new = not file.exists()
+    key = (create_key(file) if is_new else load_identity(file)).public_key
     index = nodes.call(lambda ledger: ledger.set_recovery_key(key)).index
     print_result(
         {"recovery_key": key.hex(), "index": index, "file": str(file.absolute())},
+        f"created a new key in {file}" if is_new else f"read the existing key in {file}",
         f"registered the recovery key {key.hex()} in block {index}",
+        f"keep any earlier key: a restore that ends before block {index} needs it",
         f"next: take a backup, and move {file} to offline storage",
         as_json=nodes.as_json,
     )

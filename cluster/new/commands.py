@@ -33,8 +33,9 @@ from bitnexus.node.cli.files import naming
 from bitnexus.node.cli.init import NewNode, cluster_id, introduce, refuse_other_chain, refuse_taken
 from bitnexus.node.cli.node_options import TOKEN_VARIABLE
 from bitnexus.node.cli.output import print_line, write_json
+from bitnexus.node.cli.repository import checked_location
 from bitnexus.node.cli.restore import open_source, refuse_other_cluster
-from bitnexus.node.config import GENESIS_FILE, is_loopback
+from bitnexus.node.config import GENESIS_FILE, is_loopback, split_bucket
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
 if TYPE_CHECKING:
@@ -50,6 +51,18 @@ _REQUEST_TIMEOUT_S: Final = 5.0
 _TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 _INDIRECT_PREFIXES: Final = ("env:", "file:/")
 """Prefixes of connection strings that are resolved on the nodes and cannot be validated here."""
+
+
+def backup_settings(location: str | None) -> dict[str, str]:
+    """Return the node.toml settings for `--backup-repository`. Raises CommandError."""
+    if location is None:
+        return {}
+    location = checked_location(location, option="--backup-repository")
+    if split_bucket(location) is None and not Path(location).is_absolute():
+        detail = f"each node would store {location} inside its own data directory"
+        advice = "Specify an absolute path or an s3:// URL"
+        raise CommandError(f"--backup-repository: {detail}. {advice}", ExitCode.USAGE)
+    return {"backup_repository": location}
 
 
 def make_new_cluster(
@@ -72,9 +85,7 @@ def make_new_cluster(
         authority=authority,
         postgres_dsn=new.postgres,
         shared_hosts=shared_hosts,
-        backups={}
-        if new.backup_repository is None
-        else {"backup_repository": new.backup_repository},
+        backups=backup_settings(new.backup_repository),
         has_recovery_key=not new.no_recovery_key,
     )
     if new.as_json:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.cluster.new.commands import check_postgres
+from bitnexus.cluster.new.commands import backup_settings, check_postgres
 from bitnexus.cluster.new.directories import copy_host, make_cluster
 from bitnexus.consensus.membership.members import genesis_of
-from bitnexus.node.cli.errors import cleaning_up
+from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.cli.export import warn
 from bitnexus.node.cli.output import print_line, write_json
 from bitnexus.node.cli.recover import (
     RecoveryRequest,
@@ -20,7 +21,6 @@ from bitnexus.node.cli.recover import (
     recovery_document,
     run_recovery,
 )
-from bitnexus.node.cli.repository import checked_location
 from bitnexus.node.cli.restore import (
     BackupSource,
     open_source,
@@ -28,6 +28,8 @@ from bitnexus.node.cli.restore import (
     restore_errors,
 )
 from bitnexus.node.config import is_loopback
+from bitnexus.node.repository.errors import RepositoryUnavailableError
+from bitnexus.node.repository.repository import open_repository
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,12 +48,12 @@ def restore_cluster(
     """Create the directory and print the next steps. After an error, nothing is created."""
     check_postgres(options.postgres)
     load_recovery_key(options.recovery_key)
-    backups = {}
-    if options.backup_repository is not None:
-        location = checked_location(options.backup_repository, option="--backup-repository")
-        backups["backup_repository"] = location
+    backups = backup_settings(options.backup_repository)
     source = open_source(options.from_backup, options.until)
     refuse_other_cluster(source, options.cluster_id)
+    if backups:
+        may_grow = options.postgres is not None and not options.ignore_postgres
+        _check_repository(backups["backup_repository"], source, may_grow=may_grow)
     genesis = _genesis_in(source)
     request = RecoveryRequest(
         is_confirmed=True,
@@ -82,6 +84,34 @@ def restore_cluster(
     _print_next_steps(options, machine)
 
 
+def _check_repository(
+    location: str, source: BackupSource | RepositorySource, *, may_grow: bool
+) -> None:
+    """Refuse a repository of another cluster, or one with blocks that the restore would discard.
+
+    `may_grow` is True if PostgreSQL may add blocks after those of `source`.
+    """
+    repository, head = open_repository(location), source.head
+    try:
+        if (manifest := repository.manifest()) is None:
+            return
+        first = next(repository.starts(), None)
+        end = -1 if first is None else repository.last_of(first).index
+    except RepositoryUnavailableError as error:  # perhaps only the nodes can reach it
+        warn(f"--backup-repository was not checked: {error}")
+        return
+    if manifest.cluster_id != head.cluster_id.hex():
+        detail = f"{location} belongs to cluster {manifest.cluster_id}. Use another repository"
+        raise CommandError(f"--backup-repository: {detail}", ExitCode.OTHER_CLUSTER)
+    if end > head.index and not may_grow:
+        raise CommandError(
+            f"--backup-repository: {location} ends at block {end}, but the restore ends at block "
+            f"{head.index}. To keep the later blocks, restore all of that repository. To discard "
+            "them, back up to a new repository",
+            ExitCode.OTHER_CLUSTER,
+        )
+
+
 def _genesis_in(source: BackupSource | RepositorySource) -> Genesis:
     with restore_errors(source):
         if isinstance(source, BackupSource):
@@ -101,3 +131,5 @@ def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
     print_line(
         "then add nodes with `bitnexus cluster add`, and give clients the new ca.crt and tokens"
     )
+    if options.backup_repository is None:
+        print_line(f"backups are off; to enable them, set backup_repository in {place}/node.toml")

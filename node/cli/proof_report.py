@@ -150,7 +150,7 @@ def _print_rows(*groups: Mapping[str, object]) -> None:
         (name.replace("_", " "), value if isinstance(value, str) else one_line(value))
         for group in groups
         for name, value in group.items()
-        if value is not None
+        if value is not None and name != "recoveries"  # `conclude` prints the recoveries
     )
 
 

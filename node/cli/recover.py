@@ -325,8 +325,9 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
     name, last = recovery.member.name, recovery.last_index
     given_up = _names(recovery.given_up)
     tail = last - recovery.commit_index
+    who = name if request.recovery_key is None else f"The new node {name}"
     print_line(
-        f"{name} becomes the only member, without the consent of {given_up or 'any other node'}."
+        f"{who} becomes the only member, without the consent of {given_up or 'any other node'}."
     )
     print_line(f"  PostgreSQL      {_postgres_summary(result.tail, is_ignored=ignores_postgres)}")
     for number, (index, block_hash) in enumerate(recovery.incarnations):
@@ -334,7 +335,8 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
     print_line(f"  last block      of term {recovery.last_term}, block {last}")
     print_line(f"                  {time_text(recovery.last_timestamp_us)}")
     print_line(f"                  {recovery.last_hash.hex()}")
-    print_line(f"  committed       through block {recovery.commit_index}, according to {name}")
+    witness = name if backup is None else "the restored chain"
+    print_line(f"  committed       through block {recovery.commit_index}, according to {witness}")
     if tail:
         blocks = f"blocks {recovery.commit_index + 1} to {last}" if tail > 1 else f"block {last}"
         print_line(f"  force-committed {blocks}, even if never replicated to a majority")

@@ -179,6 +179,8 @@ def open_source(location: str, until: str | None = None) -> BackupSource | Repos
     location = checked_location(location, option="--from-backup")
     with naming(Path(location)):
         is_full = split_bucket(location) is None and not (Path(location) / SEGMENTS).exists()
+        if is_full and not Path(location).exists():
+            raise BackupError(f"{location} is not a backup: it does not exist")
     if not is_full:
         return RepositorySource.select(open_repository(location), limit)
     source = open_backup(Path(location))

@@ -157,7 +157,7 @@ def _check_recovery_key(roster: Roster, key: Identity, newcomer: Member) -> None
     if registered != key.public_key:
         raise RecoveryRefusedError(
             f"the chain's recovery key is {registered.hex()}, but the given key is "
-            f"{key.public_key.hex()}"
+            f"{key.public_key.hex()}. Use the key that was registered as of the last restored block"
         )
     try:
         roster.plan(Change(ChangeKind.RECOVER_WITH_KEY, newcomer))

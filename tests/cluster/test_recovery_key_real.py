@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus import verify_proof
+from bitnexus import ProofError, verify_proof
 from bitnexus.node.cli.errors import ExitCode
 from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, TIMEOUT_S, Site, running
@@ -73,6 +73,9 @@ def test_the_restored_cluster_keeps_its_id_and_receipts_and_shows_the_recovery(l
         assert "read replica" in site.run("status").stdout
         site.run("proof", "get", lost.receipt["id"], "--out", proof)
 
+    assert "bitnexus-proof/2" == json.loads(proof.read_text())["format"]
+    with pytest.raises(ProofError, match="require bitnexus-proof/2"):
+        verify_proof(proof.read_text().replace("bitnexus-proof/2", "bitnexus-proof/1"))
     proved = verify_proof(proof.read_bytes(), cluster_id=lost.cluster_id)
     assert lost.receipt["block_hash"] == proved.block_hash.hex()
     assert [(made.document["index"], True)] == [
@@ -112,6 +115,35 @@ def test_only_the_key_of_the_last_restored_block_is_accepted(lost, tmp_path):
 
     earlier = restore(lost, tmp_path / "new", lost.first_key, "--until", lost.replaced_at - 1)
     assert 0 == earlier.code, earlier.stderr
+    assert "backups are off" in earlier.stdout
+
+
+def test_a_repository_with_later_blocks_or_of_another_cluster_is_refused(lost, tmp_path):
+    new, earlier = tmp_path / "new", ("--until", lost.replaced_at)
+    refused = restore(lost, new, lost.key, *earlier, "--backup-repository", lost.repository)
+    assert ExitCode.OTHER_CLUSTER == refused.code
+    assert f"but the restore ends at block {lost.replaced_at}." in refused.stderr
+    manifest = shutil.copytree(lost.repository, tmp_path / "other") / "manifest.json"
+    manifest.write_text(manifest.read_text().replace(lost.cluster_id, "0" * 64))
+    refused = restore(lost, new, lost.key, "--backup-repository", manifest.parent)
+    assert f"belongs to cluster {'0' * 64}" in refused.stderr
+    assert not new.exists()
+
+    same = restore(lost, new, lost.key, "--backup-repository", lost.repository)
+    assert (0, "", False) == (same.code, same.stderr, "backups are off" in same.stdout)
+    remote = restore(lost, tmp_path / "b", lost.key, "--backup-repository", tmp_path / "nfs" / "r")
+    assert (0, True) == (remote.code, "was not checked" in remote.stderr)
+
+
+def test_a_relative_repository_and_a_mistyped_backup_are_refused(lost, tmp_path):
+    option = ("--backup-repository", "backups")
+    new = ("cluster", "new", "shop", "--nodes", "127.0.0.1", "--folder", tmp_path / "new")
+    for refused in (run(*new, *option), restore(lost, tmp_path / "new", lost.key, *option)):
+        assert ExitCode.USAGE == refused.code
+        assert "inside its own data directory" in refused.stderr
+    mistyped = SimpleNamespace(repository=tmp_path / "bakcups")
+    assert "it does not exist" in restore(mistyped, tmp_path / "new", lost.key).stderr
+    assert [] == list(tmp_path.iterdir())
 
 
 def test_node_recover_accepts_the_key_for_a_node_without_a_cluster_directory(lost, tmp_path):
