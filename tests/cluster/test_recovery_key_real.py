@@ -5,6 +5,7 @@ import shutil
 import time
 from contextlib import ExitStack
 from types import SimpleNamespace
+from uuid import uuid4
 
 import pytest
 
@@ -38,6 +39,7 @@ def lost(tmp_path_factory):
             assert time.monotonic() < deadline_s, status
         lost.cluster_id = status["cluster_id"]
         lost.replaced_at = site.run("cluster", "recovery-key", lost.key, "--json").document["index"]
+        assert "read the existing key" in site.run("cluster", "recovery-key", lost.key).stdout
         lost.receipt = site.run(*SUBMIT, "--json").document
         site.run("proof", "get", lost.receipt["id"], "--out", lost.proof)
         site.run(*SUBMIT)  # a backup may lack the newest block
@@ -72,6 +74,11 @@ def test_the_restored_cluster_keeps_its_id_and_receipts_and_shows_the_recovery(l
         assert "node2 has caught up and is now a read replica" in added.stdout
         assert "read replica" in site.run("status").stdout
         site.run("proof", "get", lost.receipt["id"], "--out", proof)
+        assert "created a new key" in site.run("cluster", "recovery-key", tmp_path / "key").stdout
+        opening = str(uuid4())
+        site.run("account", "open", "ada", "--currency", "EUR", "--id", opening)
+        decision = site.run("proof", "get", opening).stdout
+        assert (True, False) == ("forced recovery" in decision, "with_recovery_key" in decision)
 
     assert "bitnexus-proof/2" == json.loads(proof.read_text())["format"]
     with pytest.raises(ProofError, match="require bitnexus-proof/2"):
