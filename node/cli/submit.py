@@ -10,12 +10,13 @@ completed. Results are printed in file order.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import re
 import shlex
 import signal
 import sys
-from collections import deque
+from collections import Counter, deque
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import islice
@@ -35,7 +36,7 @@ from bitnexus.node.cli.errors import (
     exit_code_of,
 )
 from bitnexus.node.cli.files import open_scratch_file
-from bitnexus.node.cli.lines import LineError, Pipe, open_input, piped_batches
+from bitnexus.node.cli.lines import STANDARD_INPUT, LineError, Pipe, open_input, piped_batches
 from bitnexus.node.cli.node_options import node_urls
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.submit_report import (
@@ -53,7 +54,8 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.imports.entries import Entry, Fault, batches, read_entries
+from bitnexus.node.client.outcomes import PendingBatch
+from bitnexus.node.imports.entries import Entry, Fault, Spool, batches, read_entries
 from bitnexus.node.imports.formats import open_file
 from bitnexus.node.imports.lookups import read_rights
 from bitnexus.node.imports.options import FileOptions, file_options
@@ -67,17 +69,16 @@ from bitnexus.node.imports.recorded import (
     recent_of,
 )
 from bitnexus.node.imports.repeats import RepeatedIds
-from bitnexus.node.imports.series import ChangedError, Numbering, Series
+from bitnexus.node.imports.series import Numbering, Series
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
     from pathlib import Path
     from types import FrameType
 
     from bitnexus.node.cli.node_options import ClientOptions
     from bitnexus.node.cli.submit_options import ImportRequest
     from bitnexus.node.cli.submit_table import TableImport
-    from bitnexus.node.imports.json_texts import Text
 
     Step = tuple[list[Entry], bool]
     """A batch, and whether it must be sent alone, after all earlier batches have receipts."""
@@ -86,6 +87,7 @@ Refused = LedgerClientError | InvalidTransactionError
 
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
 """Extracts a transaction's position in its batch from an error path."""
+_COLLECTED_OBJECTS: Final = 50_000
 _SAMPLED: Final = 8
 """How many transactions at each end of the file are sampled to choose which histories to search."""
 _WORST_FIRST: Final = (
@@ -116,14 +118,6 @@ class Summary:
     last_index: int | None = None
     codes: set[ExitCode] = field(default_factory=set)
 
-    def note(self, outcome: Receipt | Refused, known_index: int) -> None:
-        """Count one outcome. Blocks up to `known_index` existed before this run."""
-        if not isinstance(outcome, Receipt):
-            self.refused += 1
-            self.codes.add(exit_code_of(outcome))
-            return
-        self.count(outcome.index, known_index)
-
     def count(self, index: int, known_index: int = -1, number: int = 1) -> None:
         """Count `number` transactions that are recorded in block `index`."""
         self.recorded += number
@@ -153,10 +147,9 @@ class Summary:
 
 @dataclass(slots=True)
 class Contents:
-    """The result of the first pass over a JSON file."""
+    """The validated transactions of a JSON file."""
 
-    texts: Callable[[], Iterator[Text]]
-    id_from: str | None
+    parts: Spool[Entry]
     series: Series
     count: int = 0
     first: list[Entry] = field(default_factory=list)
@@ -166,23 +159,17 @@ class Contents:
     """The users of the first transactions without an id, read on demand."""
 
     def entries(self, known: Recorded) -> Iterator[tuple[list[Entry], bool]]:
-        """Read the file again and assign ids as `Numbering.identify` does. Raises ChangedError."""
+        """Yield the transactions with their ids, as `Numbering.identify` does."""
         numbering = Numbering(self.series, known.turn, is_keyed=known.is_keyed)
-        for part in self._parts():
+        for part in self.parts:
             yield from numbering.identify(part)
 
     def user_at(self, place: int) -> str:
         """Return the user of the `place`-th transaction without an id, counting from 0."""
         if place >= len(self.users):
-            entries = (entry for part in self._parts() for entry in part if not entry.has_id)
+            entries = (entry for part in self.parts for entry in part if not entry.has_id)
             self.users = [sys.intern(entry.user_id) for entry in islice(entries, place + 2)]
         return self.users[place]
-
-    def _parts(self) -> Iterator[list[Entry]]:
-        for part in read_entries(self.texts(), self.id_from):
-            if isinstance(part, Fault):
-                raise ChangedError("the file was changed while it was being read")
-            yield part
 
 
 def submit_file(
@@ -196,6 +183,8 @@ def submit_file(
         _stopped_by_signals() as stopped,
         open_input(file, is_whole=is_whole) as stream,
         open_scratch_file() as scratch,
+        open_scratch_file() as digests,
+        _rare_collections(),
     ):
         if isinstance(stream, Pipe):
             run = Run(nodes, request.in_flight, "line")
@@ -215,10 +204,9 @@ def submit_file(
                 advice += " --rest" * (not opened.is_dated and not request.rest)
                 _submit_table(TableImport(opened, scratch, request, report), nodes, request, run)
             else:
-                contents = _read(Contents(opened, options.id_from, Series(scratch)), report)
+                contents = Contents(Spool(scratch, list[Entry]), Series(digests))
+                _read(read_entries(opened(), options.id_from), contents, report)
                 _submit_json(contents, nodes, request, run, report)
-        except ChangedError as error:
-            raise CommandError(f"{file}: {error}; {run.summary}", ExitCode.INPUT) from error
         except KeyboardInterrupt as error:
             if run.total is None:
                 raise
@@ -286,17 +274,35 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
         raise
 
 
-def _read(contents: Contents, report: ImportReport) -> Contents:
+@contextmanager
+def _rare_collections() -> Iterator[None]:
+    """Collect garbage rarely, because an import creates millions of objects without cycles."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(_COLLECTED_OBJECTS)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+
+
+def _version_of(file: Path) -> tuple[int, int] | None:
+    """Return the size and the modification time of a regular file."""
+    status = file.stat() if str(file) != STANDARD_INPUT and file.is_file() else None
+    return None if status is None else (status.st_size, status.st_mtime_ns)
+
+
+def _read(parts: Iterator[list[Entry] | Fault], contents: Contents, report: ImportReport) -> None:
     """Validate a whole JSON file and fill in `contents`. Raises CommandError if it is invalid."""
     faults: list[Fault] = []
-    repeats = RepeatedIds(allow_equal=True)
+    repeats, version = RepeatedIds(allow_equal=True), _version_of(report.file)
     with reading(report.file), progress_bar("read", total=None) as move:
-        for part in read_entries(contents.texts(), contents.id_from):
+        for part in parts:
             if isinstance(part, Fault):
                 faults.append(part)
                 if len(faults) > SHOWN_FAULTS:
                     break
                 continue
+            contents.parts.add(part)
             contents.series.add(part)
             contents.count += len(part)
             if contents.series.count < contents.count:
@@ -304,11 +310,13 @@ def _read(contents: Contents, report: ImportReport) -> Contents:
             contents.first = contents.first or part[:_SAMPLED]
             contents.last = part[-_SAMPLED:] or contents.last
             move(contents.count)
+    if version != _version_of(report.file):
+        detail = "the file was changed while it was being read; nothing was recorded"
+        raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
     for line, first in islice(repeats.find(), SHOWN_FAULTS + 1):
         faults.append(Fault(line, f"line {first} has the same id or reference but different data"))
     if faults:
         report.refuse(faults, ExitCode.INPUT)
-    return contents
 
 
 def _preview_json(
@@ -465,7 +473,7 @@ class Run:
         self._as_json = nodes.as_json
         self._unit = unit
         self._queue: asyncio.Queue[tuple[int, list[Entry]] | None] = asyncio.Queue(in_flight)
-        self._done: dict[int, list[tuple[Entry, Receipt | Refused]]] = {}
+        self._done: dict[int, tuple[list[Entry], Sequence[Receipt | Refused]]] = {}
         self._next_shown = 0
         self._known_index = -1
         """The index of the last block before this run, or -1 if it is unknown."""
@@ -507,7 +515,7 @@ class Run:
                 group.create_task(self._work(await stack.enter_async_context(client)))
             try:
                 await self._feed(steps)
-            except (LineError, ChangedError) as caught:
+            except LineError as caught:
                 error = caught
             for _ in range(self._in_flight):
                 await self._queue.put(None)
@@ -545,8 +553,7 @@ class Run:
     async def _work(self, client: LedgerClient) -> None:
         while (item := await self._queue.get()) is not None:
             number, entries = item
-            outcomes = await self._send(client, entries)
-            self._done[number] = list(zip(entries, outcomes, strict=True))
+            self._done[number] = entries, await self._send(client, entries)
             self._show_done()
             self._queue.task_done()
 
@@ -558,7 +565,10 @@ class Run:
         if self._fatal is not None:
             return [self._fatal] * len(entries)
         try:
-            return await client.record_transactions([entry.as_new() for entry in entries])
+            batch = PendingBatch.of_valid(
+                [one.raw for one in entries], [one.key for one in entries]
+            )
+            return await client._record_batch(batch)  # noqa: SLF001 - the entries are validated
         except BatchError as error:
             if all(isinstance(one, UnavailableError) for one in error.outcomes):
                 self._fatal = UnavailableError("not sent: no node could be reached")
@@ -586,11 +596,15 @@ class Run:
 
     def _show_done(self) -> None:
         """Print the results of finished batches in file order, up to the first unfinished batch."""
-        while (outcomes := self._done.pop(self._next_shown, None)) is not None:
+        while (done := self._done.pop(self._next_shown, None)) is not None:
             self._next_shown += 1
-            for entry, outcome in outcomes:
-                self.summary.note(outcome, self._known_index)
-                self._show(entry, outcome)
+            entries, outcomes = done
+            blocks = Counter([one.index for one in outcomes if isinstance(one, Receipt)])
+            for index, number in blocks.items():
+                self.summary.count(index, self._known_index, number)
+            if self._as_json or blocks.total() < len(entries):
+                for entry, outcome in zip(entries, outcomes, strict=True):
+                    self._show(entry, outcome)
             self._move(self.summary.recorded + self.summary.refused)
 
     def _show(self, entry: Entry, outcome: Receipt | Refused) -> None:
@@ -599,7 +613,10 @@ class Run:
         if isinstance(outcome, Receipt):
             if self._as_json:
                 write_json({"line": entry.line, "receipt": outcome})
-        elif self._as_json:
+            return
+        self.summary.refused += 1
+        self.summary.codes.add(exit_code_of(outcome))
+        if self._as_json:
             code, error = int(exit_code_of(outcome)), error_text(outcome)
             identifier = entry.identifier
             document = {"line": entry.line, "id": identifier, "error": error, "exit_code": code}

@@ -350,7 +350,11 @@ class LedgerClient(AccountCalls, ProofCalls):
             RejectedError: the ledger rejected the whole batch. Nothing was recorded.
             BatchError: some transactions have no receipt. The error lists every outcome.
         """
-        batch = PendingBatch(transactions)
+        return await self._record_batch(PendingBatch(transactions), timeout_s)
+
+    async def _record_batch(
+        self, batch: PendingBatch, timeout_s: float | None = None
+    ) -> list[Receipt]:
         has_condition = any(new.if_last is not UNSET for new in batch.open.values())
         ports = None if has_condition else self._ports
         attempts = self._attempts(timeout_s, ports)
@@ -368,6 +372,8 @@ class LedgerClient(AccountCalls, ProofCalls):
     async def _send_open(self, batch: PendingBatch, attempts: Attempts) -> Failure | None:
         """Send a batch's pending transactions. Return the failure if any remain pending."""
         response = await self._submit(list(batch.open.values()), attempts, is_batch=True)
+        if batch.settle_all(response.content):
+            return None
         outcomes = decode_body(response, BatchAnswer).receipts
         return batch.settle([_read_outcome(one) for one in outcomes])
 

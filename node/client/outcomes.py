@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 import msgspec
@@ -179,6 +179,16 @@ class _MaybeOutcomes(msgspec.Struct):
     receipts: list[msgspec.Raw] | None = None
 
 
+class _Receipts(msgspec.Struct):
+    """A batch's response in which every transaction has a receipt."""
+
+    receipts: list[Receipt]
+
+
+_RECEIPTS: Final = msgspec.json.Decoder(_Receipts)
+_VALID: Final = msgspec.msgpack.Decoder(list[tuple[UUID, str, str, Any]])
+
+
 class PendingBatch:
     """A batch in progress: the transactions still to send, and the outcomes of the others."""
 
@@ -200,6 +210,33 @@ class PendingBatch:
             identified = with_id(new)
             self.raw[position] = raw = canonical_bytes(identified)
             self.open[position] = as_recorded(identified, raw)
+
+    @classmethod
+    def of_valid(cls, raws: Sequence[bytes], keys: Sequence[str | None]) -> PendingBatch:
+        """Build a batch from canonical transactions that are already validated, and their keys."""
+        batch = cls(())
+        decoded = _VALID.decode(b"".join([b"\xdd", len(raws).to_bytes(4), *raws]))  # an array 32
+        news = [
+            NewTransaction(
+                id=identifier, user_id=user, kind=kind, payload=payload, key=key or msgspec.UNSET
+            )
+            for (identifier, user, kind, payload), key in zip(decoded, keys, strict=True)
+        ]
+        batch.outcomes = [None] * len(raws)
+        batch.open, batch.raw = dict(enumerate(news)), dict(enumerate(raws))
+        return batch
+
+    def settle_all(self, content: bytes) -> bool:
+        """Store the response to a whole batch in bulk. Return False unless it has all receipts."""
+        try:
+            receipts = _RECEIPTS.decode(content).receipts
+        except DECODE_ERRORS:
+            return False
+        ids = msgspec.to_builtins([new.id for new in self.open.values()])
+        if len(ids) < len(self.outcomes) or ids != [receipt.id for receipt in receipts]:
+            return False
+        self.outcomes, self.open, self.raw = list(receipts), {}, {}
+        return True
 
     def settle(self, outcomes: Sequence[Receipt | Problem]) -> Failure | None:
         """Store a response's outcomes. Return the failure if any transactions remain pending."""

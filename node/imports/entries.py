@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Generic, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -22,7 +22,7 @@ from bitnexus.node.api.transaction_decoder import count_quotes, read_plain_singl
 from bitnexus.node.input.references import id_of_reference
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from bitnexus.node.api.transaction_decoder import SubmitBody
     from bitnexus.node.imports.json_texts import Text
@@ -31,6 +31,7 @@ BATCH_TRANSACTIONS: Final = 1_000
 BATCH_BYTES: Final = 4 << 20
 """The maximum size of a batch, well below a node's request size limit."""
 
+_Item = TypeVar("_Item")
 _ID: Final = slice(3, 19)
 """The position of the id in an encoded transaction, after two MessagePack headers."""
 _NULL: Final = msgspec.Raw(b"null")
@@ -40,7 +41,7 @@ _QUOTES_OF_PLACE: Final = 8
 """The number of quotation marks around `index`, `position`, `timestamp` and its value."""
 
 
-class Entry(NamedTuple):
+class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An encoded transaction with its line or row number."""
 
     line: int
@@ -128,14 +129,33 @@ def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[En
     """Yield the transactions in groups, in file order, and a `Fault` for each invalid value."""
     texts = iter(texts)
     while part := list(islice(texts, BATCH_TRANSACTIONS)):
-        sound = [(line, text) for line, text in part if isinstance(text, bytes)]
+        sound = [text for _, text in part if isinstance(text, bytes)]
         plain = None
         if id_from is None and len(sound) == len(part):
-            plain = read_plain_singles([text for _, text in sound], _no_ids)
+            plain = read_plain_singles(sound, _no_ids)
         if plain is not None:
-            yield [Entry(line, raw) for (line, _), raw in zip(sound, plain, strict=True)]
+            yield list(map(Entry, [line for line, _ in part], plain))
             continue
         yield from _read_each(part, id_from)
+
+
+class Spool(Generic[_Item]):
+    """Groups of validated items in a scratch file, so that a file is parsed only once."""
+
+    def __init__(self, scratch: BinaryIO, group: type[list[_Item]]) -> None:
+        self._scratch = scratch
+        self._decoder = msgspec.msgpack.Decoder(group)
+        self._parts: list[tuple[int, int]] = []
+
+    def add(self, items: list[_Item]) -> None:
+        """Append a group."""
+        start = self._scratch.seek(0, os.SEEK_END)
+        self._parts.append((start, self._scratch.write(msgspec.msgpack.encode(items))))
+
+    def __iter__(self) -> Iterator[list[_Item]]:
+        for start, size in self._parts:
+            self._scratch.seek(start)
+            yield self._decoder.decode(self._scratch.read(size))
 
 
 def batches(entries: Iterable[Entry], max_bytes: int = BATCH_BYTES) -> Iterator[list[Entry]]:
@@ -150,6 +170,22 @@ def batches(entries: Iterable[Entry], max_bytes: int = BATCH_BYTES) -> Iterator[
             batch, size_bytes = [], 0
     if batch:
         yield batch
+
+
+def contents_without_ids(entries: Sequence[Entry]) -> list[bytes] | None:
+    """Return the `content` of each entry, or None if any entry has an id."""
+    start = _ID.stop
+    contents = [one.raw[start:] for one in entries if one.raw[_ID] == _NO_ID]
+    return contents if len(contents) == len(entries) else None
+
+
+def with_ids(entries: Sequence[Entry], ids: Iterable[bytes]) -> list[Entry]:
+    """Apply `Entry.with_id` to many entries."""
+    start, stop = _ID.start, _ID.stop
+    return [
+        Entry(one.line, one.raw[:start] + identifier + one.raw[stop:])
+        for one, identifier in zip(entries, ids, strict=True)
+    ]
 
 
 def _no_ids(count: int) -> list[bytes]:
@@ -296,7 +332,7 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
         raise _FaultError("$: a batch cannot contain another batch")
     entry = Entry(line, submission.transactions[0])
     if submission.keyed_ids:
-        return entry._replace(key=_KEYED.decode(text).key)
+        return Entry(line, entry.raw, _KEYED.decode(text).key)
     return entry if reference is None else entry.with_key(reference)
 
 

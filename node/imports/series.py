@@ -11,7 +11,8 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from bitnexus.node.input.references import uuid8
+from bitnexus.node.imports.entries import contents_without_ids, with_ids
+from bitnexus.node.input.references import uuid8, uuid8s
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -20,10 +21,6 @@ if TYPE_CHECKING:
 
 _KEPT_BYTES: Final = 16
 """Each stored digest is truncated to the size of an id."""
-
-
-class ChangedError(Exception):
-    """The file changed after it was first read."""
 
 
 class Series:
@@ -63,29 +60,29 @@ class Series:
 
 
 class Numbering:
-    """Assigns the ids for one import of a file, during the second pass over that file."""
+    """Assigns the ids for one import of a file, after the whole file was added to its series."""
 
     def __init__(self, series: Series, turn: int, *, is_keyed: bool) -> None:
         self._is_keyed = is_keyed
         self._series = series
         self._turn = turn
-        self._digest = b""
         self._place = 0
 
     def identify(self, entries: Sequence[Entry]) -> Iterator[tuple[list[Entry], bool]]:
         """Yield groups of transactions with their ids, and whether the group must be sent alone.
 
         The first and the last transaction with a derived id each form such a group.
-
-        Raises:
-            ChangedError: the transactions differ from the first pass.
         """
-        if not self._series.count and all(entry.has_id for entry in entries):
+        if not self._series.count:
             yield list(entries), False
             return
-        digests, self._digest = _digests(self._digest, entries)
-        if self._series.digests(self._place, len(digests)) != b"".join(digests):
-            raise ChangedError("the file was changed while it was being read")
+        joined = self._series.digests(self._place, len(entries))
+        digests = [joined[at : at + _KEPT_BYTES] for at in range(0, len(joined), _KEPT_BYTES)]
+        is_inner = self._place > 0 and self._place + len(entries) < self._series.count
+        if is_inner and not self._is_keyed and contents_without_ids(entries) is not None:
+            self._place += len(digests)
+            yield with_ids(entries, _identifiers(digests, self._turn)), False
+            return
         following = iter(digests)
         between: list[Entry] = []
         for entry in entries:
@@ -113,15 +110,23 @@ def series_key(identifier: bytes) -> str:
 
 def _digests(digest: bytes, entries: Sequence[Entry]) -> tuple[list[bytes], bytes]:
     """Return the running digest at each transaction without an id, and the final digest."""
-    digests = []
+    digests, sha256 = [], hashlib.sha256
+    if (contents := contents_without_ids(entries)) is not None:  # the usual case, in bulk
+        return [(digest := sha256(digest + one).digest())[:_KEPT_BYTES] for one in contents], digest
     for entry in entries:
         if entry.has_id:
-            digest = hashlib.sha256(digest + entry.raw).digest()
+            digest = sha256(digest + entry.raw).digest()
         else:
-            digest = hashlib.sha256(digest + entry.content).digest()
+            digest = sha256(digest + entry.content).digest()
             digests.append(digest[:_KEPT_BYTES])
     return digests, digest
 
 
 def _identifier(digest: bytes, turn: int, whole: bytes) -> bytes:
     return uuid8(hashlib.sha256(b"%d:" % turn + digest + whole).digest())
+
+
+def _identifiers(digests: Sequence[bytes], turn: int) -> list[bytes]:
+    """Apply `_identifier` to many transactions, none of which is the first of its file."""
+    prefix, sha256 = b"%d:" % turn, hashlib.sha256
+    return uuid8s([sha256(prefix + digest).digest() for digest in digests])

@@ -14,6 +14,7 @@ import re
 from collections import Counter
 from decimal import Context, Decimal
 from functools import lru_cache
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
 
@@ -21,7 +22,7 @@ import msgspec
 
 from bitnexus.node.imports.amounts import magnitude, split_amount
 from bitnexus.node.imports.dates import split_date
-from bitnexus.node.imports.entries import BATCH_TRANSACTIONS, Entry, Fault, read_entries
+from bitnexus.node.imports.entries import BATCH_TRANSACTIONS, Entry, Fault, Spool, read_entries
 from bitnexus.node.imports.errors import CellError
 from bitnexus.node.imports.repeats import RepeatedIds
 from bitnexus.node.imports.tables import Record, Skipped
@@ -46,6 +47,11 @@ class StagedRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     has_own_id: bool
     """Whether an `id` column or `--id-from` identifies the row, rather than its values."""
 
+    @classmethod
+    def of(cls, entry: Entry, *, has_own_id: bool) -> StagedRow:
+        """Stage a transaction that has its id."""
+        return cls(entry.line, entry.raw, entry.key, has_own_id)
+
     @property
     def entry(self) -> Entry:
         """The transaction to record."""
@@ -60,9 +66,8 @@ class Staging:
         self.count = 0
         self.derived_count = 0
         """How many rows are identified by their values."""
-        self._scratch = scratch
+        self._spool = Spool(scratch, list[StagedRow])
         self._source = source
-        self._parts: list[tuple[int, int]] = []
         self._occurrences: Counter[bytes] = Counter()
         self._whole = hashlib.sha256()
 
@@ -86,9 +91,7 @@ class Staging:
         self._occurrences.clear()
 
     def __iter__(self) -> Iterator[StagedRow]:
-        for start, size in self._parts:
-            self._scratch.seek(start)
-            yield from msgspec.msgpack.decode(self._scratch.read(size), type=list[StagedRow])
+        return chain.from_iterable(self._spool)
 
     def rows(self, copy: int) -> Iterator[StagedRow]:
         """Yield the rows. A nonzero `copy` selects the ids for that repeated import (`--again`)."""
@@ -96,7 +99,7 @@ class Staging:
         position = 0
         for row in self:
             if copy and not row.has_own_id:
-                yield StagedRow(*row.entry.with_key(f"{prefix}{position}"), has_own_id=False)
+                yield StagedRow.of(row.entry.with_key(f"{prefix}{position}"), has_own_id=False)
                 position += 1
             else:
                 yield row
@@ -120,20 +123,19 @@ class Staging:
                 staged += [self._identified(entry, by_row[entry.line]) for entry in part]
         repeats.add(row.entry for row in staged if row.has_own_id)
         self.count += len(staged)
-        start = self._scratch.seek(0, 2)
-        self._parts.append((start, self._scratch.write(msgspec.msgpack.encode(staged))))
+        self._spool.add(staged)
 
     def _identified(self, entry: Entry, record: Record) -> StagedRow:
         if record.identifier is not None:
-            return StagedRow(*entry.with_id(record.identifier.bytes), has_own_id=True)
+            return StagedRow.of(entry.with_id(record.identifier.bytes), has_own_id=True)
         if record.reference is not None:
-            return StagedRow(*entry.with_key(record.reference), has_own_id=True)
+            return StagedRow.of(entry.with_key(record.reference), has_own_id=True)
         digest = _digest(record, self._source)
         self._occurrences[digest] += 1
         self._whole.update(digest)
         self.derived_count += 1
         key = f"{KEY_PREFIX}{digest.hex()}:{self._occurrences[digest]}"
-        return StagedRow(*entry.with_key(key), has_own_id=False)
+        return StagedRow.of(entry.with_key(key), has_own_id=False)
 
 
 @lru_cache(maxsize=1 << 14)

@@ -16,6 +16,7 @@ from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.cli import submit as cli_submit
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.imports.series import Series
 from bitnexus.node.outcomes import Refusal, RefusalReason
 from tests.node.cli_stage import DEADLINE_S, node, run, serving, submit
 from tests.node.fake_ledger import FakeNode
@@ -107,7 +108,7 @@ def test_a_file_may_end_without_a_newline(submit, tmp_path):
 @pytest.mark.parametrize(("options", "expected"), [((), 1), (("--in-flight", "2"), 2)])
 def test_file_order_is_the_default(options, expected, node, submit, tmp_path, monkeypatch):
     """Without --in-flight, a batch is sent only after the previous batch has its receipts."""
-    send, steps = LedgerClient.record_transactions, []
+    send, steps = LedgerClient._record_batch, []
 
     async def counting(client, transactions):
         steps.append(1)
@@ -115,11 +116,19 @@ def test_file_order_is_the_default(options, expected, node, submit, tmp_path, mo
         steps.append(-1)
         return receipts
 
-    monkeypatch.setattr(LedgerClient, "record_transactions", counting)
+    monkeypatch.setattr(LedgerClient, "_record_batch", counting)
     file = write(tmp_path, [line_of(number) for number in range(1, 3_501)])
     submit(file, *options)
     assert expected == max(accumulate(steps))
     assert options or recorded_ids(node) == list(range(1, 3_501))
+
+
+def test_a_file_that_changes_while_it_is_read_is_not_recorded(node, submit, tmp_path, monkeypatch):
+    file = write(tmp_path, [line_of(1)])
+    monkeypatch.setattr(Series, "add", lambda *_: file.write_text(""))
+    result = submit(file)
+    assert (22, []) == (result.code, recorded_ids(node))
+    assert "changed while it was being read" in result.stderr
 
 
 def test_a_run_may_be_repeated(node, submit, tmp_path):
