@@ -36,7 +36,7 @@ FOR_USERS = {
     "readAccess",
     "listMembers",
     "followBlocks",
-    *("listAccounts", "readAccount", "listEntries", "readTrialBalance"),
+    *("listAccounts", "readAccount", "listEntries", "getStatement", "readTrialBalance"),
     *("listHolds", "sampleBalances", "listActivity"),
     *("findTransfers", "readTransfer"),
 }
