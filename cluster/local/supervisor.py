@@ -33,7 +33,7 @@ from bitnexus.cluster.local.process import (
     rotate_log,
 )
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.config import ConfigError, is_loopback, split_address, url_of
+from bitnexus.node.config import ConfigError, is_loopback, load_config, split_address, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -273,6 +273,7 @@ class LocalCluster:
         if election_ms is not None:
             settings["election_timeout_min_ms"], settings["election_timeout_max_ms"] = election_ms
         try:
+            self._report_lost_access_files()
             self._client_binds = self.directory.client_binds(self.options.client_port)
             self.directory.write_node_files(
                 settings, postgres_dsn=self.postgres_dsn, client_binds=self._client_binds
@@ -284,6 +285,17 @@ class LocalCluster:
             raise ClusterError(
                 f"{error.filename}: {error.strerror}", ExitCode.FOLDER_UNWRITABLE
             ) from error
+
+    def _report_lost_access_files(self) -> None:
+        """Warn if overwriting a node's `node.toml` turns its authentication off."""
+        for name in self.names:
+            with contextlib.suppress(ConfigError):  # the file is missing before the first start
+                if load_config(self.directory.node_dir(name)).access_file is not None:
+                    self._report(
+                        f"{name} runs WITHOUT authentication, because `up` overwrites node.toml "
+                        "and its access_file. To use tokens, set access_file again and start the "
+                        "node with `bitnexus node run`"
+                    )
 
     def _supervised(self, name: str) -> SupervisedProcess:
         data_dir = self.directory.node_dir(name)

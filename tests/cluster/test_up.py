@@ -1,6 +1,7 @@
 """`bitnexus up` as a process: what it says, and that nothing outlives it. The nodes are fake."""
 
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -40,6 +41,17 @@ def test_up_says_where_everything_is(tmp_path):
         assert 3 == len(keys)
         assert all(node["clients"].startswith("tcp://127.0.0.1:") for node in nodes)
         assert nodes[0]["pid"] == running_up.node_pids()[0]
+
+
+def test_up_warns_if_it_turns_authentication_off(tmp_path):
+    prepare(tmp_path)
+    settings = 'name = "node2"\nhttp_port = 1\naccess_file = "access.toml"\n'
+    (tmp_path / "node2" / "node.toml").write_text(settings)
+    with up(tmp_path, "--for-people") as running_up:
+        running_up.node_pids()
+        running_up.process.send_signal(signal.SIGINT)
+        output = "".join(running_up.process.communicate(timeout=DEADLINE_S))
+    assert ["node2"] == re.findall(r"(\w+) runs WITHOUT authentication", output)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
