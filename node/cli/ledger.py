@@ -185,7 +185,7 @@ def transactions(
             shown += len(page.transactions)
             following = page.next
             if following is None or shown == wanted:
-                await _point_to_statement(ledger, user, consistency)
+                await point_to_statement(ledger, user, consistency)
                 return shown, following, page.read_index
 
     shown, following, read_index = nodes.call(work)
@@ -209,7 +209,8 @@ async def has_account(ledger: LedgerClient, name: str, consistency: Consistency)
     return True
 
 
-async def _point_to_statement(ledger: LedgerClient, name: str, consistency: Consistency) -> None:
+async def point_to_statement(ledger: LedgerClient, name: str, consistency: Consistency) -> None:
+    """Print a note if `name` is an account, whose transfers are not among the plain records."""
     if await has_account(ledger, name, consistency):
         command = f"bitnexus statement --account {'-- ' * name.startswith('-')}{shlex.quote(name)}"
         print_note(f"{name} is also an account. To list its transfers, run: {command}")

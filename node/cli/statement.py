@@ -15,7 +15,7 @@ import typer
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.cli.accounts import ByOption, ProofOption, basis_for, save_proof
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.ledger import has_account
+from bitnexus.node.cli.ledger import has_account, point_to_statement
 from bitnexus.node.cli.node_options import ClientOptions, FilterOptions, with_options
 from bitnexus.node.cli.output import (
     TextTable,
@@ -137,7 +137,9 @@ def statement(
             count = await _write_entries(ledger, name, wanted, as_json=nodes.as_json)
             return f"{count:,} {'entry' if count == 1 else 'entries'}"
         count = await _write_records(ledger, name, wanted, as_json=nodes.as_json)
-        if not count and (since or until) and wanted.by is None:
+        if not count and of_account is None and not await _has_records(ledger, name):
+            print_note(f"no account is named {name!r}, and no user with that id has records")
+        elif not count and (since or until) and wanted.by is None:
             print_note("no record was recorded in this period. For imported dates, pass --by date")
         return counted(count, "transaction")
 
@@ -150,10 +152,14 @@ async def _means_account(ledger: LedgerClient, name: str) -> bool:
     """Return whether `name` is only an account, so that opening one changes no user's statement."""
     if not await has_account(ledger, name, "linearizable"):
         return False
-    if (await ledger.history_page(name, limit=1)).transactions:
+    if await _has_records(ledger, name):
         print_note(f"{name} is also an account. To list its transfers instead, pass --account")
         return False
     return True
+
+
+async def _has_records(ledger: LedgerClient, name: str) -> bool:
+    return bool((await ledger.history_page(name, limit=1)).transactions)
 
 
 async def _write_entries(
@@ -320,6 +326,7 @@ def totals(
         return
     if not (found.totals or found.without_amount):
         print_line(f"{user} has no {selected.such}transactions")
+        nodes.call(lambda ledger: point_to_statement(ledger, user, "linearizable"))
         return
     if found.totals:
         rows = [

@@ -91,6 +91,8 @@ def test_names_and_amounts_may_start_with_a_dash(command):
 def test_an_account_does_not_change_the_statement_of_a_user(served, command, tmp_path):
     _, ada, _ = served.open()
     assert f"statement --account {ada}" in command(f"transactions {ada}").stderr
+    assert f"statement --account {ada}" in command(f"totals {ada}").stderr
+    assert "no account is named 'adda'" in command("statement adda").stderr
     written = command(f"statement {ada} --kind transfer --output {tmp_path}/ada.txt")
     assert written.stdout.startswith("wrote 1 entry of ")
     assert 5 == len((tmp_path / "ada.txt").read_text().splitlines())
