@@ -212,7 +212,7 @@ def debited_accounts(postings: Sequence[Posting]) -> list[str]:
     for number, posting in enumerate(postings):
         try:
             check_text("account", posting.account, MAX_USER_ID_BYTES)
-            _check_currency(posting.currency)
+            check_currency(posting.currency)
             units = _units("amount", posting.amount)
         except InvalidTransactionError as error:
             field = f"postings[{number}].{error.field}"
@@ -264,7 +264,7 @@ def _check_account_terms(terms: Open | Update) -> None:
         if not terms.sets_floor and (terms.floor is not None or terms.closed is None):
             raise InvalidTransactionError("account", "specify `floor`, `closed` or both")
         return
-    _check_currency(terms.currency)
+    check_currency(terms.currency)
     if not 0 <= terms.decimals <= MAX_DECIMALS:
         raise InvalidTransactionError("decimals", f"must be from 0 to {MAX_DECIMALS}")
     floor = to_units(terms.floor or "0", terms.decimals)
@@ -319,7 +319,8 @@ def _units(field: str, amount: str) -> int:
     return units
 
 
-def _check_currency(currency: str) -> None:
+def check_currency(currency: str) -> None:
+    """Raise InvalidTransactionError unless `currency` is a valid currency code."""
     if not _CURRENCY.fullmatch(currency):
         detail = f"must be 1 to 16 upper-case letters or digits, such as EUR, not {currency!r:.40}"
         raise InvalidTransactionError("currency", detail)

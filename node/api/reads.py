@@ -230,6 +230,11 @@ async def _transaction_reply(
         return json_reply(_OK, history_item(row))
     text = uuid_text(identifier)
     detail = f"no committed transaction was found for the id {text}"
+    if users is None and status.decision is not None:
+        detail = (
+            f"{text} is an account operation or a decline, not a plain record. "
+            "Look it up as a transfer, or read its receipt"
+        )
     raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
 
 
@@ -560,7 +565,10 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the inclusion proof of a committed record without a condition."""
     receipt, decision, size = await find_provable(api, request)
     if decision is not None:
-        detail = "the transaction is an operation. Its proof is at /proofs/{id}/decision"
+        detail = (
+            "the id belongs to an account operation or a conditional record. "
+            "Request /proofs/{id}/decision, or call `decision_proof` in Python"
+        )
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
         return json_reply(_OK, await api.node.proving.transaction(receipt, size))

@@ -113,7 +113,7 @@ def path_segment(text: str) -> str:
     try:
         encoded = urllib_parse.quote(text, safe="")
     except TypeError as error:
-        raise UsageError(f"{text!r} is not a valid name: {error}") from error
+        raise UsageError(f"a name must be text, not {text!r:.80}") from error
     except UnicodeEncodeError as error:
         raise UsageError(f"{text!r} cannot be encoded as UTF-8") from error
     return encoded.replace(".", "%2E") if text in {".", ".."} else encoded

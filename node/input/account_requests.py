@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.operations import Posting
     from bitnexus.node.input.operations import AmountLike, DateLike
 
+    Line = tuple[str, AmountLike, str]
+
 By = Literal["time", "date"]
 """Whether a query selects by recording time or by booking date."""
 AmountText = Annotated[str, Meta(description='A decimal string, such as "19.99". Never a number')]
@@ -111,7 +113,7 @@ def requested_postings(
     target: str | None,
     amount: AmountLike | None,
     currency: str | None,
-    postings: Iterable[tuple[str, AmountLike, str]] | None,
+    postings: Iterable[Line | NewPosting] | None,
 ) -> tuple[Posting, ...]:
     """Return the postings of either form of a transfer. Raises InvalidTransactionError."""
     if postings is None and not (
@@ -125,16 +127,22 @@ def requested_postings(
             raise InvalidTransactionError(field, detail)
         if postings is not None and value is not None:
             raise InvalidTransactionError(field, "must not be combined with `postings`")
-    return postings_of(postings or ())
+    return postings_of(_line_of(number, one) for number, one in enumerate(postings or ()))
+
+
+def _line_of(number: int, posting: object) -> Line:
+    if isinstance(posting, NewPosting):
+        return posting.account, posting.amount, posting.currency
+    if isinstance(posting, tuple | list) and len(posting) == len(NewPosting.__struct_fields__):
+        return tuple(posting)
+    detail = f"must be an (account, amount, currency) tuple or a NewPosting, not {posting!r:.80}"
+    raise InvalidTransactionError(f"postings[{number}]", detail)
 
 
 def encode_transfer(new: NewTransfer) -> bytes:
     """Return a transfer's canonical bytes. Raises InvalidTransactionError."""
-    lines = None
-    if new.postings is not None:
-        lines = [(one.account, one.amount, one.currency) for one in new.postings]
     return transfer_operation(
-        requested_postings(new.source, new.target, new.amount, new.currency, lines),
+        requested_postings(new.source, new.target, new.amount, new.currency, new.postings),
         hold_s=new.hold_s,
         if_version=new.if_version,
         date=new.date,

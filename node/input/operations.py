@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import datetime as dt
 import hashlib
+from collections.abc import Mapping
 from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
@@ -28,6 +29,7 @@ from bitnexus.consensus.accounts.operations import (
     Transfer,
     Update,
     Void,
+    check_currency,
     encode_operation,
     kind_of,
     scope_of,
@@ -40,7 +42,7 @@ from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import id_bytes, new_transaction_id
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable
 
     from bitnexus.consensus.accounts.operations import Terms
     from bitnexus.node.input.identifiers import IdLike
@@ -73,8 +75,8 @@ def open_operation(
     """Build the operation that opens an account. `decimals` defaults to ISO 4217."""
     if (fault := name_fault(_typed("account", account, str))) is not None:
         raise InvalidTransactionError("account", fault)
-    known = DECIMALS.get(_typed("currency", currency, str).upper())
-    decimals = known if decimals is None else _typed("decimals", decimals, int)
+    check_currency(_typed("currency", currency, str))
+    decimals = DECIMALS.get(currency) if decimals is None else _typed("decimals", decimals, int)
     if decimals is None:
         detail = f"is required, because {currency!r:.40} is not an ISO 4217 currency"
         raise InvalidTransactionError("decimals", detail)
@@ -107,7 +109,7 @@ def simple_postings(
         raise InvalidTransactionError("amount", "must be positive")
     if source == target:
         raise InvalidTransactionError("to", "must differ from the debited account")
-    _typed("currency", currency, str)
+    check_currency(_typed("currency", currency, str))
     return Posting(source, f"-{text}", currency), Posting(target, text, currency)
 
 
@@ -136,6 +138,9 @@ def transfer_operation(
     key: str | None = None,
 ) -> bytes:
     """Build a transfer, or a hold if `hold_s` is set."""
+    if not (if_version is None or isinstance(if_version, Mapping)):
+        detail = f'must map accounts to versions, such as {{"ada": 7}}, not {if_version!r:.40}'
+        raise InvalidTransactionError("if_version", detail)
     versions = [
         (_typed("if_version", account, str), _typed("if_version", version, int))
         for account, version in (if_version or {}).items()
@@ -215,6 +220,8 @@ def _booking(
     date: DateLike | None, memo: str | None, reference: str | None
 ) -> dict[str, str | None]:
     """Return the terms that all transfers share. An empty text equals a missing text."""
+    if isinstance(date, dt.datetime):
+        raise InvalidTransactionError("date", "must be a date without a time. Call `.date()`")
     text = date.isoformat() if type(date) is dt.date else _optional("date", date, str)
     return {
         "date": text,

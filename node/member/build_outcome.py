@@ -32,7 +32,7 @@ def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: 
     """Return the outcome of a recorded id, or a conflict if `raw` has different content."""
     stored = block.transactions[position]
     if not records_request(stored, raw):
-        detail = "a transaction with this id is already recorded with different content"
+        detail = "a transaction with this id or key is already recorded with different content"
         return Refusal(transaction_id, RefusalReason.CONFLICT, detail)
     receipt = Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
     return Decided(receipt, stored) if is_decision(stored) else receipt

@@ -33,6 +33,14 @@ Scope = _Names | None
 
 _METADATA_DECODER: Final = msgspec.msgpack.Decoder()
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
+_EXPLANATIONS: Final = {
+    "account_exists": "It was opened with another currency, floor or number of decimals",
+    "not_divisible": "A hold with more than two postings can be captured only in full",
+    "not_held": "The transfer is not a hold, or the hold has already ended",
+    "not_reversible": "Only a posted transfer or a capture can be reversed. To undo a hold, void it"
+    " or reverse its capture",
+}
+"""Additions to the message of the decline reasons that do not explain themselves."""
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
@@ -149,6 +157,8 @@ def decline_error(decision: Decision, scope: Scope = None) -> DeclinedError:
         message += f" (account {facts.account!r})"
     elif isinstance(decision.operation.terms, operations.Condition):
         message += f" (the user's newest record is {last})" if last else " (the user has no record)"
+    if reason in _EXPLANATIONS:
+        message += f". {_EXPLANATIONS[reason]}"
     return DeclinedError(
         reason,
         uuid_text(decision.operation.id),

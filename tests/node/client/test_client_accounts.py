@@ -3,7 +3,7 @@
 import json
 import os
 import pickle
-from datetime import date
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 from uuid import UUID, uuid4
@@ -27,6 +27,7 @@ from bitnexus import (
     RejectedError,
     UnavailableError,
     UnknownOutcomeError,
+    UsageError,
 )
 from bitnexus.node.api.problem_kinds import ProblemKind
 from bitnexus.node.api.problems import make_problem
@@ -196,6 +197,42 @@ def test_the_details_of_a_transfer_are_recorded(served, ledger):
     assert ["posted", "declined"] == [one.status for one in found]
 
 
+@pytest.mark.parametrize(
+    "posting", [lambda *line: line, lambda a, n, c: NewPosting(account=a, amount=n, currency=c)]
+)
+def test_both_forms_of_a_posting_work_in_a_transfer_and_in_a_batch(served, ledger, posting):
+    _, ada, shop = served.open()
+    postings = [posting(ada, "-3", "EUR"), posting(shop, "3", "EUR")]
+    paid = ledger.transfer(postings=postings, key="order-1")
+    assert [paid] == ledger.transfers([NewTransfer(postings=postings, key="order-1")])
+    assert 3 == ledger.account(shop).balance
+
+
+def test_the_error_of_a_common_mistake_names_the_remedy(served, ledger):
+    _, ada, shop = served.open()
+    hold = ledger.transfer(ada, shop, "1", "EUR", hold_s=60, key="order-1")
+    ledger.capture(hold.id)
+    with pytest.raises(DeclinedError, match="reverse its capture"):
+        ledger.reverse(hold.id)
+    with pytest.raises(ConflictError, match="id or key"):
+        ledger.transfer(ada, shop, "2", "EUR", key="order-1")
+    with pytest.raises(NotFoundError, match="decision_proof"):
+        ledger.proof(hold.id)
+    with pytest.raises(InvalidContentError, match=r"\.date\(\)"):
+        ledger.transfer(ada, shop, "1", "EUR", date=datetime.now(UTC))
+    with pytest.raises(UsageError, match="must be text, not 17"):
+        ledger.account(17)
+
+
+def test_only_an_unscoped_token_learns_that_an_id_is_not_a_plain_record(served, ledger):
+    bank, _, shop = served.open()
+    paid = ledger.transfer(bank, shop, "1", "EUR")
+    with pytest.raises(NotFoundError, match="as a transfer"):
+        ledger.transaction(paid.id)
+    with served.ledger("ada") as other, pytest.raises(NotFoundError, match="no committed"):
+        other.transaction(paid.id)
+
+
 def test_reads_follow_pages_and_select_the_past(served, ledger):
     bank, ada, shop = served.open()
     first = ledger.transfer(ada, shop, "1", "EUR", date="2020-01-01")
@@ -266,6 +303,12 @@ def test_a_cluster_that_is_not_upgraded_is_not_a_conflict(ledger, tamper):
     [
         (lambda ledger: ledger.transfer("a", "b", 19.99, "EUR"), "amount"),
         (lambda ledger: ledger.transfer("a", "b", "-1", "EUR"), "amount"),
+        (lambda ledger: ledger.transfer("a", "b", "1", "eur"), "currency"),
+        (lambda ledger: ledger.open_account("a", currency="€"), "currency"),
+        (lambda ledger: ledger.transfer("a", "b", "1", "EUR", if_version=3), "if_version"),
+        (lambda ledger: ledger.transfer("a", "b", "1", "EUR", if_version=0), "if_version"),
+        (lambda ledger: ledger.transfer(postings=[("a", -1), ("b", 1)]), "postings[0]"),
+        (lambda ledger: ledger.transfer(postings=[dict.fromkeys("abc")] * 2), "postings[0]"),
         (lambda ledger: ledger.transfer(postings=[("a", -1, "EUR"), ("b", 2, "EUR")]), "postings"),
         (
             lambda ledger: ledger.transfers([pay("a", "b", "1"), pay("a", "a", "1")]),

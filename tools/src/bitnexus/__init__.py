@@ -137,6 +137,9 @@ if TYPE_CHECKING:
         BehindError as BehindError,
     )
     from bitnexus.node.outcomes import (
+        ChainFormatError as ChainFormatError,
+    )
+    from bitnexus.node.outcomes import (
         LedgerError as LedgerError,
     )
     from bitnexus.node.outcomes import (
@@ -237,8 +240,8 @@ _NAMES: Final = {
     "node.config": "ConfigError NodeConfig load_config",
     "node.files.folder_lock": "DataFolderInUseError",
     "node.identity": "IdentityError",
-    "node.outcomes": "BehindError LedgerError LostChainError NoLeaderError NodeFailedError "
-    "RefusedError UnknownChangeError",
+    "node.outcomes": "BehindError ChainFormatError LedgerError LostChainError NoLeaderError "
+    "NodeFailedError RefusedError UnknownChangeError",
     "node.proofs.decisions": "OutcomeError ProvedBalance ProvedDecision verify_decision",
     "node.proofs.signed_head": "Head HeadError SignedHead",
     "node.proofs.statements": "ProvedEntry ProvedStatement verify_statement",
