@@ -57,8 +57,8 @@ if TYPE_CHECKING:
 
 _BATCH_BYTES: Final = 256 << 10
 """Staged rows of this size fit into an ordered batch of 1 MiB."""
-_NO_CURRENCY: Final = "XXX"
-"""The ISO 4217 placeholder, which stands in until the accounts are read."""
+_NO_CURRENCY: Final = "UNKNOWN"
+"""Stands in for a row's currency until the accounts are read."""
 _SHOWN_ACCOUNTS: Final = 10
 _DECLINED: Final = Match(None)
 
@@ -263,7 +263,7 @@ class TransferImport(TableImport):
                 self._missing.append(name)
 
         names = {name for row in self._rows() for name in (row.account, row.other)}
-        names |= {self._wanted.opening_from} if self._wanted.opening_from else set()
+        names |= {self._wanted.opening_from} if names and self._wanted.opening_from else set()
         await for_each(filter(rights.allows, names), look_up)
         self._missing.sort()
         if self._missing and not self._wanted.open_accounts:
@@ -282,7 +282,7 @@ class TransferImport(TableImport):
         misfits = ((row.line, self._misfit(row, accounts)) for row in self._rows())
         if faults := [Fault(line, detail) for line, detail in misfits if detail]:
             self._report.refuse(faults, ExitCode.INPUT)
-        for name in self._missing:
+        for name in self._missing:  # validate each account before the first is opened
             default = self._currencies.get(self._statement_of or "", _NO_CURRENCY)
             open_operation(
                 name, currency=self._currencies.setdefault(name, default), floor=self._floor
@@ -315,8 +315,10 @@ class TransferImport(TableImport):
             row = Row.of(one.entry)
             if not one.has_own_id and (match := posted.take(row.account, row.id_of())):
                 matches.known[row.line] = match
+        missing = set(self._missing)  # their rows are new, so they need no lookup
+        rows = (row for row in self._rows() if missing.isdisjoint((row.account, row.other)))
         attempts = await latest_attempts(
-            ledger, (row for row in self._rows() if row.line not in matches.known)
+            ledger, (row for row in rows if row.line not in matches.known)
         )
         for one in (one for one in self.staging if one.row in attempts):
             row, transfer = Row.of(one.entry), attempts[one.row].transfer
@@ -355,7 +357,7 @@ class TransferImport(TableImport):
         """Check that the account will end with the file's closing balance. Raises CommandError."""
         name, openings, source = self._statement_of, self._table.openings, self._wanted.opening_from
         if name is None or not openings or not (is_readable or name in self._missing):
-            if source is not None:
+            if source is not None and self.staging.count:
                 detail = "--opening-from needs a bank statement with a running balance"
                 raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
             return
