@@ -38,6 +38,7 @@ from bitnexus.node.client.retrying import (
     worse_of,
 )
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
+from bitnexus.node.json_types import Hash, Index, Position
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -179,10 +180,20 @@ class _MaybeOutcomes(msgspec.Struct):
     receipts: list[msgspec.Raw] | None = None
 
 
+class _RawReceipt(msgspec.Struct, gc=False):
+    """A `Receipt` whose hash is not validated yet. Matching each hash would double the time."""
+
+    id: str
+    index: Index
+    position: Position
+    block_hash: str
+    timestamp: str
+
+
 class _Receipts(msgspec.Struct):
     """A batch's response in which every transaction has a receipt."""
 
-    receipts: list[Receipt]
+    receipts: list[_RawReceipt]
 
 
 _RECEIPTS: Final = msgspec.json.Decoder(_Receipts)
@@ -230,12 +241,23 @@ class PendingBatch:
         """Store the response to a whole batch in bulk. Return False unless it has all receipts."""
         try:
             receipts = _RECEIPTS.decode(content).receipts
+            msgspec.convert({one.block_hash for one in receipts}, set[Hash])
         except DECODE_ERRORS:
             return False
         ids = msgspec.to_builtins([new.id for new in self.open.values()])
         if len(ids) < len(self.outcomes) or ids != [receipt.id for receipt in receipts]:
             return False
-        self.outcomes, self.open, self.raw = list(receipts), {}, {}
+        self.outcomes = [
+            Receipt(
+                id=one.id,
+                index=one.index,
+                position=one.position,
+                block_hash=one.block_hash,
+                timestamp=one.timestamp,
+            )
+            for one in receipts
+        ]
+        self.open, self.raw = {}, {}
         return True
 
     def settle(self, outcomes: Sequence[Receipt | Problem]) -> Failure | None:

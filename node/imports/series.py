@@ -29,6 +29,7 @@ class Series:
     def __init__(self, kept: BinaryIO) -> None:
         self.count = 0
         """How many transactions have no id of their own."""
+        self.has_own_ids = False
         self._digest = b""
         self._kept = kept
 
@@ -37,6 +38,7 @@ class Series:
         digests, self._digest = _digests(self._digest, entries)
         self._kept.write(b"".join(digests))
         self.count += len(digests)
+        self.has_own_ids |= len(digests) < len(entries)
 
     def identifier(self, place: int, turn: int, *, is_alone: bool = False) -> bytes:
         """Return the id of the transaction at `place` among those without an id.
@@ -79,7 +81,7 @@ class Numbering:
         joined = self._series.digests(self._place, len(entries))
         digests = [joined[at : at + _KEPT_BYTES] for at in range(0, len(joined), _KEPT_BYTES)]
         is_inner = self._place > 0 and self._place + len(entries) < self._series.count
-        if is_inner and not self._is_keyed and contents_without_ids(entries) is not None:
+        if is_inner and not self._is_keyed and not self._series.has_own_ids:
             self._place += len(digests)
             yield with_ids(entries, _identifiers(digests, self._turn)), False
             return

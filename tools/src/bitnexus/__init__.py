@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from bitnexus.node.account_types import DeclinedError as DeclinedError
     from bitnexus.node.account_types import Entry as Entry
     from bitnexus.node.account_types import Posting as Posting
+    from bitnexus.node.account_types import Statement as Statement
+    from bitnexus.node.account_types import StatementRow as StatementRow
     from bitnexus.node.account_types import Transfer as Transfer
     from bitnexus.node.account_types import TrialBalance as TrialBalance
     from bitnexus.node.api.shapes import Backup as Backup
@@ -224,7 +226,8 @@ _NAMES: Final = {
     "consensus.payload": "InvalidTransactionError",
     "consensus.transaction": "Transaction",
     "node": "VERSION",
-    "node.account_types": "Account CurrencySum DeclinedError Entry Posting Transfer TrialBalance",
+    "node.account_types": "Account CurrencySum DeclinedError Entry Posting Statement "
+    "StatementRow Transfer TrialBalance",
     "node.input.account_requests": "NewPosting NewTransfer",
     "node.runtime.account_methods": "UnknownAccountError UnknownTransferError",
     "node.api.shapes": "Backup "
