@@ -22,6 +22,13 @@ static const int64_t AMOUNT_LIMIT = 100000000000000000;
 int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count, int wants_root,
                        uint8_t *hashes);
 
+/* Increase this and `INTERFACE_VERSION` in `compiled.py` when the arguments or the output of any
+ * function in the library change. */
+int ledger_interface_version(void)
+{
+    return 1;
+}
+
 /* Reading */
 
 static int skip_bytes(Reader *reader, const char *bytes, size_t size)

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+INTERFACE_VERSION: Final = 1
+"""The required `ledger_interface_version()`. A stale build may export the same function names."""
 _HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16
 _NUMBER_BYTES: Final = 4
@@ -32,6 +34,8 @@ def _load() -> ctypes.CDLL | None:
     accounts = (data, size, data, data)
     try:
         library = ctypes.CDLL(spec.origin)
+        if library.ledger_interface_version() != INTERFACE_VERSION:
+            return None
         library.ledger_hash_leaves.argtypes = (*messages, ctypes.c_int, ctypes.c_char_p)
         library.ledger_find_users.argtypes = (*messages, ctypes.c_char_p)
         library.ledger_find_starts.argtypes = (*bodies, ctypes.c_char_p)

@@ -5,11 +5,13 @@ from array import array
 from ctypes import create_string_buffer
 from hashlib import sha256
 from itertools import accumulate
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bitnexus.consensus import compiled
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.hashing import leaf_hashes, leaf_hashes_in_python, root_in_python, root_of
 
@@ -65,6 +67,19 @@ def test_slices_are_hashed_as_they_are():
 def test_long_messages_among_short_ones():
     some = [bytes([at]) * (at * 997 % 70_000) for at in range(100)]
     assert [sha256(b"\0" + one).digest() for one in some] == leaf_hashes(some)
+
+
+@pytest.mark.parametrize("missing", ["ledger_interface_version", "ledger_describe_transfers"])
+def test_a_stale_library_is_not_used(monkeypatch, missing):
+    library = Mock()
+    monkeypatch.setattr(compiled, "find_spec", Mock())
+    monkeypatch.setattr(compiled.ctypes, "CDLL", lambda _path: library)
+    library.ledger_interface_version.return_value = compiled.INTERFACE_VERSION + 1
+    assert compiled._load() is None
+    library.ledger_interface_version.return_value = compiled.INTERFACE_VERSION
+    assert compiled._load() is library
+    delattr(library, missing)
+    assert compiled._load() is None
 
 
 def test_few_leaves_are_hashed_without_the_compiled_part():
