@@ -7,6 +7,8 @@ import asyncio
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from hashlib import shake_256
+from itertools import count
 from random import Random
 from uuid import UUID
 
@@ -44,6 +46,14 @@ def run(coroutine):
         return pool.submit(asyncio.run, coroutine).result()
 
 
+def fixed_salts(parent_hash):
+    """Yield the vectors' salts. Salts are not part of the format, so `Sealer.salts` may change."""
+    seed = b"bitnexus-salts" + bytes(KEYS["node1"]) + parent_hash
+    for number in count():
+        stream = shake_256(seed + msgspec.msgpack.encode((1, number))).digest(64 << number)
+        yield from (stream[start : start + 16] for start in range(0, len(stream), 16))
+
+
 class NoBooks:
     account = decision = status_change = last_record = staticmethod(lambda _key: None)
 
@@ -74,7 +84,7 @@ class Bank:
             self._books,
             timestamp_us=time_of(len(self.blocks)),
             due_holds=due_holds,
-            salts=self._sealer.salts(self._tip, 1),
+            salts=fixed_salts(self._tip.hash),
         )
         self._books = BlockState(self._books, [], 0)
         self._books.changes = changes
