@@ -44,7 +44,7 @@ def test_bash_completes_commands_and_options():
         ("token new shop --may ", ["record", "read", "transfer", "administer"]),
         ("completion ", ["bash", "zsh", "fish"]),
         ("bench --output ", []),  # a file, and no command of the group
-        ("bench --seconds 3 ", ["show", "compare", "growth"]),
+        ("bench --seconds 3 ", ["show", "compare", "growth", "accounts"]),
     ],
 )
 def test_choices_are_completed(line, choices, tmp_path):

@@ -289,6 +289,9 @@ async def test_the_cluster_is_shown(stage):
         "version": VERSION,
         "verdict": {"state": "degraded", "text": "node1 has 1 alarm"},
         "transactions_per_second": [12.5, 0.0],
+        "backup": None,
+        "chain_format": 1,
+        "recovery_key": None,
     } == (await stage.get("/api/v1/cluster")).json()
 
 

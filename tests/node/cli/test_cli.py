@@ -329,6 +329,11 @@ def test_a_negative_index_is_no_unknown_option(stage, index):
     assert "No such option: --jsn" in stage.run("block", index.lstrip("-"), "--jsn").error
 
 
+FORMAT_ADVICE = (
+    "the chain has format 1; `bitnexus cluster upgrade` switches to format 2, which accounts need"
+)
+
+
 def test_status_shows_every_node(stage):
     """A headline, and a line for each member."""
     stage.record("alice", 2)
@@ -340,6 +345,7 @@ def test_status_shows_every_node(stage):
         f"cluster test ({cluster_id}): node1 leads in term 1",
         "node   role    term  last  commit  applied  checkpoint  http            alarms",
         "node1  leader     1     2       2        2  -           127.0.0.1:8001  disk is full",
+        FORMAT_ADVICE,
     ]
     assert result.code == 0
 
@@ -353,6 +359,8 @@ def test_status_tells_machines_the_same(stage):
             "name": "node1",
             "reachable": True,
             "http": "127.0.0.1:8001",
+            "max_chain_format": None,
+            "read_replica": False,
             "role": "leader",
             "term": 1,
             "last_index": 0,
@@ -361,6 +369,7 @@ def test_status_tells_machines_the_same(stage):
             "catching_up_to": None,
             "alarms": [],
             "checkpoint": None,
+            "backup": None,
         }
     ]
 
@@ -415,7 +424,8 @@ def test_status_believes_the_leader_of_the_latest_term():
         nodes = [part for url in urls for part in ("--node", url)]
         result = run("status", *nodes)
         partial = run("status", *nodes[:4], "--json", "--timeout", "0.3").document
-    lines = result.stdout.splitlines()
+    *lines, advice = result.stdout.splitlines()
+    assert advice == FORMAT_ADVICE
     assert "node3 leads in term 4" in lines[0]
     assert [line.split()[:3] for line in lines[2:]] == [
         ["node1", "candidate", "9"],

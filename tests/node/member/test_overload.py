@@ -6,7 +6,6 @@ processor is the bottleneck. Admission, the member's loop and its submissions ar
 
 import asyncio
 from collections import deque
-from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -17,7 +16,7 @@ from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.effects import Effects, Load
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.outcomes import Wait
-from tests.node.runtime.test_loop_timers import member_loop
+from tests.node.runtime.test_loop_timers import fake_raft, member_loop
 
 WAIT_US = 500_000
 BATCH = 250
@@ -53,13 +52,7 @@ class Committing:
     def __init__(self, clock):
         self.applied_index = 0
         self.halt_reason = None
-        self.raft = SimpleNamespace(
-            leader=None,
-            term=0,
-            is_disk_full=False,
-            wrong_clocks={},
-            has_timed_out=lambda _now_us: False,
-        )
+        self.raft = fake_raft(has_timed_out=lambda _now_us: False)
         self.seal_us = NEVER_US
         self.is_stalled = False
         self.answered = self.transactions_answered = 0

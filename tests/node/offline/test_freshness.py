@@ -7,10 +7,14 @@ import pytest
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.files.folder_lock import DirectoryLock
 from bitnexus.node.offline import freshness
+from bitnexus.node.offline.force_recovery import NO_RECOVERY_KEY
 from tests.node.archive_stage import back_up, make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.society import Society
+
+KEY_WARNING = f"warning: {NO_RECOVERY_KEY}\n"
+"""Every backup here prints this warning, because the chain has no recovery key."""
 
 
 @pytest.fixture(scope="module")
@@ -28,11 +32,11 @@ def running(folder, node):
         yield
 
 
-def test_backup_of_a_ready_node_prints_the_time_and_no_warning(tmp_path, society):
+def test_backup_of_a_ready_node_prints_the_time_and_no_freshness_warning(tmp_path, society):
     folder = make_folder(tmp_path / "n2", society.blocks, committed=3)
     with running(folder, FakeNode()):
         result = back_up(folder, tmp_path / "b")
-    assert (0, "") == (result.code, result.stderr)
+    assert (0, KEY_WARNING) == (result.code, result.stderr)
     assert f"sealed at {time_text(society.tip.timestamp_us)}" in result.stdout
 
 
@@ -42,7 +46,7 @@ def test_backup_of_a_stopped_node_warns(tmp_path, society):
     result = back_up(folder, tmp_path / "b", "--json")
     sealed = time_text(society.tip.timestamp_us)
     warning = f"the backup may lack transactions after {sealed}, because the node is not running"
-    assert (0, f"warning: {warning}\n") == (result.code, result.stderr)
+    assert (0, f"{KEY_WARNING}warning: {warning}\n") == (result.code, result.stderr)
     assert (sealed, warning) == (result.document["last_block_time"], result.document["warning"])
 
 
@@ -58,7 +62,7 @@ def test_backup_waits_for_the_commit_of_the_newest_block(tmp_path, society, monk
     folder, on_disk = make_folder(tmp_path / "n2", society.blocks, committed=3), [3, 2, 2]
     monkeypatch.setattr(freshness, "committed_index", lambda *_: on_disk.pop())
     with running(folder, FakeNode()):
-        assert ("", []) == (back_up(folder, tmp_path / "b").stderr, on_disk)
+        assert (KEY_WARNING, []) == (back_up(folder, tmp_path / "b").stderr, on_disk)
 
 
 def test_backup_warns_if_that_commit_does_not_reach_the_disk(tmp_path, society, monkeypatch):

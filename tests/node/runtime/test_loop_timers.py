@@ -11,6 +11,7 @@ import uvloop
 
 from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, ReadRequest, encode_message
 from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
+from bitnexus.consensus.rejections import Rejections
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.driver import MAX_DEFERRED_BLOCKS
 from bitnexus.node.member.effects import Effects, Load
@@ -24,6 +25,23 @@ GATHER_US = 3_400
 NOTHING = Effects((), None, (), (), (), has_new_members=False, more=False)
 
 
+def fake_raft(has_timed_out):
+    """Return the part of `Raft` that a `MemberLoop` reads."""
+    roster = SimpleNamespace(latest=SimpleNamespace(members=()), format_at=lambda _index: 1)
+    log = SimpleNamespace(roster=roster, commit_index=0, applied_index=0)
+    return SimpleNamespace(
+        leader=None,
+        term=0,
+        quorum_losses=0,
+        role=None,
+        log=log,
+        rejections=Rejections(log),
+        is_disk_full=False,
+        wrong_clocks={},
+        has_timed_out=has_timed_out,
+    )
+
+
 class Gathering:
     """A replica that has something to seal a while after each seal."""
 
@@ -32,16 +50,7 @@ class Gathering:
         self.halt_reason = None
         self.load = Load(0, 0, 0)
         self.transactions_answered = 0
-        self.raft = SimpleNamespace(
-            leader=None,
-            term=0,
-            quorum_losses=0,
-            role=None,
-            log=SimpleNamespace(roster=SimpleNamespace(latest=SimpleNamespace(members=()))),
-            is_disk_full=False,
-            wrong_clocks={},
-            has_timed_out=lambda _now_us: self.has_timed_out,
-        )
+        self.raft = fake_raft(has_timed_out=lambda _now_us: self.has_timed_out)
         self.has_timed_out = False
         self.seal_us = NEVER_US
         self.pumps = self.seals = self.committed = 0
@@ -291,7 +300,7 @@ class Following(Leading):
     def __init__(self):
         super().__init__()
         self.raft.has_committed = False
-        self.raft.log = SimpleNamespace(commit_index=MAX_DEFERRED_BLOCKS, applied_index=0)
+        self.raft.log.commit_index = MAX_DEFERRED_BLOCKS
         self.raft.take_urgent = lambda: ((Outgoing(LEADER, AppendReply(1, 1)),), SAVE)
 
 

@@ -277,7 +277,11 @@ async def test_alerts_are_about_numbers_that_there_are(tmp_path):
     """An alert on a number that nobody tells would never come."""
     rules = (ROOT / "docs" / "alerts.yml").read_text(encoding="utf-8")
     wanted = set(re.findall(r"\bbitnexus_\w+", rules))
-    config = msgspec.structs.replace(cluster_folders(tmp_path, 1)[0], postgres_dsn="host=/nowhere")
+    config = msgspec.structs.replace(
+        cluster_folders(tmp_path, 1)[0],
+        postgres_dsn="host=/nowhere",
+        backup_repository=str(tmp_path / "backups"),
+    )
     async with Node(config) as node:
         buckets = [f"{name}_bucket" for name in (*node.latencies, "peer_round_trip_seconds")]
         names = (*node.metrics, *buckets, "http_answers_total", "build_info")
