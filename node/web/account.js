@@ -80,7 +80,8 @@ function Entries({ name, version, after }) {
   // A paused list keeps its rows, so each row carries the cursor that continues its page.
   const rows = found.isLoading ? undefined : found.data?.entries.map((entry) => ({ ...entry, next: found.data.next }));
   return html`
-    <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} news=${news}>${(entries) => html`
+    <${LiveList} key=${after} title=${after ? "Older entries" : "Latest entries"} latest=${rows} news=${news}
+      more=${html`<span class="soft">In recording order</span>`}>${(entries) => html`
       <${EntryTable} entries=${entries} />
       ${found.problem && html`<${ErrorNote} problem=${found.problem} retry=${found.retry} />`}
       <nav class="pages rest" aria-label="Pages">

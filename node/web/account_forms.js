@@ -66,7 +66,7 @@ export function NewTransferView({ filters, access }) {
       <div>${field("from", "From", { required: true, list: "sources" })}
         <small class="hint">${source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
       ${field("to", "To", { required: true, list: "targets" })}
-      ${field("amount", "Amount", { required: true, inputmode: "decimal", placeholder: "19.99" })}
+      ${field("amount", "Amount", { required: true, inputmode: "decimal", placeholder: "19.99", ...amountFormat(source) })}
       ${field("currency", "Currency", { required: true, placeholder: "EUR" })}
       ${field("memo", "Memo (optional)")}
       ${field("reference", "Reference (optional)")}
@@ -75,6 +75,15 @@ export function NewTransferView({ filters, access }) {
         ${HOLDS.map(([seconds, text]) => html`<option value=${seconds}>${text}</option>`)}</select></label>
       ${options("sources", sources)}${options("targets", targets)}
     <//>`;
+}
+
+/** Limit an amount to the account's decimals. The API reads "1.250" as 1.25, but many people write 1250 that way. */
+function amountFormat(account) {
+  if (!account) return { pattern: ".*" }; // Preact leaves a removed pattern empty, which matches no amount.
+  return {
+    pattern: String.raw`\s*\d+(\.\d{0,${account.decimals}})?\s*`,
+    title: `Use a decimal point, at most ${account.decimals} decimals and no thousands separator.`,
+  };
 }
 
 function useSuggestions(text) {
@@ -90,16 +99,21 @@ function Form({ title, lead, action, access, form: { draft, change, discard }, s
       discard();
       go(address);
     } catch (problem) {
+      if (problem.body?.reason) change({ declinedId: draft.id });
       throw Object.assign(problem, { draftId: draft.id });
     }
   });
+  // A declined id moved no money and cannot succeed, so a form that is opened again starts a new attempt.
+  useEffect(() => {
+    if (draft.declinedId === draft.id) change({ id: newId() });
+  }, []);
   const submit = (event) => {
     event.preventDefault();
     run();
   };
   if (!access.may.includes("transfer")) return html`<${Title}>${title}<//><p>This form requires a token with the <code>transfer</code> right.</p>`;
   const problem = failure?.draftId === draft.id ? failure : null;
-  // A decline or a conflict is final for an id. Only an explicit click replaces the id, never the second half of a double click.
+  // A decline or a conflict is final for an id. In an open form, only an explicit click replaces the id, never the second half of a double click.
   const isFinal = problem?.status === 409 && /:(declined|conflict)$/.test(problem.body.type);
   const renew = (event) => event.detail < 2 && change({ id: newId() });
   return html`

@@ -152,11 +152,13 @@ export const asSentence = (text) => (text.endsWith(".") ? text : `${text}.`);
 /** An error message with its field errors and an optional retry button. */
 export const ErrorNote = ({ problem, retry }) => html`
   <div class="note bad" role="alert"><${StatusIcon} tone="bad" />
-    <div><p>${asSentence(problem.message)}</p>
+    <div>${!repeatsFault(problem) && html`<p>${asSentence(problem.message)}</p>`}
       ${problem.faults?.map((fault) => html`<p>${fieldName(fault.path)}: ${asSentence(fault.detail)}</p>`)}
     </div>
     ${retry && html`<button type="button" onClick=${retry}>Try again</button>`}
   </div>`;
+
+const repeatsFault = ({ message, faults }) => faults?.some(({ path, detail }) => message === `${path}: ${detail}`);
 
 function fieldName(path) {
   return label(path.replace(/^(\$|path|query|header)\.?/, "").replace(/^payload\./, "")) || "Request";

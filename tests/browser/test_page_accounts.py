@@ -172,6 +172,34 @@ def test_forms_record_once_and_work_with_the_keyboard(page, books):
     assert "10.00" == str(books.run(books.node.account("typed")).balance)
 
 
+def test_form_that_is_opened_after_a_decline_starts_a_new_attempt(page, books):
+    _, ada, shop = books.run(books.open())
+    visit(page, books, f"new-transfer?from={ada}&currency=EUR")
+    expect(page.get_by_text("100.00 EUR available")).to_be_visible()
+    type_in(page, "To", shop, "500")
+    expect(page.get_by_role("alert")).to_contain_text("Declined: insufficient funds")
+    page.reload()
+    expect(page.get_by_text("100.00 EUR available")).to_be_visible()
+    page.get_by_label("Amount").fill("10")
+    page.keyboard.press("Enter")
+    expect(page).to_have_url(re.compile("#transfer/"))
+    assert "10.00" == str(books.run(books.node.account(shop)).balance)
+
+
+def test_form_refuses_a_thousands_separator_and_reports_an_error_once(page, books):
+    _, ada, shop = books.run(books.open())
+    visit(page, books, f"new-transfer?from={ada}&currency=EUR")
+    expect(page.get_by_text("100.00 EUR available")).to_be_visible()
+    amount = page.get_by_label("Amount")
+    for text, is_valid in (("1.250", False), ("12,50", False), ("1250", True), ("1.25", True)):
+        amount.fill(text)
+        assert is_valid == amount.evaluate("(input) => input.validity.valid"), text
+    page.get_by_label("From", exact=True).fill("unknown")
+    expect(page.get_by_text("100.00 EUR available")).to_have_count(0)
+    type_in(page, "To", shop, "12,50")
+    expect(page.get_by_role("alert")).to_have_text(re.compile(r"^\s*Amount: must be a decimal"))
+
+
 @pytest.mark.parametrize("context_options", [PHONE])
 def test_pages_fit_a_phone(page, books):
     bank, ada, _ = books.run(books.open())
