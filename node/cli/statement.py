@@ -44,6 +44,7 @@ OutputOption = Annotated[
 
 _PAGE_ROWS: Final = 1_000
 _SUFFIXES: Final[dict[str, Format]] = {".csv": "csv", ".xlsx": "xlsx"}
+_UNSUPPORTED_SUFFIXES: Final = (".pdf", ".xls", ".ods")
 _SHOWN: Final = (
     *("date", "kind", "amount", "balance", "held", "status"),
     *("counterparty", "memo", "reference", "transfer"),
@@ -166,6 +167,10 @@ async def _write_entries(
     ledger: LedgerClient, account: str, wanted: StatementOptions, *, as_json: bool
 ) -> int:
     """Write an account's statement, and return its number of entries."""
+    suffix = wanted.output.suffix.lower() if wanted.output else ""
+    if wanted.form is None and suffix in _UNSUPPORTED_SUFFIXES:
+        advice = "Use .xlsx or .csv, or print the statement from the explorer"
+        raise CommandError(f"cannot write a statement as {suffix}. {advice}", ExitCode.USAGE)
     pages = ledger.statement(
         account,
         since=wanted.first,

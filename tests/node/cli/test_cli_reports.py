@@ -87,6 +87,14 @@ def test_csv_and_xlsx_have_the_same_rows_and_keep_text(command, payer, tmp_path)
     assert ["'-2", "'@SUM(A1)", "'=1+1"] == [line["memo"] for line in lines[-3:]]
 
 
+@pytest.mark.parametrize("name", ["march.pdf", "march.XLS", "march.ods"])
+def test_a_statement_is_not_written_under_the_name_of_another_format(
+    command, payer, tmp_path, name
+):
+    assert ".xlsx" in command(f"statement {payer} -o {tmp_path / name}", ExitCode.USAGE).stderr
+    assert not (tmp_path / name).exists()
+
+
 def test_a_workbook_never_rounds_or_truncates(served, command, tmp_path, monkeypatch):
     with served.ledger() as ledger:
         for name in ("mint", "wallet"):
