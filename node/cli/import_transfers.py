@@ -236,9 +236,14 @@ class TransferImport(TableImport):
         currency = None if new.currency == _NO_CURRENCY else new.currency
         fields = {"date": row.date, "amount": amount, "currency": currency, "memo": row.memo}
         payload = {name: value for name, value in fields.items() if value}
-        return NewTransaction(
-            user_id=f"from {new.source}", kind=f"to {new.target}", payload=payload
-        )
+        first, second = f"from {new.source}", f"to {new.target}"
+        if self._statement_of is not None:  # the sign of the amount refers to this account
+            first, second = row.account, second if row.amount < 0 else first
+        return NewTransaction(user_id=first, kind=second, payload=payload)
+
+    def _roles(self) -> list[tuple[str, str]]:
+        names = {"to": "account", "from": "counter-account"} if self._statement_of else {}
+        return [(names.get(role, role), column) for role, column in super()._roles()]
 
     def _check_rights(self, rights: Rights) -> None:
         if not {"transfer", "read"} <= set(rights.may):
@@ -370,7 +375,9 @@ class TransferImport(TableImport):
         if source is not None and openings[0] and is_empty:
             first_day, amount = min(self._days, default=None), rounded(openings[0]).normalize(EXACT)
             self._opening = Row(account=name, other=source, amount=amount, date=first_day)
-            self._report.note(f"opening balance: {amount:f} from {source}")
+            currency = self._currencies[name]
+            shown = EXACT.add(amount, Decimal(0).scaleb(-DECIMALS.get(currency, 0)))
+            self._report.note(f"opening balance: {shown:f} {currency} from {source}")
             expected = EXACT.add(expected, amount)
         # A download can end in the middle of a day that the ledger has in full.
         ends = {
@@ -390,7 +397,7 @@ class TransferImport(TableImport):
                 f"{advice}, or pass `--balance none`.",
                 ExitCode.INPUT,
             )
-        self._report.note(f"reconciled: with all rows, {name} ends with the file's balance")
+        self._report.note(f"balance check: {name} matches the file once every row is recorded")
 
     def _note(self, line: int, transfer: Transfer) -> None:
         earlier = self.declined.pop(line, None)

@@ -84,12 +84,15 @@ class TableImport:
             preview = Preview("row")
             for entry in self._new_entries():
                 preview.add(entry.line, self._sample(entry))
-            print_fields((f"{role}:", column) for role, column in self._table.describe())
+            print_fields((f"{role}:", column) for role, column in self._roles())
             self._report.show_preview(preview, self._counts(error))
         if error is not None:
             raise error
         if not nodes.as_json:
             print_line("dry run: nothing was recorded")
+
+    def _roles(self) -> list[tuple[str, str]]:
+        return self._table.describe()
 
     def refuse_if_recorded(self) -> None:
         """Raise CommandError if no row is new, unless the options expect that."""

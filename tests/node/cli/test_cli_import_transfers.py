@@ -138,3 +138,16 @@ def test_rights_and_a_mapping_file(served, load, tmp_path):
     assert ["5.00"] == amounts(served, shop)
     load(lines, f"--account {ada}", ExitCode.USAGE)
     assert "is JSON" in load(["{}"], code=ExitCode.INPUT).stderr
+
+
+def test_the_preview_of_a_bank_statement_names_the_direction_of_each_row(load, bank):
+    options = f"--account {bank} --counter-account unsorted --currency =EUR --open-accounts"
+    preview = load([HEADER, *ROWS[:2]], f"{options} --opening-from equity --dry-run").stdout
+    assert {
+        "opening balance: 1000.00 EUR from equity",
+        f"balance check: {bank} matches the file once every row is recorded",
+        f"account: '{bank}' in every row",
+        "counter-account: 'unsorted' in every row",
+        f"row 2: {bank} from unsorted",
+        f"row 3: {bank} to unsorted",
+    } <= {" ".join(line.partition("{")[0].split()) for line in preview.splitlines()}
