@@ -94,5 +94,5 @@ def test_a_cluster_lets_its_clients_in_and_nobody_else(tmp_path):
     # Logs are written asynchronously, so they are complete only after the nodes have stopped.
     logs = "".join((tmp_path / f"{name}.log").read_text() for name in NAMES)
     assert "event=change_made client=ops change=transfer-leadership leader=node" in logs
-    assert "credentials_renewed clients=3" in logs
+    assert "credentials_renewed clients=4" in logs
     assert site.env["BITNEXUS_TOKEN"] not in logs
