@@ -109,7 +109,8 @@ def test_an_interrupted_backup_leaves_nothing_that_passes_for_one(
     assert not (tmp_path / "b").exists()
     partial = tmp_path / "b.partial"
     result = run("node", "init", "--data-dir", tmp_path / "n7", *NEW_NODE, "--from-backup", partial)
-    assert (ExitCode.VERIFY_FAILED, f"{partial} is not a backup: it has no manifest.json") == (
+    cause = "it has no manifest.json" if number is signal.SIGKILL else "it does not exist"
+    assert (ExitCode.VERIFY_FAILED, f"{partial} is not a backup: {cause}") == (
         result.code,
         result.error,
     )
