@@ -46,6 +46,8 @@ SEARCHES: Final = tuple(
     for name in ("disks", "idle", "random", "saving", "topologies", "walks")
 )
 """Randomized Raft tests. They add no coverage and run three times slower under it."""
+REPLICAS: Final = "tests/node/member/test_replica_accounts.py"
+"""Tests of `consensus/` that need whole replicas, such as the state at the log's tip."""
 OFFLINE: Final = ("tests/node/offline", "tests/node/cli")
 """Tests of commands that use files and fake nodes."""
 SIMULATED: Final = ("tests/cluster/simulation", "tests/cluster/test_cli_simulate.py")
@@ -71,13 +73,18 @@ def suite(*paths: str) -> tuple[str, ...]:
 BACKGROUND_SUITES: Final = (
     suite(*SIMULATED),
     suite(*STORED),
-    ("coverage", "run", "-m", *suite("tests/consensus", *(f"--ignore={one}" for one in SEARCHES))),
+    (
+        "coverage",
+        "run",
+        "-m",
+        *suite("tests/consensus", REPLICAS, *(f"--ignore={one}" for one in SEARCHES)),
+    ),
     *(suite(late) for late in LATE),
     suite(*OFFLINE),
     suite(*SEARCHES),
 )
 """Ordered longest first, so that no long suite runs alone at the end."""
-NODES: Final = suite("tests/node", *(f"--ignore={directory}" for directory in OFFLINE))
+NODES: Final = suite("tests/node", *(f"--ignore={directory}" for directory in (*OFFLINE, REPLICAS)))
 REST: Final = suite(
     "tests", *(f"--ignore={directory}" for directory in ("tests/node", *TIMING_INDEPENDENT, *LATE))
 )

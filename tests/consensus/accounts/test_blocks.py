@@ -6,12 +6,14 @@ from uuid import UUID
 import msgspec
 import pytest
 
+from bitnexus.consensus.accounts.blocks import BlockChanges, unique_ids
 from bitnexus.consensus.accounts.operations import (
     Expire,
     check_operation,
     encode_operation,
     scope_of,
 )
+from bitnexus.consensus.accounts.results import decode_decision, records_in
 from bitnexus.consensus.block import (
     InvalidBlockError,
     InvalidTransactionError,
@@ -21,6 +23,7 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.operations import (
+    conditional_record,
     follow_up_operation,
     open_operation,
     postings_of,
@@ -144,6 +147,8 @@ def test_equal_amounts_have_equal_bytes(amount):
         (lambda: open_operation("a", currency="BTC", decimals=19), "decimals: must be from 0"),
         (lambda: open_operation("a", currency="JPY", floor="0.5"), "floor: has more than 0"),
         (lambda: open_operation(" a", currency="EUR"), "account: must not begin"),
+        (lambda: open_operation("a", currency="EUR", floor="9" * 38), "floor: is too large"),
+        (lambda: pay(if_version={str(n): 1 for n in range(501)}), "more than 500 accounts"),
         (lambda: update_operation("a"), "specify `floor`, `closed`"),
         (lambda: follow_up_operation("capture", UUID(int=1), amount="0"), "must be positive"),
         (lambda: follow_up_operation("void", UUID(int=1), amount="1"), "only in a capture"),
@@ -170,3 +175,27 @@ def test_only_the_canonical_form_of_an_operation_is_valid(tamper):
     check_operation(ENCODER.encode(fields))
     with pytest.raises(InvalidTransactionError):
         check_operation(ENCODER.encode(tamper(fields)))
+
+
+def test_only_accepted_records_are_listed_as_records(books):
+    def conditional(number):
+        return conditional_record(
+            transaction_id=UUID(int=number).bytes, user_id="bob", kind="k", payload=1, if_last=None
+        )
+
+    transactions = books.decide(pay(), conditional(1), conditional(2), RECORD)
+    plain = encode_transaction(transaction_id=UUID(int=1).bytes, user_id="bob", kind="k", payload=1)
+    assert list(records_in(transactions)) == [(0, RECORD), (2, plain)]
+    assert decode_decision(transactions[3]).facts.last == UUID(int=1).bytes
+
+
+def test_the_changes_of_a_block_can_be_read_without_the_rules(books):
+    books.follow(books.decide(pay(hold_s=60, operation_id=UUID(int=1))))
+    block = books.follow(books.decide(pay(), follow_up_operation("capture", UUID(int=1)), RECORD))
+    changes = BlockChanges.of(block)
+    assert (changes.accounts, changes.status_changes) == (books.accounts, books.status_changes)
+
+
+def test_an_id_may_occur_only_once_in_a_block():
+    with pytest.raises(InvalidBlockError, match="occurs twice"):
+        unique_ids([bytes(16), bytes(16)])
