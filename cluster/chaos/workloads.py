@@ -267,11 +267,15 @@ class Accounts(_Worker):
 
     async def _operate(self, requests: list[BankRequest]) -> None:
         """Send a request until its outcome is known, sometimes to two nodes at once."""
+
+        async def send(caller: Caller) -> list[Write]:
+            # Choose the node inside the task, because a node can be removed before the task starts.
+            return await caller.operate(self.node(), requests)
+
         callers = [self.caller] if self.random.randrange(4) else [self.caller, self._hedger]
         writes: list[Write] = []
         for _ in range(_ATTEMPTS):
-            calls = [caller.operate(self.node(), requests) for caller in callers]
-            writes, *_ = await asyncio.gather(*calls)
+            writes, *_ = await asyncio.gather(*map(send, callers))
             if all(write.outcome is Outcome.OK for write in writes):
                 break
             await asyncio.sleep(_PAUSE_S)
