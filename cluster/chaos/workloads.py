@@ -174,10 +174,15 @@ class Bursts(_Worker):
 
     async def turn(self) -> None:
         node = self.node()
+
+        async def send(caller: Caller, offer: Offer) -> None:
+            if node in self.site.nodes:  # it can be removed before the task starts
+                await caller.write(node, offer, by_port=self.by_port)
+
         async with asyncio.TaskGroup() as group:
             for caller in self._callers:
                 offer = self.offer(f"burst-{self.random.randrange(8)}", self.random.getrandbits(48))
-                group.create_task(caller.write(node, offer, by_port=self.by_port))
+                group.create_task(send(caller, offer))
 
 
 class _Banks:
