@@ -138,7 +138,8 @@ def test_the_ledger_survives_the_loss_of_all_machines(base, s3_port):
         desk.ask(f"mv ledger/recovery.key . && rm -r ledger && export {' '.join(s3['client0'])}")
         assert cluster_id in follow(machines, desk, "backups.md", "Restore a lost cluster")
 
-        assert "All 3 nodes in sync" in desk.ask("bitnexus status --timeout 60")
+        # A member's first status report can arrive after `member add --wait` has returned.
+        desk.ask("until bitnexus status | grep -q 'All 3 nodes in sync'; do :; done")
         found = json.loads(desk.ask(f"{WRITER} check ../receipts.jsonl {cluster_id}"))
         say(f"\n{found}\n{machines.table()}")
         assert found["recovered_at"] > backed_up
