@@ -1,8 +1,9 @@
 /* Fast paths for simple transfers, without creating Python objects.
  *
  * A *simple transfer* has 2 to 14 non-zero postings to different accounts in one currency, and is
- * neither a hold nor conditional. It may have a date, a memo, a reference and metadata. This code
- * only ever accepts a transfer. It stops at a decline, at a large number and at anything else, and
+ * neither a hold nor conditional. It may have a date, a memo, a reference, metadata and
+ * signatures, which the caller verifies. This code only ever accepts a transfer.
+ * It stops at a decline, at a large number and at anything else, and
  * Python then applies `consensus/accounts/rules.py`, which defines the rules. A needless stop is
  * harmless, but a false acceptance is a bug. `consensus/accounts/fast_path.py` is the caller.
  *
@@ -15,6 +16,7 @@
 
 enum { SALT = 16, HASH = 32, MAX_POSTINGS = 14, MAX_MEMO = 1024, MAX_REFERENCE = 256 };
 enum { MAX_CURRENCY = 16, MAX_DECIMALS = 18, TRANSACTION_OVERHEAD = 5 };
+enum { KEY = 32, SIGNATURE = 64, MAX_SIGNATURES = 15 };
 
 /* Amounts are below this many units, and balances below ten times as many, so no sum overflows. */
 static const int64_t AMOUNT_LIMIT = 100000000000000000;
@@ -45,6 +47,7 @@ static int skip_bytes(Reader *reader, const char *bytes, size_t size)
 #define TRANSFER "\xa8transfer"
 #define ACCEPTED "\xa8" "accepted"
 #define ACCOUNT_STATE "\x9b\x01"
+#define ACCOUNT_STATE_WITH_SIGNERS "\x9d\x01"
 
 static Reader reader_of(Text text)
 {
@@ -143,6 +146,8 @@ typedef struct {
     size_t count;
     Text names[MAX_POSTINGS];
     Amount amounts[MAX_POSTINGS];
+    size_t key_count;
+    Text keys[MAX_SIGNATURES]; /* the keys that have signed */
 } Transfer;
 
 static int is_currency(Text text)
@@ -207,6 +212,19 @@ static int is_balanced(const Transfer *transfer)
     return !sum && scope && !compare(scope, &transfer->scope);
 }
 
+/* Read the signatures, whose keys must be sorted and unique. */
+static int read_signatures(Reader *reader, Transfer *transfer)
+{
+    if (!read_short_array(reader, &transfer->key_count))
+        return 0;
+    for (Text *key = transfer->keys, signature; key < transfer->keys + transfer->key_count; key++)
+        if (!SKIP(reader, "\x92") || !read_bytes(reader, key) || key->size != KEY ||
+            !read_bytes(reader, &signature) || signature.size != SIGNATURE ||
+            (key > transfer->keys && compare(key - 1, key) >= 0))
+            return 0;
+    return 1;
+}
+
 /* Read a simple transfer, and validate it as `check_operation` does. */
 static int read_transfer(Text operation, Transfer *transfer)
 {
@@ -226,8 +244,9 @@ static int read_transfer(Text operation, Transfer *transfer)
             if (!compare(&transfer->names[earlier], &transfer->names[i]))
                 return 0;
     }
-    /* No `hold_s`, no `if_version` and no signatures. */
-    return SKIP(&reader, NIL "\x90\x90") && !left(&reader) && is_balanced(transfer);
+    /* No `hold_s` and no `if_version`. */
+    return SKIP(&reader, NIL "\x90") && read_signatures(&reader, transfer) && !left(&reader) &&
+           is_balanced(transfer);
 }
 
 /* Decisions (`consensus/decisions.py`) */
@@ -373,9 +392,11 @@ typedef struct {
     int decimals, has_floor;
     uint64_t version;
     int64_t amount, balance, held, floor;
+    Reader keys; /* the encoded keys, of which `threshold` must sign a debit */
+    uint64_t threshold;
 } Account;
 
-enum { MAX_STATE = 512 };
+enum { MAX_STATE = 1280 };
 
 static int read_units(Reader *reader, int64_t *units)
 {
@@ -395,13 +416,32 @@ static int read_version(Reader *reader, uint64_t *version)
     return *version < 0x80;
 }
 
+/* Read `Signers` or nil. Nil yields no keys and a threshold of 0. */
+static int read_signers(Reader *reader, Reader *keys, uint64_t *threshold)
+{
+    size_t count = 0;
+    *threshold = 0;
+    if (!SKIP(reader, NIL) && !(SKIP(reader, "\x92") && read_number(reader, 1, 0, threshold) &&
+                                read_short_array(reader, &count)))
+        return 0;
+    keys->at = reader->at;
+    for (Text key; count; count--)
+        if (!read_bytes(reader, &key))
+            return 0;
+    keys->end = reader->at;
+    return 1;
+}
+
 /* Read the state of an account that is not closed and whose numbers have at most 18 digits. */
 static int read_account(Text state, Account *account)
 {
     Reader reader = reader_of(state);
-    uint64_t decimals;
+    uint64_t decimals, initial_threshold;
     Text initial_floor;
-    if (!SKIP(&reader, ACCOUNT_STATE) || !read_text(&reader, &account->name) ||
+    Reader initial_keys;
+    const int has_signers = SKIP(&reader, ACCOUNT_STATE_WITH_SIGNERS);
+    account->threshold = 0;
+    if (!(has_signers || SKIP(&reader, ACCOUNT_STATE)) || !read_text(&reader, &account->name) ||
         !read_text(&reader, &account->currency) || !read_number(&reader, 1, 0, &decimals) ||
         decimals > MAX_DECIMALS)
         return 0;
@@ -416,6 +456,8 @@ static int read_account(Text state, Account *account)
     account->has_floor = !SKIP(&reader, NIL);
     return (!account->has_floor || read_units(&reader, &account->floor)) &&
            read_optional(&reader, &initial_floor, MAX_STATE) && SKIP(&reader, "\xc2") &&
+           (!has_signers || (read_signers(&reader, &account->keys, &account->threshold) &&
+                             read_signers(&reader, &initial_keys, &initial_threshold))) &&
            !left(&reader);
 }
 
@@ -428,12 +470,26 @@ static void write_account(Writer *writer, const Account *account)
     write_text(writer, account->tail);
 }
 
+/* Return true if enough of an account's keys have signed a transfer. */
+static int is_signed(const Account *account, const Transfer *transfer)
+{
+    if (!account->threshold)
+        return 1;
+    uint64_t count = 0;
+    Reader keys = account->keys;
+    for (Text key; read_bytes(&keys, &key);)
+        for (size_t i = 0; i < transfer->key_count; i++)
+            count += !compare(&key, &transfer->keys[i]);
+    return count >= account->threshold;
+}
+
 /* Apply one posting to an account. Fails if the rules could decline the transfer. */
 static int post(Account *account, const Transfer *transfer, size_t posting)
 {
     if (compare(&account->name, &transfer->names[posting]) ||
         compare(&account->currency, &transfer->currency) ||
-        !to_units(transfer->amounts[posting], account->decimals, &account->amount))
+        !to_units(transfer->amounts[posting], account->decimals, &account->amount) ||
+        (account->amount < 0 && !is_signed(account, transfer)))
         return 0;
     account->balance += account->amount;
     account->version++;
@@ -662,7 +718,8 @@ static int write_subjects(Writer *writer, Text raw)
         Text name;
         if (SKIP(&result, "\x94\x03")) /* the facts of a decline */
             continue;
-        if (!SKIP(&result, ACCOUNT_STATE) || !read_text(&result, &name))
+        if (!(SKIP(&result, ACCOUNT_STATE) || SKIP(&result, ACCOUNT_STATE_WITH_SIGNERS)) ||
+            !read_text(&result, &name))
             return -1;
         write_subject(writer, 0xff, name);
         count++;
@@ -706,7 +763,7 @@ static int write_description(Writer *writer, Text raw)
 {
     Decision decision;
     Transfer transfer;
-    if (!read_request(raw, 1, &decision, &transfer))
+    if (!read_request(raw, 1, &decision, &transfer) || transfer.key_count)
         return 0;
     WRITE(writer, "\x95");
     const Writer header = begin_length(writer);

@@ -40,7 +40,7 @@ class AppendHandler:
     ) -> None:
         """Create a handler that counts rejected blocks in `dropped`, keyed by the violated rule."""
         self._log = log
-        self._cluster_id = cluster_id
+        self.cluster_id = cluster_id
         self._max_chain_format = max_chain_format
         self._dropped = dropped
         self.check_state: Callable[[Block], bool] = lambda _block: True
@@ -131,7 +131,7 @@ class AppendHandler:
             return True
         parent = log.tip_at(index - 1)
         sealers = log.roster.sealers(block)
-        tip = verify_block(parent, block, cluster_id=self._cluster_id, sealers=sealers)
+        tip = verify_block(parent, block, cluster_id=self.cluster_id, sealers=sealers)
         log.roster.verify(block)
         if index <= log.last_index:
             self._check_may_differ(index, block.term)

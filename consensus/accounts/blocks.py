@@ -1,8 +1,8 @@
 """Decides the operations of a whole block, for the leader that seals it and for every verifier.
 
 The leader, followers, catch-up and `verify` all run `BlockState.decide`, so they can disagree only
-if their states differ. Records without a condition come first in a block. Their positions therefore
-equal their positions in the lists that programs for format 1 read.
+if their states differ. Records without a condition or a signature come first in a block. Their
+positions therefore equal their positions in the lists that programs for format 1 read.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from bitnexus.consensus.accounts.operations import (
     ACCOUNTS_FORMAT,
     Condition,
     Expire,
+    Record,
+    RecordTerms,
     check_operation,
     decode_operation,
     encode_operation,
@@ -67,6 +69,7 @@ if TYPE_CHECKING:
 _RECORD_START: Final = RECORD_MARK + bytes((0xC4, TRANSACTION_ID_BYTES))
 """The msgpack headers of a plain record's array and id."""
 _CONDITION_TAG: Final = ENCODER.encode(Condition.__struct_config__.tag)
+_RECORD_TERMS: Final = ENCODER.encode(Record())
 
 
 class BlockChanges:
@@ -110,7 +113,7 @@ class BlockChanges:
                 self.states[result.name] = part[SALT_BYTES:]
             elif isinstance(result, StatusChange) and result.status is not TransferStatus.HELD:
                 self.status_changes[result.transfer] = result
-        if is_accepted and isinstance(operation.terms, Condition):
+        if is_accepted and isinstance(operation.terms, RecordTerms):
             self.last_records[operation.user_id] = operation.id
 
 
@@ -223,7 +226,8 @@ def check_decisions(
 ) -> BlockChanges:
     """Decide a block again, and return its changes. Raises InvalidBlockError if it differs.
 
-    `chain_format` is the format in effect before the block. The caller checks that no id is reused.
+    `chain_format` is the format in effect before the block. The caller verifies the signatures, and
+    checks that no id is reused.
     """
     count = count_plain(block.transactions)
     records, decisions = block.transactions[:count], block.transactions[count:]
@@ -280,8 +284,8 @@ def _are_records(transactions: Sequence[bytes]) -> bool:
 def _split(requests: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
     """Separate a prefix of the requests into plain records and operations.
 
-    The prefix ends before a record that would overtake a conditional record of the same user. It
-    also ends when the records fill half a block, which leaves space for the largest decision.
+    The prefix ends before a record that would overtake a conditional or signed record of the same
+    user. It also ends when the records fill a third of a block, so that the largest decision fits.
     """
     if min(requests, default=b"") >= OPERATION_MARK:
         return [], list(requests)
@@ -292,16 +296,16 @@ def _split(requests: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
     for raw in requests:
         if raw.startswith(RECORD_MARK):
             record_bytes += len(raw) + TRANSACTION_OVERHEAD_BYTES
-            if record_bytes > MAX_BLOCK_BYTES // 2 or (
+            if record_bytes > MAX_BLOCK_BYTES // 3 or (
                 conditional_users and decode_transaction(raw).user_id in conditional_users
             ):
                 break
             records.append(raw)
             continue
         operations.append(raw)
-        if _CONDITION_TAG in raw:  # much faster than decoding every operation
+        if _CONDITION_TAG in raw or _RECORD_TERMS in raw:  # faster than decoding every operation
             operation = decode_operation(raw)
-            if isinstance(operation.terms, Condition):
+            if isinstance(operation.terms, RecordTerms):
                 conditional_users.add(operation.user_id)
     return records, operations
 

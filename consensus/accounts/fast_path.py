@@ -83,9 +83,11 @@ def accept_transfers(
         return Accepted((), ())
     firsts: dict[str, int] = {}
     numbers = array("I", map(firsts.setdefault, names, count())).tobytes()
-    states, state_sizes, _ = packed(states_of(list(firsts)))
+    old = states_of(list(firsts))
+    states, state_sizes, _ = packed(old)
     drawn = None if salts is None else b"".join(islice(salts, simple + len(names)))
-    output = Output(2 * len(joined) + len(states) + _GROWTH_BYTES * len(names) + _LIST_BYTES)
+    results_bytes = (max(map(len, old)) + _GROWTH_BYTES) * (len(old) + len(names))
+    output = Output(len(joined) + results_bytes + _LIST_BYTES)
     accounts = numbers, len(names), states, state_sizes
     taken = LIBRARY.ledger_post_transfers(
         joined, sizes, simple, *accounts, drawn, max(free_bytes, 0), *output.arguments

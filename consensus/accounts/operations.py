@@ -5,7 +5,7 @@ its meaning, because plain records may use any kind. This module rejects an oper
 invalid in itself. Such an operation is never recorded, in contrast to a declined operation.
 
 `user_id` is the operation's *scope*: the account that is opened or updated, the debited account
-that sorts first, the id of the original transfer, or the user of a conditional record.
+that sorts first, the id of the original transfer, or the user of a conditional or signed record.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 from uuid import UUID
 
 import msgspec
+from msgspec.structs import astuple, replace
 
 from bitnexus.consensus.accounts.amounts import (
     MAX_DECIMALS,
@@ -51,6 +52,10 @@ MAX_POSTINGS: Final = 500
 MAX_MEMO_BYTES: Final = 1024
 MAX_REFERENCE_BYTES: Final = 256
 MAX_HOLD_S: Final = 3650 * 24 * 3600
+MAX_KEYS: Final = 10
+MAX_SIGNATURES: Final = 32
+KEY_BYTES: Final = 32
+SIGNATURE_BYTES: Final = 64
 MAX_BATCH_OPERATIONS: Final = 2_000
 MAX_BATCH_BYTES: Final = 1 << 20
 """The limits of an ordered batch, which must fit into one message to the leader."""
@@ -62,6 +67,7 @@ _NO_PAYLOAD: Final = msgspec.Raw(ENCODER.encode(None))
 _Id = Annotated[
     bytes, msgspec.Meta(min_length=TRANSACTION_ID_BYTES, max_length=TRANSACTION_ID_BYTES)
 ]
+_Key = Annotated[bytes, msgspec.Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
 
 
 class _Fields(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -76,12 +82,34 @@ class Posting(_Fields, frozen=True):
     currency: str
 
 
+class Signature(_Fields, frozen=True):
+    """A client's Ed25519 public key, and its signature of the operation (`signatures.py`)."""
+
+    key: _Key
+    signature: Annotated[
+        bytes, msgspec.Meta(min_length=SIGNATURE_BYTES, max_length=SIGNATURE_BYTES)
+    ]
+
+
+class Signers(_Fields, frozen=True):
+    """The sorted keys of an account, of which `threshold` must sign whatever takes its money."""
+
+    threshold: int
+    keys: tuple[_Key, ...]
+
+
+NO_SIGNERS: Final = Signers(0, ())
+"""Removes an account's keys in an `Update`."""
+
+
 class Open(_Fields, frozen=True, tag="open"):
     """Opens the account `user_id`. A floor of None allows any negative balance."""
 
     currency: str
     decimals: int
     floor: str | None
+    signers: Signers | None = None
+    """Omitted from the encoding if it is None."""
 
 
 class Update(_Fields, frozen=True, tag="update"):
@@ -90,6 +118,8 @@ class Update(_Fields, frozen=True, tag="update"):
     sets_floor: bool
     floor: str | None
     closed: bool | None
+    signers: Signers | None = None
+    """The account's new keys. Omitted from the encoding if it is None, which keeps the keys."""
 
 
 class Movement(_Fields, frozen=True, kw_only=True):
@@ -140,19 +170,25 @@ class Condition(_Fields, frozen=True, tag="condition"):
     last: _Id | None
 
 
+class Record(_Fields, frozen=True, tag="record"):
+    """Marks a plain record that has signatures and no condition."""
+
+
 FollowUp = Capture | Void | Expire | Reverse
-Terms = Open | Update | Transfer | FollowUp | Condition
+RecordTerms = Record | Condition
+Terms = Open | Update | Transfer | FollowUp | RecordTerms
 
 
 class Operation(_Fields, frozen=True):
-    """A request. `payload` is the msgpack of a conditional record's payload, or of the metadata."""
+    """A request. `payload` is the msgpack of a record's payload, or of the metadata."""
 
     id: _Id
     user_id: str
     kind: str
     payload: msgspec.Raw
     terms: Terms
-    signatures: tuple[()]
+    signatures: tuple[Signature, ...]
+    """Sorted by key."""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Operation)
@@ -169,7 +205,7 @@ def encode_operation(
     kind = kind if isinstance(terms, Condition) else kind_of(terms)
     operation = Operation(operation_id, user_id, kind, raw_payload, terms, ())
     _check_fields(operation)
-    raw = ENCODER.encode(operation)
+    raw = _encode(operation)
     _check_size(raw)
     return raw
 
@@ -189,7 +225,7 @@ def check_operation(raw: bytes) -> Operation:
     _check_fields(operation)
     if operation.payload != _NO_PAYLOAD:
         check_payload(bytes(operation.payload))
-    if ENCODER.encode(operation) != raw:
+    if _encode(operation) != raw:
         raise InvalidTransactionError("operation", "is not in its canonical encoding")
     return operation
 
@@ -238,9 +274,21 @@ def scope_of(terms: Transfer | FollowUp) -> str:
     return str(UUID(bytes=terms.original))
 
 
+def _encode(operation: Operation) -> bytes:
+    terms = operation.terms
+    if isinstance(terms, Open | Update) and terms.signers is None:
+        shorter = kind_of(terms), *astuple(terms)[:-1]
+        return ENCODER.encode(replace(operation, terms=shorter))
+    return ENCODER.encode(operation)
+
+
 def _check_fields(operation: Operation) -> None:
     terms = operation.terms
-    if isinstance(terms, Condition):
+    if operation.signatures:
+        _check_keys("signatures", [one.key for one in operation.signatures], MAX_SIGNATURES)
+    elif isinstance(terms, Record):
+        raise InvalidTransactionError("signatures", "an unsigned record must have four fields")
+    if isinstance(terms, RecordTerms):
         check_text("user_id", operation.user_id, MAX_USER_ID_BYTES)
         check_text("kind", operation.kind, MAX_KIND_BYTES)
         if operation.kind in RESERVED_KINDS:
@@ -260,9 +308,16 @@ def _check_fields(operation: Operation) -> None:
 def _check_account_terms(terms: Open | Update) -> None:
     if terms.floor is not None:
         _units("floor", terms.floor)
+    if terms.signers is not None and (terms.signers != NO_SIGNERS or isinstance(terms, Open)):
+        threshold, keys = terms.signers.threshold, terms.signers.keys
+        _check_keys("keys", keys, MAX_KEYS)
+        if not 1 <= threshold <= len(keys):
+            detail = f"must be from 1 to the number of keys ({len(keys)}), not {threshold}"
+            raise InvalidTransactionError("threshold", detail)
     if isinstance(terms, Update):
-        if not terms.sets_floor and (terms.floor is not None or terms.closed is None):
-            raise InvalidTransactionError("account", "specify `floor`, `closed` or both")
+        changes_nothing = terms.closed is None and terms.signers is None
+        if not terms.sets_floor and (terms.floor is not None or changes_nothing):
+            raise InvalidTransactionError("account", "specify `floor`, `closed` or `keys`")
         return
     check_currency(terms.currency)
     if not 0 <= terms.decimals <= MAX_DECIMALS:
@@ -272,6 +327,13 @@ def _check_account_terms(terms: Open | Update) -> None:
         raise InvalidTransactionError("floor", f"has more than {terms.decimals} decimals")
     if abs(floor) >= UNITS_LIMIT:
         raise InvalidTransactionError("floor", f"is too large for {terms.decimals} decimals")
+
+
+def _check_keys(field: str, keys: Sequence[bytes], limit: int) -> None:
+    if len(keys) > limit:
+        raise InvalidTransactionError(field, f"has {len(keys)} entries; the limit is {limit}")
+    if list(keys) != sorted(set(keys)):
+        raise InvalidTransactionError(field, "must list each key once, in order")
 
 
 def _check_movement(terms: Transfer | FollowUp) -> None:

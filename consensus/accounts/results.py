@@ -14,12 +14,13 @@ import msgspec
 
 from bitnexus.consensus.accounts.amounts import canonical_amount, format_units
 from bitnexus.consensus.accounts.operations import (
-    Condition,
     Expire,
     Movement,
     Operation,
     Posting,
+    RecordTerms,
     Reverse,
+    Signers,
     Transfer,
     Void,
     decode_operation,
@@ -57,6 +58,7 @@ class DeclineReason(StrEnum):
     NOT_DIVISIBLE = "not_divisible"
     ALREADY_REVERSED = "already_reversed"
     NOT_REVERSIBLE = "not_reversible"
+    SIGNATURE_REQUIRED = "signature_required"
 
 
 @unique
@@ -90,6 +92,9 @@ class AccountState(_Result, frozen=True, tag=1):
     floor: int | None
     initial_floor: int | None
     closed: bool
+    signers: Signers | None = None
+    initial_signers: Signers | None = None
+    """The last two fields are omitted from the encoding if both are None."""
 
     @property
     def available(self) -> int:
@@ -127,8 +132,8 @@ class _Named(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 _NAME_DECODER: Final = msgspec.msgpack.Decoder(_Named)
-_ACCOUNT_START: Final = b"\x9b\x01"
-"""The msgpack header and the tag of an `AccountState`."""
+_ACCOUNT_START: Final = b"\x9b\x01", b"\x9d\x01"
+"""The msgpack header and the tag of an `AccountState`, without and with signers."""
 
 
 class Decision(msgspec.Struct, frozen=True, gc=False):
@@ -187,9 +192,9 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def record(self) -> bytes | None:
-        """An accepted conditional record, encoded as a plain record. Otherwise None."""
+        """An accepted conditional or signed record, encoded as a plain record. Otherwise None."""
         operation = self.operation
-        if self.reason is not None or not isinstance(operation.terms, Condition):
+        if self.reason is not None or not isinstance(operation.terms, RecordTerms):
             return None
         return ENCODER.encode((operation.id, operation.user_id, operation.kind, operation.payload))
 
@@ -199,6 +204,7 @@ def encode_result(result: Result) -> bytes:
     if not isinstance(result, AccountState):
         return ENCODER.encode(result)
     floor, initial_floor = result.floor, result.initial_floor
+    signers = result.signers, result.initial_signers
     return ENCODER.encode(
         (
             1,
@@ -212,6 +218,7 @@ def encode_result(result: Result) -> bytes:
             None if floor is None else str(floor),
             None if initial_floor is None else str(initial_floor),
             result.closed,
+            *(signers if any(signers) else ()),
         )
     )
 
@@ -268,7 +275,7 @@ def records_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
 
 
 def count_plain(transactions: Sequence[bytes]) -> int:
-    """Return the number of records without a condition, which come first in a valid block."""
+    """Return the number of plain records, which come first in a valid block."""
     if not has_decisions(transactions):
         return len(transactions)
     return bisect_left(transactions, 1, key=is_decision)

@@ -3,7 +3,8 @@
 `decide` returns the results of an operation, or raises `Declined`. It changes nothing, so a
 declined operation has no effect. The checks run in a fixed order, and the first failed check gives
 the reason. Every member must reach the same decision, so a rule can change only with a new chain
-format. All arithmetic is on whole units (`amounts.py`).
+format. All arithmetic is on whole units (`amounts.py`). The caller has verified the
+operation's signatures (`signatures.py`).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from bitnexus.consensus.accounts.operations import (
     Condition,
     Expire,
     Open,
+    Record,
     Reverse,
     Transfer,
     Update,
@@ -80,19 +82,19 @@ def decide(operation: Operation, books: Books, now_us: int) -> Sequence[Result]:
     """Return the results of a valid operation in a block of time `now_us`. Raises Declined."""
     match terms := operation.terms:
         case Transfer():
-            return _transfer(operation.id, terms, books, now_us)
+            return _transfer(operation, terms, books, now_us)
         case Open():
             return _open(operation.user_id, terms, books)
         case Update():
-            return _update(operation.user_id, terms, books)
+            return _update(operation, terms, books)
         case Capture():
             return _capture(terms, books, now_us)
         case Void() | Expire():
             return _release(terms, books, now_us)
         case Reverse():
-            return _reverse(terms, books)
-        case Condition():
-            return _record_if_last(operation.user_id, terms, books)
+            return _reverse(operation, terms, books)
+        case Condition() | Record():
+            return _record(operation.user_id, terms, books)
         case _:
             assert_never(terms)
 
@@ -103,7 +105,7 @@ def decide(operation: Operation, books: Books, now_us: int) -> Sequence[Result]:
 def _open(name: str, terms: Open, books: Books) -> Sequence[Result]:
     """Open an account. Opening it again with its original definition changes nothing."""
     floor = None if terms.floor is None else to_units(terms.floor, terms.decimals)
-    definition = terms.currency, terms.decimals, floor
+    definition = terms.currency, terms.decimals, floor, terms.signers
     account = books.account(name)
     if account is None:
         opened = AccountState(
@@ -117,33 +119,42 @@ def _open(name: str, terms: Open, books: Books) -> Sequence[Result]:
             floor=floor,
             initial_floor=floor,
             closed=False,
+            signers=terms.signers,
+            initial_signers=terms.signers,
         )
         return [opened]
-    if (account.currency, account.decimals, account.initial_floor) != definition:
+    original = account.currency, account.decimals, account.initial_floor, account.initial_signers
+    if original != definition:
         raise Declined(DeclineReason.ACCOUNT_EXISTS, name)
     return []
 
 
-def _update(name: str, terms: Update, books: Books) -> Sequence[Result]:
-    """Change an account's floor, close it or reopen it."""
-    account = _existing(name, books)
-    floor = account.floor
+def _update(operation: Operation, terms: Update, books: Books) -> Sequence[Result]:
+    """Change an account's floor or keys, close it or reopen it."""
+    account = _existing(operation.user_id, books)
+    floor, signers = account.floor, account.signers
     if terms.sets_floor:
         floor = None if terms.floor is None else _units(terms.floor, account)
+    if terms.signers is not None:
+        signers = terms.signers if terms.signers.keys else None
+    lowers_floor = account.floor is not None and (floor is None or floor < account.floor)
+    if lowers_floor or signers != account.signers:
+        _check_signed(account, operation)
     closed = account.closed if terms.closed is None else terms.closed
     if closed and (account.balance or account.held):
-        raise Declined(DeclineReason.ACCOUNT_NOT_EMPTY, name)
-    if (floor, closed) == (account.floor, account.closed):
+        raise Declined(DeclineReason.ACCOUNT_NOT_EMPTY, account.name)
+    if (floor, closed, signers) == (account.floor, account.closed, account.signers):
         return []
-    return [replace(_changed(account), floor=floor, closed=closed)]
+    return [replace(_changed(account), floor=floor, closed=closed, signers=signers)]
 
 
 # Transfers
 
 
-def _transfer(transfer_id: bytes, terms: Transfer, books: Books, now_us: int) -> Sequence[Result]:
+def _transfer(operation: Operation, terms: Transfer, books: Books, now_us: int) -> Sequence[Result]:
     """Post a transfer, or reserve its debits if it is a hold."""
     changes = _net(terms.postings, books)
+    _check_debits_signed(changes, operation)
     for name, version in terms.if_version:
         if _existing(name, books).version != version:
             raise Declined(DeclineReason.CONDITION_FAILED, name)
@@ -153,11 +164,11 @@ def _transfer(transfer_id: bytes, terms: Transfer, books: Books, now_us: int) ->
         return [_changed(account, amount=units) for account, units in changes if units]
     reserved = [_changed(account, held=-units) for account, units in changes if units < 0]
     deadline_us = now_us + terms.hold_s * _MICROS_PER_SECOND
-    return [*reserved, StatusChange(transfer_id, TransferStatus.HELD, deadline_us)]
+    return [*reserved, StatusChange(operation.id, TransferStatus.HELD, deadline_us)]
 
 
 def _capture(terms: Capture, books: Books, now_us: int) -> Sequence[Result]:
-    """Post all or part of a hold, and release the rest. Floors do not apply to reserved money."""
+    """Post all or part of a hold, and release the rest. The hold passed the floors and keys."""
     hold, deadline_us = _open_hold(terms.original, books)
     if now_us >= deadline_us:
         raise Declined(DeclineReason.HOLD_EXPIRED)
@@ -194,7 +205,7 @@ def _release(terms: Void | Expire, books: Books, now_us: int) -> Sequence[Result
     return [*released, StatusChange(terms.original, status, deadline_us)]
 
 
-def _reverse(terms: Reverse, books: Books) -> Sequence[Result]:
+def _reverse(operation: Operation, terms: Reverse, books: Books) -> Sequence[Result]:
     """Apply the opposite of a posted transfer, at most once and subject to floors."""
     original = _known_transfer(terms.original, books)
     if not original.is_reversible:
@@ -202,19 +213,19 @@ def _reverse(terms: Reverse, books: Books) -> Sequence[Result]:
     if books.status_change(terms.original) is not None:
         raise Declined(DeclineReason.ALREADY_REVERSED)
     changes = [(account, -units) for account, units in _net(original.postings, books) if units]
+    _check_debits_signed(changes, operation)
     _check_open(changes)
     _check_floors(changes)
     posted = [_changed(account, amount=units) for account, units in changes]
     return [*posted, StatusChange(terms.original, TransferStatus.REVERSED, None)]
 
 
-# Conditional records
+# Records
 
 
-def _record_if_last(user_id: str, terms: Condition, books: Books) -> Sequence[Result]:
-    """Accept a record only if no other record of its user has been accepted in the meantime."""
-    last = books.last_record(user_id)
-    if last != terms.last:
+def _record(user_id: str, terms: Condition | Record, books: Books) -> Sequence[Result]:
+    """Accept a record, unless its condition names a record that is not its user's newest."""
+    if isinstance(terms, Condition) and (last := books.last_record(user_id)) != terms.last:
         raise Declined(DeclineReason.CONDITION_FAILED, last=last)
     return []
 
@@ -231,6 +242,19 @@ def _net(postings: Sequence[Posting], books: Books) -> _Changes:
             raise Declined(DeclineReason.CURRENCY_MISMATCH, account.name)
         changes[account.name] = account, units + _units(posting.amount, account)
     return list(changes.values())
+
+
+def _check_debits_signed(changes: _Changes, operation: Operation) -> None:
+    for account, units in changes:
+        if units < 0:
+            _check_signed(account, operation)
+
+
+def _check_signed(account: AccountState, operation: Operation) -> None:
+    """Require the account's threshold of signatures. An operation has at most one per key."""
+    signers = account.signers
+    if signers and sum(one.key in signers.keys for one in operation.signatures) < signers.threshold:
+        raise Declined(DeclineReason.SIGNATURE_REQUIRED, account.name)
 
 
 def _check_open(changes: _Changes) -> None:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import datetime as dt
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import msgspec
+from nacl.bindings import crypto_core_ed25519_is_valid_point
 
 from bitnexus.consensus.accounts.amounts import (
     MAX_DIGITS,
@@ -21,11 +22,15 @@ from bitnexus.consensus.accounts.amounts import (
     canonical_amount,
 )
 from bitnexus.consensus.accounts.operations import (
+    KEY_BYTES,
+    MAX_KEYS,
+    NO_SIGNERS,
     Capture,
     Condition,
     Open,
     Posting,
     Reverse,
+    Signers,
     Transfer,
     Update,
     Void,
@@ -49,6 +54,8 @@ if TYPE_CHECKING:
 
 AmountLike = str | Decimal | int
 DateLike = str | dt.date
+KeyLike = str | bytes
+"""An Ed25519 public key, as 64 hex digits or 32 bytes."""
 _Value = TypeVar("_Value")
 
 MAX_KEY_BYTES: Final = 1024
@@ -69,6 +76,8 @@ def open_operation(
     currency: str,
     floor: AmountLike | None = "0",
     decimals: int | None = None,
+    keys: Collection[KeyLike] | None = None,
+    threshold: int | None = None,
     operation_id: IdLike | None = None,
     key: str | None = None,
 ) -> bytes:
@@ -80,7 +89,9 @@ def open_operation(
     if decimals is None:
         detail = f"is required, because {currency!r:.40} is not an ISO 4217 currency"
         raise InvalidTransactionError("decimals", detail)
-    terms = Open(currency, decimals, None if floor is None else amount_text("floor", floor))
+    text = None if floor is None else amount_text("floor", floor)
+    signers = _signers(keys, threshold)
+    terms = Open(currency, decimals, text, None if signers == NO_SIGNERS else signers)
     return _encode(terms, account, operation_id, key)
 
 
@@ -89,12 +100,16 @@ def update_operation(
     *,
     floor: AmountLike | Unchanged | None = UNCHANGED,
     closed: bool | None = None,
+    keys: Collection[KeyLike] | None = None,
+    threshold: int | None = None,
     operation_id: IdLike | None = None,
     key: str | None = None,
 ) -> bytes:
-    """Build the operation that changes an account's floor, closes it or reopens it."""
+    """Build the operation that changes an account. `keys` replaces all of its keys."""
     text = None if floor is None or floor is UNCHANGED else amount_text("floor", floor)
-    terms = Update(floor is not UNCHANGED, text, _optional("closed", closed, bool))
+    terms = Update(
+        floor is not UNCHANGED, text, _optional("closed", closed, bool), _signers(keys, threshold)
+    )
     return _encode(terms, _typed("account", account, str), operation_id, key)
 
 
@@ -214,6 +229,34 @@ def amount_text(field: str, amount: object) -> str:
         return canonical_amount(amount)
     except InvalidAmountError as error:
         raise InvalidTransactionError(field, str(error)) from None
+
+
+def public_key(field: str, key: object) -> bytes:
+    """Convert an Ed25519 public key. Rejects most mistyped keys, which could lock an account."""
+    try:
+        raw = bytes.fromhex(key) if isinstance(key, str) else key
+    except ValueError:
+        raw = None
+    if not isinstance(raw, bytes) or len(raw) != KEY_BYTES:
+        raise InvalidTransactionError(field, f"must be a public key of {2 * KEY_BYTES} hex digits")
+    if not crypto_core_ed25519_is_valid_point(raw):
+        raise InvalidTransactionError(field, "is not an Ed25519 public key. Check it for typos")
+    return raw
+
+
+def _signers(keys: Collection[KeyLike] | None, threshold: int | None) -> Signers | None:
+    """Return the signers with these keys, or None without `keys`. `threshold` defaults to 1."""
+    if keys is None:
+        if threshold is not None:
+            raise InvalidTransactionError("threshold", "needs `keys`. List all keys of the account")
+        return None
+    if isinstance(keys, str | bytes) or not isinstance(keys, Collection) or len(keys) > MAX_KEYS:
+        raise InvalidTransactionError("keys", f"must be a list of at most {MAX_KEYS} public keys")
+    raws = [public_key(f"keys[{number}]", key) for number, key in enumerate(keys)]
+    if len(set(raws)) < len(raws):
+        raise InvalidTransactionError("keys", "lists a key twice")
+    needed = min(len(raws), 1) if threshold is None else _typed("threshold", threshold, int)
+    return Signers(needed, tuple(sorted(raws)))
 
 
 def _booking(

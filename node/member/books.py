@@ -22,9 +22,11 @@ from bitnexus.consensus.accounts.results import (
     encode_result,
     states_in,
 )
+from bitnexus.consensus.accounts.signatures import maybe_signed
 from bitnexus.consensus.accounts.tail import Tail
-from bitnexus.consensus.block import transaction_id
-from bitnexus.consensus.decisions import OPERATION_MARK, is_decision
+from bitnexus.consensus.block import InvalidBlockError, Rule, transaction_id
+from bitnexus.consensus.decisions import OPERATION_MARK, has_decisions, is_decision
+from bitnexus.node.member.signature_checks import SignatureChecks
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.subjects import ACCOUNT, HOLD_KEY, TRANSFER
 
@@ -205,6 +207,7 @@ class MemberBooks:
         self._read_row = read_row
         self._on_damage = on_damage
         self.applied = IndexedBooks(lookup, self._read, raft.log)
+        self.signatures = SignatureChecks(raft.appends.cluster_id)
         self._tail = Tail(raft.log, self.applied)
         self._expired_through = b""
         """The key of the last hold that this leader has tried to expire."""
@@ -214,23 +217,30 @@ class MemberBooks:
     @property
     def is_out_of_budget(self) -> bool:
         """True if postponed work can continue in the next pump."""
-        return self.applied.budget <= 0
+        return self.applied.budget <= 0 or self.signatures.budget <= 0
 
     def begin_pump(self) -> None:
         """Renew the budget, and continue to fill the cache."""
         self.applied.budget = self.applied.reads_per_pump
+        self.signatures.begin_pump()
         try:
             self.applied.scan()
         except DamagedBlockError as error:
             self._on_damage(error)
 
     def verify(self, block: Block) -> bool:
-        """Check a block's ids and decisions. Return False if the check must be repeated later.
+        """Check a block's signatures, ids and decisions. Return False to be called again later.
 
         Raises InvalidBlockError.
         """
         if self.is_out_of_budget or not self._tail.move_to(block.index - 1):
             return False
+        if has_decisions(block.transactions):
+            faults = self.signatures.faults(maybe_signed(block.transactions))
+            if faults is None:
+                return False
+            if faults:
+                raise InvalidBlockError(Rule.DECISION, next(iter(faults.values())))
         try:
             self._tail.verify(block)
         except _BudgetSpentError:
@@ -243,7 +253,7 @@ class MemberBooks:
         return True
 
     def seal(self, requests: Mapping[bytes, bytes]) -> Collection[bytes] | None:
-        """Seal the due expiries and as many of the requests as fit. Leader only.
+        """Seal the due expiries and as many requests as fit. None may be `forged`. Leader only.
 
         Return the ids in the new block, or None if sealing must be repeated later.
         """
@@ -276,6 +286,18 @@ class MemberBooks:
                 raft.propose((*changes.records, *changes.decisions.values())), changes
             )
         return [*map(transaction_id, changes.records), *changes.decisions]
+
+    def forged(self, requests: Mapping[bytes, bytes]) -> list[bytes] | None:
+        """Return the ids of the requests with an invalid signature, or None to be called again.
+
+        Only a faulty member forwards such a request. Sealing it would cost this leader its place.
+        """
+        if max(requests.values(), default=b"") < OPERATION_MARK:
+            return []
+        if self.signatures.budget <= 0:
+            return None
+        faults = self.signatures.faults(maybe_signed(requests.values()))
+        return None if faults is None else list(map(transaction_id, faults))
 
     def due_holds(self) -> list[bytes]:
         """Return the keys of the next holds whose deadline has passed. Some may have ended.

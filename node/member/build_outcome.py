@@ -5,7 +5,8 @@ from __future__ import annotations
 from itertools import count, repeat
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.decisions import is_decision, records_request
+from bitnexus.consensus.accounts.signatures import content_of
+from bitnexus.consensus.decisions import RECORD_MARK, is_decision, records_request
 from bitnexus.node.outcomes import Decided, Outcome, Receipt, Refusal, RefusalReason
 
 if TYPE_CHECKING:
@@ -29,13 +30,17 @@ def receipts(
 
 
 def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: int) -> Outcome:
-    """Return the outcome of a recorded id, or a conflict if `raw` has different content."""
+    """Return the outcome of a recorded id, or a conflict if `raw` has different content.
+
+    Signatures are not content. A plain record gets a plain receipt, even if it was recorded signed.
+    """
     stored = block.transactions[position]
-    if not records_request(stored, raw):
+    if not records_request(stored, raw) and content_of(stored) != content_of(raw):
         detail = "a transaction with this id or key is already recorded with different content"
         return Refusal(transaction_id, RefusalReason.CONFLICT, detail)
     receipt = Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
-    return Decided(receipt, stored) if is_decision(stored) else receipt
+    is_decided = is_decision(stored) and not raw.startswith(RECORD_MARK)
+    return Decided(receipt, stored) if is_decided else receipt
 
 
 def queue_full(transaction_id: bytes) -> Refusal:

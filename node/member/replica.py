@@ -233,7 +233,7 @@ class Replica:
 
     def _step_appends(self) -> None:
         handler = self.raft.appends
-        while self._appends:
+        while self._appends and self.books.signatures.budget > 0:
             handler.is_postponed = False
             self._step(*self._appends[0])
             if handler.is_postponed:
@@ -456,8 +456,8 @@ class Replica:
         self._send_batches()
         has_more = self._seal() or self._send_forwards()
         self._ask_read()
-        # Pause fetching while the index is behind.
-        if self._recent.transactions < RECENT_TRANSACTIONS:
+        # Pause fetching while the index is behind, or while a block awaits its signatures.
+        if self._recent.transactions < RECENT_TRANSACTIONS and self.books.signatures.budget > 0:
             has_more = self.fetching.step(self._now_us) or has_more
         repairs = self.fetching.take_repairs(self._now_us)
         ready = self.raft.ready()
@@ -574,15 +574,26 @@ class Replica:
                 if due_us > self._now_us:
                     self.seal_us = due_us
                     return False
-            sealed = self.books.seal(self._mempool.next_block())
-            if sealed is None:
+            if not self._seal_next():
                 return False
-            if sealed:
-                self._mempool.remove(sealed)
-                self._pace.sealed(self._now_us)
-                self._dedup.unapplied.update(sealed)
-                self.blocks_sealed += 1
         return True
+
+    def _seal_next(self) -> bool:
+        """Seal the oldest requests, or drop those with invalid signatures. False if postponed."""
+        requests = self._mempool.next_block()
+        if (forged := self.books.forged(requests)) is None:
+            return False
+        if forged:
+            self.dropped["forwarded signature is invalid"] += len(forged)
+            self._mempool.remove(forged)
+            return True
+        sealed = self.books.seal(requests)
+        if sealed:
+            self._mempool.remove(sealed)
+            self._pace.sealed(self._now_us)
+            self._dedup.unapplied.update(sealed)
+            self.blocks_sealed += 1
+        return sealed is not None
 
     def _has_unsealed(self) -> bool:
         return bool(self._mempool or self.books.due_holds())

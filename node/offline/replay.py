@@ -1,4 +1,4 @@
-"""Replays a chain's transactions from genesis: every verdict and result, and that ids are unique.
+"""Replays a chain's transactions from genesis: every signature, verdict and result, and unique ids.
 
 The replay runs the same rules as the leader and the followers. Its state moves to temporary files
 (TMPDIR), so memory use does not grow with the length of the chain or the number of accounts.
@@ -21,6 +21,7 @@ from bitnexus.consensus.accounts.results import (
     decode_decision,
     encode_result,
 )
+from bitnexus.consensus.accounts.signatures import maybe_signed, verify_signatures
 from bitnexus.consensus.block import (
     FORMAT_VERSION,
     InvalidBlockError,
@@ -29,7 +30,7 @@ from bitnexus.consensus.block import (
     transaction_ids,
 )
 from bitnexus.consensus.decisions import RECORD_MARK
-from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.storage.errors import StorageFailedError
 from bitnexus.storage.index.recent import outlines_of
 from bitnexus.storage.sorted_runs.temporary import TemporaryTable
@@ -84,6 +85,7 @@ class Replay:
         self._in_memory_bytes = in_memory_bytes
         self._unspilled_bytes = 0
         self._next_index = 0
+        self._cluster_id = b""
         self._seen = SeenIds()
         self._accounts = _SpillingMap[str, AccountState](encode_result, _decoder(AccountState))
         self._changes = _SpillingMap[bytes, StatusChange](encode_result, _decoder(StatusChange))
@@ -96,11 +98,12 @@ class Replay:
         The replay must not be used after an error.
 
         Raises:
-            InvalidBlockError: a verdict or a result differs from what the rules give.
+            InvalidBlockError: a signature is invalid, or a verdict or a result breaks the rules.
             DuplicateIdError: an id is used twice.
             StorageError: the temporary directory cannot be used.
         """
         assert block.index == self._next_index, "blocks are replayed in order"
+        self._cluster_id = self._cluster_id or block.hash
         if is_format_switch(block):
             self.chain_format = block.header.version
         try:
@@ -136,6 +139,7 @@ class Replay:
     def _apply(self, block: Block) -> None:
         if min(block.transactions, default=RECORD_MARK) < RECORD_MARK:
             changes = check_decisions(block, self, chain_format=self.chain_format)
+            self._verify_signatures(block)
             self._accounts.update(changes.accounts)
             self._changes.update(changes.status_changes)
             self._decisions.update(changes.decisions)
@@ -144,6 +148,13 @@ class Replay:
             self._spill_after(block)
         elif self._reread is None:
             self._note_records(block)
+
+    def _verify_signatures(self, block: Block) -> None:
+        try:
+            for operation in maybe_signed(block.transactions):
+                verify_signatures(self._cluster_id, operation)
+        except InvalidTransactionError as error:
+            raise InvalidBlockError(Rule.DECISION, str(error)) from None
 
     def _note_records(self, block: Block) -> None:
         """Update each user's newest record from a block that has no conditional record."""

@@ -34,11 +34,13 @@ Scope = _Names | None
 _METADATA_DECODER: Final = msgspec.msgpack.Decoder()
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
 _EXPLANATIONS: Final = {
-    "account_exists": "It was opened with another currency, floor or number of decimals",
+    "account_exists": "It was opened with another currency, floor, number of decimals or keys",
     "not_divisible": "A hold with more than two postings can be captured only in full",
     "not_held": "The transfer is not a hold, or the hold has already ended",
     "not_reversible": "Only a posted transfer or a capture can be reversed. To undo a hold, void it"
     " or reverse its capture",
+    "signature_required": "Too few of the account's keys have signed. Sign a new request with a new"
+    " id or key",
 }
 """Additions to the message of the decline reasons that do not explain themselves."""
 

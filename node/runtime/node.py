@@ -14,10 +14,13 @@ import time
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Final, Self
 
+from bitnexus.consensus.accounts.signatures import maybe_signed
 from bitnexus.consensus.block import InvalidTransactionError, Sealer
 from bitnexus.consensus.block import transaction_id as id_of
+from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.raft import Raft
+from bitnexus.consensus.transaction import transaction_ids
 from bitnexus.node import VERSION
 from bitnexus.node.aio.futures import cancelled, resolver
 from bitnexus.node.bootstrap import check_chain_format, check_name, load_bootstrap
@@ -70,6 +73,7 @@ from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.runtime.members_watch import MemberMonitor
 from bitnexus.node.runtime.queries import QueryService
 from bitnexus.node.runtime.reader_alarms import ReaderAlarms
+from bitnexus.node.runtime.request_signatures import RequestSignatures
 from bitnexus.node.runtime.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.status import (
     CHECKPOINT_POLL_S,
@@ -242,12 +246,19 @@ class Node(AccountMethods):
         one batch that keeps its order (`node.member.ordered_batches`).
 
         Raises:
+            InvalidTransactionError: a signature is invalid. Nothing was submitted.
             NodeFailedError: the node is not running.
         """
         if not transactions:
             return []
-        done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
         own = tuple(transactions)  # the caller may reuse its list before all are settled
+        if max(own) >= OPERATION_MARK and (signed := maybe_signed(own)):
+            self._check_running()
+            deadline_s = time.monotonic() + timeout_s
+            if not await self._signatures.verify(signed, deadline_s):
+                return list(map(queue_full, transaction_ids(own)))
+            timeout_s = deadline_s - time.monotonic()
+        done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
         call = self.begin_submit(
             own, wait=wait, timeout_s=timeout_s, is_ordered=is_ordered, on_done=resolver(done)
         )
@@ -269,8 +280,8 @@ class Node(AccountMethods):
     ) -> Submission:
         """Submit transactions like `submit`, but report the outcomes through callbacks.
 
-        The callbacks (see `Submission`) may run before this returns. Raises NodeFailedError if the
-        node is not running.
+        The transactions must not be signed. The callbacks (see `Submission`) may run before this
+        returns. Raises NodeFailedError if the node is not running.
         """
         self._check_running()
         return self._calls.begin(
@@ -627,6 +638,7 @@ class Node(AccountMethods):
         )
         opened.push_async_callback(self._loop.close)
         self._calls = SubmissionTracker(offer=self._loop.submit, expire=self._expire)
+        self._signatures = RequestSignatures(self._replica.books.signatures)
         self._repairs.attach(self._loop, self._replica.fetching)
         self._open_reads(lookup)
         self._administration = Administration(

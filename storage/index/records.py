@@ -9,7 +9,7 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.consensus.accounts.operations import Condition, Open
+from bitnexus.consensus.accounts.operations import Open, RecordTerms
 from bitnexus.consensus.accounts.results import count_plain, decode_decision
 from bitnexus.consensus.compiled import LIBRARY, hash_slices, read_heads
 from bitnexus.consensus.decisions import has_decisions
@@ -141,7 +141,7 @@ def _list_decisions(
         own, operation = subjects_of(decision), decision.operation
         subjects += own
         tagged += [int(shifted[number]) | kind_tag(operation.kind)] * len(own)
-        if isinstance(operation.terms, Open | Condition):
+        if isinstance(operation.terms, Open | RecordTerms):
             records.names.update(own)
         update_holds(records.holds, decision)
     keys = columns_of_keys([user_key(subject) for subject in subjects])

@@ -11,7 +11,7 @@ from array import array
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.accounts.operations import Condition, Movement
+from bitnexus.consensus.accounts.operations import Movement, RecordTerms
 from bitnexus.consensus.accounts.results import AccountState, StatusChange, TransferStatus
 from bitnexus.consensus.compiled import LIBRARY, list_subjects
 
@@ -44,7 +44,7 @@ def subjects_of(decision: Decision) -> list[str]:
     terms = operation.terms
     if isinstance(terms, Movement) and terms.reference is not None:
         subjects.append(REFERENCE + terms.reference)
-    elif isinstance(terms, Condition) and decision.reason is None:
+    elif isinstance(terms, RecordTerms) and decision.reason is None:
         subjects.append(operation.user_id)
     return subjects
 
