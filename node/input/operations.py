@@ -244,7 +244,7 @@ def public_key(field: str, key: object) -> bytes:
     return raw
 
 
-def _signers(keys: Collection[KeyLike] | None, threshold: int | None) -> Signers | None:
+def _signers(keys: object, threshold: int | None) -> Signers | None:
     """Return the signers with these keys, or None without `keys`. `threshold` defaults to 1."""
     if keys is None:
         if threshold is not None:

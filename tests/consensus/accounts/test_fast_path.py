@@ -11,8 +11,15 @@ import pytest
 from bitnexus.consensus import decisions
 from bitnexus.consensus.accounts import blocks, fast_path
 from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
-from bitnexus.consensus.accounts.operations import Posting, Transfer, check_operation
+from bitnexus.consensus.accounts.operations import (
+    Posting,
+    Signature,
+    Signers,
+    Transfer,
+    check_operation,
+)
 from bitnexus.consensus.accounts.results import AccountState, encode_result
+from bitnexus.consensus.accounts.signatures import with_signatures
 from bitnexus.consensus.block import InvalidBlockError, encode_transaction
 from bitnexus.consensus.compiled import LIBRARY, hash_decisions
 from bitnexus.consensus.merkle import transactions_root
@@ -27,6 +34,7 @@ from bitnexus.node.input.operations import (
 from bitnexus.storage.index import records, subjects
 from bitnexus.storage.index.recent import listings_of
 from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks
+from tests.consensus.accounts.signers import key_of, signed
 
 pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python decides")
 
@@ -37,6 +45,8 @@ AMOUNTS = ["1", "2", "3", "10", "0.5", "0.25"] * 8 + [
 ]
 BALANCES = [0, 1, 300, 301, -300] + [10**6] * 15 + [10**18 - 1, 1 - 10**18, 10**18, 10**38 - 1]
 VERSIONS = [1, 2**7 - 2, 2**8 - 2, 2**16 - 2, 2**32 - 2, 2**62 - 2]
+KEYS = [bytes(31) + bytes([number]) for number in range(16)]
+SIGNERS = [None] * 6 + [Signers(1, KEYS[:1]), Signers(2, KEYS[:3]), Signers(1, KEYS[1:11])]
 BYTES = [*b"\x00\x01\x7f\x80\xff-.0129Aa_", *range(0x90, 0xA4), *range(0xC0, 0xDD)]
 
 
@@ -59,6 +69,8 @@ def make_books(random):
             floor=floor,
             initial_floor=random.choice([floor, None]),
             closed=random.random() < 0.03,
+            signers=random.choice(SIGNERS),
+            initial_signers=random.choice(SIGNERS),
         )
     return books
 
@@ -70,7 +82,7 @@ def make_transfer(random):
     lines += mostly(random, [], [("c", "0", "EUR")], [("c", "1", "USD"), ("d", "-1", "USD")])
     lines += mostly(random, [], [(names[0], "7", "EUR"), ("b", "-7", "EUR")])
     random.shuffle(lines)
-    return transfer_operation(
+    raw = transfer_operation(
         postings_of(lines),
         hold_s=mostly(random, None, 1),
         if_version=mostly(random, None, {"b": 1}),
@@ -80,6 +92,8 @@ def make_transfer(random):
         metadata=mostly(random, random.choice([None, {"a": [1, 0.5]}]), "m" * 60_000),
         operation_id=random.randbytes(16),
     )
+    keys = random.sample(KEYS[:4], random.randrange(5)) + mostly(random, [], KEYS[:15], KEYS)
+    return with_signatures(raw, [Signature(key, bytes(64)) for key in keys])
 
 
 def make_requests(random):
@@ -171,6 +185,7 @@ def test_the_library_counts_only_valid_operations(seed):
         *({"target": one} for one in ("", "a", "b" * 257)),
         {"reference": "r" * 257},
         {"scope": "b"},
+        *({"keys": one} for one in (KEYS[:1] * 2, KEYS[1::-1], [bytes(31)])),
         {"credit": "2"},
         {"payload": "m" * 65_500},
     ],
@@ -178,11 +193,20 @@ def test_the_library_counts_only_valid_operations(seed):
 )
 def test_the_library_refuses_each_invalid_field(change):
     def encode(
-        amount="1", credit=None, currency="EUR", target="b", scope="a", payload=0, **booking
+        amount="1",
+        credit=None,
+        currency="EUR",
+        target="b",
+        scope="a",
+        payload=0,
+        keys=(),
+        **booking,
     ):
         postings = Posting("a", f"-{amount}", currency), Posting(target, credit or amount, currency)
         terms = Transfer(postings=postings, **booking)
-        return ENCODER.encode((bytes(16), scope, "transfer", payload, terms, ()))
+        return ENCODER.encode(
+            (bytes(16), scope, "transfer", payload, terms, [(key, bytes(64)) for key in keys])
+        )
 
     assert not is_valid(encode(**change))
     assert fast_path.count_simple([encode(), encode(**change)]) == 1
@@ -222,11 +246,14 @@ def test_the_library_hashes_no_decision_with_an_overlong_length():
     assert hash_decisions(LIBRARY, [head + b"\xc5\x00\x14" + bytes(20)]) is None
 
 
-def test_simple_transfers_bypass_python_and_fill_a_block_with_distinct_salts(monkeypatch):
-    books = MemoryBooks()
-    books.follow(books.decide(*(open_operation(one, currency="EUR", floor=None) for one in "ab")))
+@pytest.mark.parametrize("keys", ["", "abcdefghij"])
+def test_simple_transfers_bypass_python_and_fill_a_block_with_distinct_salts(monkeypatch, keys):
+    books, terms = MemoryBooks(), {"currency": "EUR", "floor": None, "keys": [*map(key_of, keys)]}
+    books.follow(books.decide(*(open_operation(one, **terms) for one in "ab")))
     postings = simple_postings("a", "b", "19.99", "EUR")
-    requests = [transfer_operation(postings, memo="m" * 700) for _ in range(1_300)]
+    requests = [
+        signed(transfer_operation(postings, memo="m" * 700), *keys[:1]) for _ in range(1_300)
+    ]
     expected, _ = decided(requests, books)
     calls, decide = [], blocks.decide
     monkeypatch.setattr(blocks, "decide", lambda *given: calls.append(1) or decide(*given))

@@ -2,6 +2,7 @@
 
 An account is shown as its balance, or as `balance/held`. Amounts are in EUR unless stated. Every
 table starts with the accounts bank (no floor), ada, bob and shop, and with 100.00 in ada.
+In `keys` and in the signers after `by`, each letter is a key.
 """
 
 from hashlib import sha256
@@ -13,6 +14,7 @@ from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.input import operations
 from tests.consensus.accounts.memory_books import MemoryBooks
+from tests.consensus.accounts.signers import key_of, signed
 
 START = """
     open bank floor=none            | accepted           | bank 0.00
@@ -42,6 +44,52 @@ TABLES = {
         open ada floor=5                | account_exists     |
         open ada currency=USD           | account_exists     |
         open ada decimals=3             | account_exists     |
+    """,
+    "a debit needs the threshold of the account's keys": """
+        update ada keys=abc threshold=2 | accepted           | ada 100.00
+        pay ada shop 500                | signature_required |
+        pay ada shop 1 by=axy           | signature_required |
+        pay ada shop 1 hold_s=9 by=b    | signature_required |
+        pay ada shop 1 by=ac            | accepted           | ada 99.00, shop 1.00
+        pay shop ada 1                  | accepted           | shop 0.00, ada 100.00
+        post ada=-1 ada=1 bank=-1 bob=1 | accepted           | bank -101.00, bob 1.00
+        update bob keys=x               | accepted           | bob 1.00
+        post ada=-1 bob=-1 shop=2 by=ab | signature_required |
+        post ada=-1 bob=-1 shop=2 by=abx | accepted          | ada 99.00, bob 0.00, shop 2.00
+    """,
+    "a signed hold is captured without signatures, but a reversal needs them": """
+        update ada keys=a               | accepted           | ada 100.00
+        update shop keys=s              | accepted           | shop 0.00
+        h: pay ada shop 9 hold_s=9 by=a | accepted           | ada 100.00/9.00
+        c: capture h amount=5           | accepted           | ada 95.00, shop 5.00
+        reverse c by=a                  | signature_required |
+        reverse c by=s                  | accepted           | ada 100.00, shop 0.00
+        reverse deposit                 | signature_required |
+    """,
+    "a lower floor and a change of keys need the current keys": """
+        open cy keys=a                  | accepted           | cy 0.00
+        update cy floor=5               | accepted           | cy 0.00
+        update cy floor=4.99            | signature_required |
+        update cy floor=none            | signature_required |
+        update cy floor=none by=a       | accepted           | cy 0.00
+        update cy floor=-9              | accepted           | cy 0.00
+        update cy keys=a                | accepted           |
+        update cy keys=ab by=b          | signature_required |
+        update cy keys=ab threshold=2 by=a | accepted        | cy 0.00
+        update cy keys=ab by=a          | signature_required |
+        update cy keys= by=a            | signature_required |
+        update cy keys= by=ab           | accepted           | cy 0.00
+        pay cy bob 1                    | accepted           | cy -1.00, bob 1.00
+    """,
+    "opening again needs the original keys, and does not restore them": """
+        open cy keys=a                  | accepted           | cy 0.00
+        open cy                         | account_exists     |
+        update cy keys=b by=a           | accepted           | cy 0.00
+        open cy keys=b                  | account_exists     |
+        open cy keys=a                  | accepted           |
+        update cy floor=-1 by=a         | signature_required |
+        open ada keys=a                 | account_exists     |
+        open ada keys=                  | accepted           |
     """,
     "only an empty account can be closed": """
         update ada closed=yes           | account_not_empty  |
@@ -142,6 +190,9 @@ CONVERSIONS = {
     "decimals": int,
     "hold_s": int,
     "at": int,
+    "keys": lambda text: list(map(key_of, text)),
+    "threshold": int,
+    "by": list,
     "if_version": lambda text: {text.split(":")[0]: int(text.split(":")[1])},
 }
 
@@ -179,7 +230,8 @@ def run(books, request):
         transactions = books.decide(due_holds=[id_of(*values).bytes])
     else:
         options["operation_id"] = id_of(name or str(len(books.decisions)))
-        transactions = books.decide(build(action, values, options))
+        signers = options.pop("by", ())
+        transactions = books.decide(signed(build(action, values, options), *signers))
     books.follow(transactions)
     return decode_decision(*transactions) if transactions else None
 
