@@ -41,6 +41,7 @@ from bitnexus.node.cli.repository import (
 from bitnexus.node.cli.statement import statement, totals, users
 from bitnexus.node.cli.token import client_key_app, token_app
 from bitnexus.node.cli.transfers import capture, reverse, transfer, void
+from bitnexus.node.cli.witness import witness_app
 
 app = typer.Typer(
     cls=OneLineGroup,
@@ -217,6 +218,7 @@ def _verify_copy(
 app.add_typer(member_app, name="member", rich_help_panel=_OPERATION)
 app.add_typer(proof_app, name="proof", rich_help_panel=_LEDGER)
 app.add_typer(head_app, name="head", rich_help_panel=_LEDGER)
+app.add_typer(witness_app, name="witness", rich_help_panel=_LEDGER)
 app.add_typer(checkpoint_app, name="checkpoint", rich_help_panel=_OPERATION)
 app.add_typer(client_key_app, name="client-key", rich_help_panel=_OPERATION)
 app.add_typer(token_app, name="token", rich_help_panel=_OPERATION)

@@ -37,9 +37,9 @@ MAX_NOTE_BYTES: Final = 64 << 10
 
 _ORIGIN: Final = "bitnexus-ledger/"
 _NEWEST_ORIGIN: Final = "bitnexus-newest/"
-_ED25519: Final = b"\x01"
+ED25519: Final = b"\x01"
 """The signed-note signature type for plain Ed25519."""
-_KEY_ID_BYTES: Final = 4
+KEY_ID_BYTES: Final = 4
 _DASH: Final = "\N{EM DASH} "
 _SIZE: Final = re.compile(r"0|[1-9][0-9]{0,18}")
 _HEAD_LINES: Final = 3
@@ -88,11 +88,11 @@ class SignedHead:
         known = {key_id(self.head.origin, key): key for key in map(to_hash, keys)}
         signer: bytes | None = None
         for name, raw in self.signatures:
-            key = known.get(raw[:_KEY_ID_BYTES]) if name == self.head.origin else None
+            key = known.get(raw[:KEY_ID_BYTES]) if name == self.head.origin else None
             if key is None:
                 continue
-            signature = raw[_KEY_ID_BYTES:]
-            if len(signature) != SIGNATURE_BYTES or not _is_valid_signature(
+            signature = raw[KEY_ID_BYTES:]
+            if len(signature) != SIGNATURE_BYTES or not is_valid_signature(
                 key, self.text, signature
             ):
                 raise HeadError(f"the signature from key {key.hex()} is invalid")
@@ -123,12 +123,17 @@ def sign_note(text: str, key: SigningKey) -> str:
     """Return `text` followed by a signature line. The first line of `text` is the key name."""
     name = text.partition("\n")[0]
     raw = key_id(name, bytes(key.verify_key)) + key.sign(text.encode()).signature
-    return f"{text}\n{_DASH}{name} {b64encode(raw).decode()}\n"
+    return f"{text}\n{signature_line(name, raw)}"
 
 
-def key_id(name: str, public_key: bytes) -> bytes:
+def signature_line(name: str, raw: bytes) -> str:
+    """Return a note's signature line. `raw` is the key id followed by the signature."""
+    return f"{_DASH}{name} {b64encode(raw).decode()}\n"
+
+
+def key_id(name: str, public_key: bytes, kind: bytes = ED25519) -> bytes:
     """Return the 4-byte signed-note key id, which distinguishes keys that share a name."""
-    return sha256(name.encode() + b"\n" + _ED25519 + public_key).digest()[:_KEY_ID_BYTES]
+    return sha256(name.encode() + b"\n" + kind + public_key).digest()[:KEY_ID_BYTES]
 
 
 def parse_head(note: str) -> SignedHead:
@@ -152,7 +157,7 @@ def _read_text(text: str) -> Head:
     origin, size, root = lines[:_HEAD_LINES]
     if _SIZE.fullmatch(size) is None:
         raise HeadError("the size is not a whole number")
-    decoded = _from_base64(root)
+    decoded = from_base64(root)
     if decoded is None or len(decoded) != HASH_BYTES:
         raise HeadError(f"the root is not {HASH_BYTES} bytes of base64")
     return Head(origin, int(size), decoded)
@@ -160,14 +165,14 @@ def _read_text(text: str) -> Head:
 
 def _read_signature(line: str) -> tuple[str, bytes]:
     name, _, encoded = line.removeprefix(_DASH).partition(" ")
-    raw = _from_base64(encoded)
+    raw = from_base64(encoded)
     is_named = bool(name) and "+" not in name and name.split() == [name]
-    if not line.startswith(_DASH) or not is_named or raw is None or len(raw) <= _KEY_ID_BYTES:
+    if not line.startswith(_DASH) or not is_named or raw is None or len(raw) <= KEY_ID_BYTES:
         raise HeadError("a signature line is malformed")
     return name, raw
 
 
-def _from_base64(text: str) -> bytes | None:
+def from_base64(text: str) -> bytes | None:
     """Decode canonical base64. Return None for any other text."""
     try:
         raw = b64decode(text, validate=True)
@@ -176,7 +181,8 @@ def _from_base64(text: str) -> bytes | None:
     return raw if b64encode(raw).decode() == text else None
 
 
-def _is_valid_signature(key: bytes, text: str, signature: bytes) -> bool:
+def is_valid_signature(key: bytes, text: str, signature: bytes) -> bool:
+    """Return True if the 64 bytes of `signature` are the Ed25519 signature of `text` by `key`."""
     try:
         VerifyKey(key).verify(text.encode(), signature)
     except BadSignatureError:
