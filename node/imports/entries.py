@@ -252,7 +252,7 @@ def _records_among_decisions(text: bytes) -> list[bytes] | None:
     except DECODE_ERRORS:
         return None
     operations = {one.operation for one in (found.decision, *found.decisions) if one is not None}
-    if operations - {"condition"} or found.transfers or found.accounts:
+    if operations - {"condition", "record"} or found.transfers or found.accounts:
         raise _FaultError(
             "the export holds account operations, which cannot be imported because their outcomes"
             " depend on the balances of their own ledger. To copy a ledger with accounts, use"

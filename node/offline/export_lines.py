@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.consensus.accounts.amounts import format_units
-from bitnexus.consensus.accounts.operations import kind_of
+from bitnexus.consensus.accounts.operations import Open, Update, kind_of
 from bitnexus.consensus.accounts.results import (
     AccountState,
     StatusChange,
@@ -34,6 +34,7 @@ from bitnexus.storage.index.recent import Place
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from bitnexus.consensus.accounts.operations import Signers, Terms
     from bitnexus.consensus.accounts.results import Decision, Result
     from bitnexus.consensus.block import Block
 
@@ -111,12 +112,27 @@ def _decision_fields(decision: Decision, raw: bytes) -> dict[str, Any]:
         "id": uuid_text(operation.id),
         "operation": kind_of(operation.terms),
         "scope": operation.user_id,
-        "terms": _readable(operation.terms),
+        "terms": _terms_fields(operation.terms),
         "metadata": msgspec.msgpack.decode(operation.payload),
+        "signers": [one.key.hex() for one in operation.signatures],
         "verdict": decision.reason or ACCEPTED,
         "results": list(map(_result_fields, decision.results)),
         "raw": raw,
     }
+
+
+def _terms_fields(terms: Terms) -> object:
+    if not isinstance(terms, Open | Update):
+        return _readable(terms)
+    fields = msgspec.structs.asdict(terms)
+    signers = fields.pop("signers")
+    return fields | _key_fields(signers)
+
+
+def _key_fields(signers: Signers | None) -> dict[str, object]:
+    if signers is None:
+        return {}
+    return {"keys": [key.hex() for key in signers.keys], "threshold": signers.threshold}
 
 
 def _result_fields(result: Result) -> object:
@@ -138,7 +154,7 @@ def _result_fields(result: Result) -> object:
         "held": format_units(result.held, result.decimals),
         "floor": None if result.floor is None else format_units(result.floor, result.decimals),
         "closed": result.closed,
-    }
+    } | _key_fields(result.signers)
 
 
 def _readable(value: object) -> object:

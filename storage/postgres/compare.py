@@ -221,7 +221,7 @@ def changed_in(stored: tuple[Any, ...], *, position: int) -> Difference | None:
 def changed_decisions(block: Block, stored: Sequence[Row]) -> Difference | None:
     """Return the first difference between a block's decisions and the rows derived from them.
 
-    `stored` has the block's conditional records, decisions and entries, in `Place` order. Returns
+    `stored` has the block's decided records, decisions and entries, in `Place` order. Returns
     None for decisions that cannot be decoded, because the caller's verification rejects them.
     """
     plain = count_plain(block.transactions)

@@ -34,6 +34,7 @@ DECISION_COLUMNS: Final = {
     "reason": "text",
     "account": "text",
     "available": "numeric",
+    "signers": "text[]",
     "original": "uuid",
     "deadline_us": "int8",
     "date": "date",
@@ -56,6 +57,8 @@ ENTRY_COLUMNS: Final = {
     "held": "numeric",
     "floor": "numeric",
     "closed": "bool",
+    "keys": "text[]",
+    "threshold": "int4",
     "date": "date",
 }
 """The name and type of each column, in the order of the rows."""
@@ -82,6 +85,7 @@ def decision_rows(block: Block) -> Iterator[tuple[Values, list[Values]]]:
             decision.reason and decision.reason.value,
             facts.account,
             None if facts.available is None else Decimal(facts.available),
+            [one.key.hex() for one in operation.signatures] or None,
             *_transfer_values(decision, booked),
             None if operation.payload == _NULL else operation.payload,
             block.transactions[position],
@@ -110,7 +114,7 @@ def _transfer_values(decision: Decision, booked: date) -> Values:
 
 def _entry_values(account: AccountState) -> Values:
     # Parsing is exact, whereas Decimal arithmetic would round to 28 digits.
-    scale = f"e-{account.decimals}"
+    scale, signers = f"e-{account.decimals}", account.signers
     return (
         account.name,
         account.version,
@@ -121,4 +125,6 @@ def _entry_values(account: AccountState) -> Values:
         Decimal(f"{account.held}{scale}"),
         None if account.floor is None else Decimal(f"{account.floor}{scale}"),
         account.closed,
+        signers and [key.hex() for key in signers.keys],
+        signers and signers.threshold,
     )

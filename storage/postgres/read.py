@@ -2,9 +2,9 @@
 
 The tables contain every header field, the signature and the canonical bytes of each transaction.
 The other columns and the entries exist only for SQL queries. They are not part of a block, and the
-caller is notified if they contradict the canonical bytes. An accepted conditional record has a row
-in `transactions` too, but the block holds its decision. The data is untrusted, so the caller must
-verify each block.
+caller is notified if they contradict the canonical bytes. An accepted conditional or signed record
+has a row in `transactions` too, but the block holds its decision. The data is untrusted, so the
+caller must verify each block.
 """
 
 from __future__ import annotations

@@ -57,8 +57,8 @@ _LENGTH = struct.Struct(">i")
 _JSONB = struct.Struct(">ib")
 _JSONB_VERSION = 1
 
-_CONDITION = ENCODER.encode("condition")
-"""Every conditional record contains these bytes, so most other decisions need no decoding."""
+_CONDITION, _RECORD = ENCODER.encode("condition"), ENCODER.encode("record")
+"""Every decided record contains one of these tags, so most other decisions need no decoding."""
 
 _PAYLOAD_DECODER = msgspec.msgpack.Decoder()
 _JSON_ENCODER = msgspec.json.Encoder(order="sorted")
@@ -99,7 +99,9 @@ def transaction_slices(blocks: Sequence[Block]) -> Iterator[bytes]:
             try:
                 if position < plain:
                     parts += _pack_row(block.index, position, raw)
-                elif _CONDITION in raw and (record := decode_decision(raw).record):
+                elif (_CONDITION in raw or _RECORD in raw) and (
+                    record := decode_decision(raw).record
+                ):
                     parts += _pack_row(block.index, position, record)
             except (struct.error, ValueError) as error:
                 raise UnstorableBlockError(f"block {block.index}: {error}") from error

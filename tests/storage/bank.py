@@ -2,8 +2,12 @@
 
 from decimal import Decimal
 
+from nacl.signing import SigningKey
+
 from bitnexus.consensus.accounts.blocks import BlockChanges, decide_block
+from bitnexus.consensus.accounts.operations import Signature
 from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.signatures import signed_bytes, with_signatures
 from bitnexus.consensus.block import tip_after, transaction_id
 from bitnexus.consensus.decisions import SALT_BYTES, decode_stored
 from bitnexus.consensus.payload import ENCODER
@@ -22,6 +26,19 @@ BALANCES = {
     "whale": Decimal(LARGE),
 }
 """The balances after `Bank.trade`."""
+_SECRETS = {
+    bytes(key.verify_key).hex(): key for key in (SigningKey(bytes([n]) * 32) for n in (1, 2, 3))
+}
+ANN, BEN, EVE = _SECRETS
+"""Clients' public keys in hex. BEN sorts first, and EVE sorts last."""
+
+
+def signed(cluster_id, raw, *keys):
+    """Return a request with the signatures of these public keys."""
+    message = signed_bytes(cluster_id, raw)
+    return with_signatures(
+        raw, [Signature(bytes.fromhex(key), _SECRETS[key].sign(message).signature) for key in keys]
+    )
 
 
 class Bank(Author):
@@ -140,6 +157,22 @@ class Bank(Author):
             due_holds=[transaction_id(holds[2])],
         )
         self.seal_for("alice")
+        return self.chain
+
+    def trade_signed(self):
+        """Seal the blocks of `trade`, and block 8 with signatures. No balance changes."""
+        self.trade()
+        cluster_id = self.genesis.hash
+        self.decide(
+            self.open("vault", keys=[ANN, BEN], threshold=2, floor="-5"),
+            signed(cluster_id, self.transfer("vault", "bank", "5"), ANN, BEN),
+            self.transfer("bank", "vault", "5"),
+            signed(cluster_id, self.transfer("vault", "bank", "1"), ANN, EVE),
+            signed(cluster_id, make_transaction(self.random, user_id="notary"), EVE),
+            signed(cluster_id, self.conditional("parcel", None), ANN),
+            operations.update_operation("whale", keys=[EVE], **self._id()),
+            signed(cluster_id, operations.update_operation("whale", keys=[], **self._id()), EVE),
+        )
         return self.chain
 
 

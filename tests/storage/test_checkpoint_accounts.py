@@ -12,13 +12,13 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from bitnexus.storage.postgres.read import stored_block, stored_blocks
 from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
-from tests.storage.bank import BALANCES, Bank
+from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank
 from tests.storage.builders import ROOT
 from tests.storage.test_checkpoint_schema import as_node, fetch
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
-BLOCKS = Bank().trade()
+BLOCKS = Bank().trade_signed()
 CLUSTER_ID = BLOCKS[0].hash
 LAST = BLOCKS[-1].index
 
@@ -66,11 +66,13 @@ async def test_blocks_are_rebuilt_byte_for_byte(copied):
 async def test_transactions_holds_only_accepted_records(copied):
     query = "SELECT block_index, position, kind FROM bitnexus.transactions WHERE block_index > 0"
     expected = [(1, 0, "deposit"), (4, 0, "deposit"), (4, 3, "shipped"), (7, 0, "deposit")]
+    expected += [(8, 4, "deposit"), (8, 5, "shipped")]
     assert expected == await fetch(copied, f"{query} ORDER BY 1, 2")
 
 
 async def test_the_views_show_the_current_state(copied):
-    assert BALANCES == dict(await fetch(copied, "SELECT account, balance FROM bitnexus.balances"))
+    balances = await fetch(copied, "SELECT account, balance FROM bitnexus.balances")
+    assert BALANCES | {"vault": 0} == dict(balances)
     query = "SELECT held::text, available::text, floor::text FROM bitnexus.accounts WHERE account"
     assert [("7.00", "51.01", "0.00")] == await fetch(copied, f"{query} = 'ada'")
     assert [("0.00", "41.99", "1.50")] == await fetch(copied, f"{query} = 'shop'")
@@ -89,9 +91,26 @@ async def test_the_views_show_the_current_state(copied):
         ("insufficient_funds", "ada", Decimal("60.01")),
         ("condition_failed", None, None),
         ("already_reversed", None, None),
+        ("signature_required", "vault", None),
     ] == await fetch(copied, f"{query} ORDER BY block_index, position")
-    query = "SELECT date FROM bitnexus.entries WHERE account = 'bank' ORDER BY version"
+    query = "SELECT date FROM bitnexus.entries WHERE account = 'bank' ORDER BY version LIMIT 2"
     assert [(date(2025, 6, 15),), (date(2025, 1, 31),)] == await fetch(copied, query)
+
+
+async def test_signers_and_keys_can_be_queried(copied):
+    query = "SELECT operation, reason, signers FROM bitnexus.decisions WHERE signers IS NOT NULL"
+    assert [
+        ("transfer", None, [BEN, ANN]),
+        ("transfer", "signature_required", [ANN, EVE]),
+        ("record", None, [EVE]),
+        ("condition", None, [ANN]),
+        ("update", None, [EVE]),
+    ] == await fetch(copied, f"{query} ORDER BY position")
+    query = "SELECT account, keys, threshold FROM bitnexus.accounts WHERE keys IS NOT NULL"
+    assert [("vault", [BEN, ANN], 2)] == await fetch(copied, query)
+    await copied.connection.execute("SET enable_seqscan = off")
+    query = "EXPLAIN SELECT id FROM bitnexus.transfers WHERE signers @> ARRAY['00']"
+    assert "signers_idx" in str(await fetch(copied, query))
 
 
 async def test_the_queries_in_the_manual_return_rows(copied):
@@ -129,6 +148,22 @@ async def test_the_queries_in_the_manual_return_rows(copied):
             "DELETE FROM bitnexus.transactions WHERE kind = 'shipped'",
             "block 4, transaction 3: missing",
         ),
+        (
+            "DELETE FROM bitnexus.transactions WHERE user_id = 'notary'",
+            "block 8, transaction 4: missing",
+        ),
+        (
+            "UPDATE bitnexus.decisions SET signers = signers[:1]",
+            "block 8, transaction 1, table decisions: changed in column signers",
+        ),
+        (
+            "UPDATE bitnexus.entries SET keys = NULL",
+            "block 8, transaction 0, table entries: changed in column keys",
+        ),
+        (
+            "UPDATE bitnexus.entries SET threshold = 1 WHERE threshold = 2",
+            "block 8, transaction 0, table entries: changed in column threshold",
+        ),
     ],
 )
 async def test_a_changed_derived_row_is_reported_and_not_restored(copied, statement, expected):
@@ -159,7 +194,7 @@ async def test_an_append_only_role_continues_after_the_owner_migrates(database, 
         assert 3 == await prepare(database, role=role, chain_format=2)
         await store.append(BLOCKS)
         assert await difference(store) is None
-        assert len(BALANCES) == len(await fetch(store, "SELECT * FROM bitnexus.balances"))
+        assert len(BALANCES) + 1 == len(await fetch(store, "SELECT * FROM bitnexus.balances"))
         for table in ("decisions", "entries", "entries_0"):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
                 await store.connection.execute(f"TRUNCATE bitnexus.{table}")

@@ -12,6 +12,7 @@ CREATE TABLE bitnexus.decisions (
     reason      text    COLLATE "C",
     account     text    COLLATE "C",
     available   numeric,
+    signers     text[]  COLLATE "C",
     original    uuid,
     deadline_us bigint,
     date        date,
@@ -25,15 +26,16 @@ CREATE TABLE bitnexus.decisions (
 CREATE INDEX decisions_id ON bitnexus.decisions (id);
 CREATE INDEX decisions_original ON bitnexus.decisions (original) WHERE original IS NOT NULL;
 CREATE INDEX decisions_reference ON bitnexus.decisions (reference) WHERE reference IS NOT NULL;
+CREATE INDEX decisions_signers ON bitnexus.decisions USING gin (signers) WHERE signers IS NOT NULL;
 CREATE INDEX decisions_declined
     ON bitnexus.decisions (block_index, position) WHERE reason IS NOT NULL;
 COMMENT ON TABLE bitnexus.decisions IS
-    'Every account operation and conditional record, accepted or declined';
+    'Every account operation and conditional or signed record, accepted or declined';
 COMMENT ON COLUMN bitnexus.decisions.id IS 'The id, unique over the whole chain';
 COMMENT ON COLUMN bitnexus.decisions.block_index IS 'The index of the block that contains it';
 COMMENT ON COLUMN bitnexus.decisions.position IS 'Its zero-based position in the block';
 COMMENT ON COLUMN bitnexus.decisions.operation IS
-    'open, update, transfer, capture, void, expire, reverse or condition';
+    'open, update, transfer, capture, void, expire, reverse, condition or record';
 COMMENT ON COLUMN bitnexus.decisions.scope IS
     'The account, the first debited account, the id of the original, or the user of a record';
 COMMENT ON COLUMN bitnexus.decisions.status IS
@@ -41,6 +43,8 @@ COMMENT ON COLUMN bitnexus.decisions.status IS
 COMMENT ON COLUMN bitnexus.decisions.reason IS 'The reason for a decline; NULL if accepted';
 COMMENT ON COLUMN bitnexus.decisions.account IS 'The account that caused a decline';
 COMMENT ON COLUMN bitnexus.decisions.available IS 'Its available amount, for insufficient_funds';
+COMMENT ON COLUMN bitnexus.decisions.signers IS
+    'The public keys that signed the request, in hex and sorted; NULL if it is unsigned';
 COMMENT ON COLUMN bitnexus.decisions.original IS
     'The transfer that is captured, voided, expired or reversed';
 COMMENT ON COLUMN bitnexus.decisions.deadline_us IS
@@ -51,12 +55,13 @@ COMMENT ON COLUMN bitnexus.decisions.reference IS 'The reference of a transfer; 
 COMMENT ON COLUMN bitnexus.decisions.postings IS
     'The postings of a transfer: objects with account, amount and currency';
 COMMENT ON COLUMN bitnexus.decisions.metadata IS
-    'The metadata of a transfer, or the payload of a conditional record';
+    'The metadata of a transfer, or the payload of a record';
 COMMENT ON COLUMN bitnexus.decisions.raw IS
     'The bytes in the block, with their salts; the other columns and the entries derive from them';
 COMMENT ON INDEX bitnexus.decisions_id IS 'One decision by its id';
 COMMENT ON INDEX bitnexus.decisions_original IS 'The decisions that end or reverse a transfer';
 COMMENT ON INDEX bitnexus.decisions_reference IS 'Transfers by reference';
+COMMENT ON INDEX bitnexus.decisions_signers IS 'The requests that one key signed';
 COMMENT ON INDEX bitnexus.decisions_declined IS 'The declines in chain order';
 
 CREATE TABLE bitnexus.entries (
@@ -72,6 +77,8 @@ CREATE TABLE bitnexus.entries (
     held        numeric NOT NULL,
     floor       numeric,
     closed      boolean NOT NULL,
+    keys        text[]  COLLATE "C",
+    threshold   integer,
     date        date    NOT NULL,
     CONSTRAINT entries_pkey PRIMARY KEY (block_index, position, account)
 ) PARTITION BY RANGE (block_index);
@@ -90,6 +97,9 @@ COMMENT ON COLUMN bitnexus.entries.balance IS 'The resulting balance';
 COMMENT ON COLUMN bitnexus.entries.held IS 'The resulting amount that holds reserve';
 COMMENT ON COLUMN bitnexus.entries.floor IS 'The lowest available amount; NULL for no limit';
 COMMENT ON COLUMN bitnexus.entries.closed IS 'Whether the account is closed';
+COMMENT ON COLUMN bitnexus.entries.keys IS
+    'The public keys that may sign a debit, in hex and sorted; NULL if no signature is required';
+COMMENT ON COLUMN bitnexus.entries.threshold IS 'The number of those keys that must sign';
 COMMENT ON COLUMN bitnexus.entries.date IS 'The booking date; by default the UTC date of the block';
 COMMENT ON INDEX bitnexus.entries_history IS 'The entries of one account in chain order';
 COMMENT ON INDEX bitnexus.entries_openings IS 'The list of accounts';
@@ -97,6 +107,7 @@ COMMENT ON INDEX bitnexus.entries_openings IS 'The list of accounts';
 CREATE VIEW bitnexus.accounts AS
 SELECT opening.account, opening.currency, opening.decimals, newest.floor, newest.closed,
     newest.version, newest.balance, newest.held, newest.balance - newest.held AS available,
+    newest.keys, newest.threshold,
     opening.block_index AS opened_index, newest.block_index AS changed_index
 FROM bitnexus.entries AS opening, LATERAL (
     SELECT * FROM bitnexus.entries WHERE account = opening.account
@@ -121,14 +132,14 @@ SELECT id, block_index, position, operation,
     CASE WHEN jsonb_array_length(postings) = 2 THEN postings -> 0 ->> 'currency' END AS currency,
     postings, date, memo, reference, metadata, original,
     (timestamp '1970-01-01' + deadline_us * interval '1 microsecond') AT TIME ZONE 'UTC' AS deadline,
-    reason
+    reason, signers
 FROM bitnexus.decisions AS own WHERE status IS NOT NULL;
 COMMENT ON VIEW bitnexus.transfers IS
     'Every transfer with its current status; amount and currency are set if it has two postings';
 
 CREATE VIEW bitnexus.declines AS
 SELECT id, block_index, position, operation, scope, reason, account, available, postings, original,
-    memo, reference
+    memo, reference, signers
 FROM bitnexus.decisions WHERE reason IS NOT NULL;
 COMMENT ON VIEW bitnexus.declines IS 'Every declined operation, with the reason';
 

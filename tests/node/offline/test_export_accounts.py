@@ -11,7 +11,7 @@ from bitnexus.node.offline.export import What, export
 from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.node.offline.export_proof import proof_path
 from tests.node.cli_stage import node, submit
-from tests.storage.bank import BALANCES, Bank, replaced_in
+from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank, replaced_in, signed
 from tests.storage.builders import make_transaction
 
 __all__ = ["node", "submit"]
@@ -104,6 +104,30 @@ def test_a_wrong_balance_that_a_member_signed_is_found(bank, file, what):
 
 
 @each_kind
+def test_an_export_shows_signers_and_keys(file, what):
+    write(Bank().trade_signed(), file, what)
+    assert 8 == audit_export(file).chain.last.index
+    lines = [line for line in lines_in(file) if line["index"] == 8]
+    decisions = lines[0].get("decisions") or [line["decision"] for line in lines]
+    signers = [[], [BEN, ANN], [], [ANN, EVE], [EVE], [ANN], [], [EVE]]
+    assert signers == [one["signers"] for one in decisions]
+    opening, *_, removal = decisions
+    for fields in (opening["terms"], opening["results"][0]):
+        assert ([BEN, ANN], 2) == (fields["keys"], fields["threshold"])
+    assert ([], None) == (removal["terms"]["keys"], removal["results"][0].get("keys"))
+    records = [one for line in lines for one in line.get("transactions", [line]) if "kind" in one]
+    assert ["notary", "parcel"] == [one["user_id"] for one in records]
+
+
+@each_kind
+def test_a_signature_for_another_cluster_is_found(bank, file, what):
+    bank.decide(signed(bytes(32), bank.transfer("ada", "shop", "1"), ANN))
+    write(bank.chain, file, what)
+    with pytest.raises(ExportFaultError, match=f"block 8: .*signature of key {ANN} is not valid"):
+        audit_export(file)
+
+
+@each_kind
 def test_a_chain_with_a_duplicate_id_is_exported_and_resumed(file, what):
     bank, duplicates = Bank(), []
     twice = make_transaction(bank.random)
@@ -129,11 +153,12 @@ def test_an_export_with_account_operations_is_not_imported(bank, file, what, sub
 
 
 @each_kind
-def test_accepted_conditional_records_are_imported_as_plain_records(file, what, submit):
+def test_conditional_and_signed_records_are_imported_as_plain_records(file, what, submit):
     bank = Bank()
     bank.switch()
     bank.decide(bank.conditional("order", None), bank.conditional("order", None))
+    bank.decide(signed(bank.genesis.hash, make_transaction(bank.random, user_id="notary"), ANN))
     write(bank.chain, file, what)
     result = submit(file, "--dry-run", "--json")
     assert 0 == result.code, result.stderr
-    assert 1 == result.stdout.count('"shipped"')
+    assert 1 == result.stdout.count('"shipped"') == result.stdout.count('"notary"')

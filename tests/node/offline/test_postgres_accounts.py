@@ -21,7 +21,7 @@ __all__ = ["database", "postgres"]
 
 pytestmark = pytest.mark.postgres
 
-BLOCKS = Bank().trade()
+BLOCKS = Bank().trade_signed()
 
 
 @pytest.fixture
@@ -61,12 +61,12 @@ def test_a_recovery_appends_the_switch_and_the_decisions(dsn, tmp_path):
     auditor = ChainAuditor()
     with closing(stored_chain(tmp_path / "chain", BLOCKS[:2])) as chain, TemporaryFile() as spool:
         assert not any(step.finding for step in audit_store(chain, auditor=auditor))
-        assert 6 == read_tail(dsn, chain.cluster_id, auditor, through=7, spool=spool).blocks
+        assert 7 == read_tail(dsn, chain.cluster_id, auditor, through=8, spool=spool).blocks
         append_tail(chain, spool)
         assert [None] * len(BLOCKS) == [step.finding for step in audit_store(chain)]
 
 
 def test_a_repair_gets_the_exact_blocks(dsn):
     offered = []
-    asyncio.run(read_archive(dsn, [2, 4], offered.append))
-    assert [BLOCKS[2], BLOCKS[4]] == offered
+    asyncio.run(read_archive(dsn, [2, 4, 8], offered.append))
+    assert [BLOCKS[2], BLOCKS[4], BLOCKS[8]] == offered

@@ -7,7 +7,7 @@ from tests.storage.bank import Bank, replaced_in
 
 
 def test_accounts_survive_backup_verification_and_restore(tmp_path):
-    blocks, location = Bank().trade(), tmp_path / "repository"
+    blocks, location = Bank().trade_signed(), tmp_path / "repository"
     back_up(make_folder(tmp_path / "before-switch", blocks[:2], committed=1), location)
     back_up(make_folder(tmp_path / "node", blocks, committed=len(blocks) - 1), location)
     assert bytes_of(blocks) == restored(location, tmp_path / "new")
