@@ -205,7 +205,7 @@ def encode_operation(
     kind = kind if isinstance(terms, Condition) else kind_of(terms)
     operation = Operation(operation_id, user_id, kind, raw_payload, terms, ())
     _check_fields(operation)
-    raw = _encode(operation)
+    raw = operation_bytes(operation)
     _check_size(raw)
     return raw
 
@@ -225,7 +225,7 @@ def check_operation(raw: bytes) -> Operation:
     _check_fields(operation)
     if operation.payload != _NO_PAYLOAD:
         check_payload(bytes(operation.payload))
-    if _encode(operation) != raw:
+    if operation_bytes(operation) != raw:
         raise InvalidTransactionError("operation", "is not in its canonical encoding")
     return operation
 
@@ -274,7 +274,8 @@ def scope_of(terms: Transfer | FollowUp) -> str:
     return str(UUID(bytes=terms.original))
 
 
-def _encode(operation: Operation) -> bytes:
+def operation_bytes(operation: Operation) -> bytes:
+    """Return the canonical bytes of an operation, without validating it."""
     terms = operation.terms
     if isinstance(terms, Open | Update) and terms.signers is None:
         shorter = kind_of(terms), *astuple(terms)[:-1]
@@ -285,7 +286,7 @@ def _encode(operation: Operation) -> bytes:
 def _check_fields(operation: Operation) -> None:
     terms = operation.terms
     if operation.signatures:
-        _check_keys("signatures", [one.key for one in operation.signatures], MAX_SIGNATURES)
+        check_keys("signatures", [one.key for one in operation.signatures], MAX_SIGNATURES)
     elif isinstance(terms, Record):
         raise InvalidTransactionError("signatures", "an unsigned record must have four fields")
     if isinstance(terms, RecordTerms):
@@ -310,7 +311,7 @@ def _check_account_terms(terms: Open | Update) -> None:
         _units("floor", terms.floor)
     if terms.signers is not None and (terms.signers != NO_SIGNERS or isinstance(terms, Open)):
         threshold, keys = terms.signers.threshold, terms.signers.keys
-        _check_keys("keys", keys, MAX_KEYS)
+        check_keys("keys", keys, MAX_KEYS)
         if not 1 <= threshold <= len(keys):
             detail = f"must be from 1 to the number of keys ({len(keys)}), not {threshold}"
             raise InvalidTransactionError("threshold", detail)
@@ -329,7 +330,8 @@ def _check_account_terms(terms: Open | Update) -> None:
         raise InvalidTransactionError("floor", f"is too large for {terms.decimals} decimals")
 
 
-def _check_keys(field: str, keys: Sequence[bytes], limit: int) -> None:
+def check_keys(field: str, keys: Sequence[bytes], limit: int) -> None:
+    """Raise InvalidTransactionError unless the keys are sorted, unique and within the limit."""
     if len(keys) > limit:
         raise InvalidTransactionError(field, f"has {len(keys)} entries; the limit is {limit}")
     if list(keys) != sorted(set(keys)):
