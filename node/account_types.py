@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from bitnexus.node.errors import LedgerClientError, LedgerError
-from bitnexus.node.json_types import Hash, Index, Position, Shape, Time, TransactionId
+from bitnexus.node.json_types import Hash, Index, Position, Shape, SignerKeys, Time, TransactionId
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -42,6 +42,8 @@ class Account(Shape, frozen=True, kw_only=True):
     closed: bool
     version: Annotated[int, Meta(description="Counts the account's entries. The opening is 1")]
     read_index: Index
+    keys: Annotated[list[Hash], Meta(description="The keys that can sign a debit")] = []  # noqa: RUF012 - msgspec copies it
+    threshold: Annotated[int, Meta(description="How many of `keys` must sign. 0 without keys")] = 0
 
 
 class AccountPage(Shape, frozen=True, kw_only=True):
@@ -91,6 +93,7 @@ class Transfer(Shape, frozen=True, kw_only=True):
     reason: Annotated[str, Meta(description="Why the transfer was declined")] | None = None
     account: Annotated[str, Meta(description="The account that caused the decline")] | None = None
     available: Annotated[Decimal, Meta(description="With `insufficient_funds`")] | None = None
+    signers: SignerKeys = []  # noqa: RUF012 - msgspec copies it
 
 
 class TransferPage(Shape, frozen=True, kw_only=True):
@@ -118,6 +121,7 @@ class Entry(Shape, frozen=True, kw_only=True):
     memo: str | None
     reference: str | None
     counterparties: Annotated[list[str], Meta(description="The transfer's other accounts")]
+    signers: SignerKeys = []  # noqa: RUF012 - msgspec copies it
 
 
 class EntryPage(Shape, frozen=True, kw_only=True):

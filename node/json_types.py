@@ -7,6 +7,8 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from bitnexus.consensus.accounts.operations import MAX_SIGNATURES
+
 _TIME = Meta(
     description="RFC 3339, in UTC, with microseconds", extra_json_schema={"format": "date-time"}
 )
@@ -18,6 +20,7 @@ TransactionId = Annotated[
 ]
 Index = Annotated[int, Meta(ge=0, description="The index of a block. The genesis block is 0")]
 Position = Annotated[int, Meta(ge=0, description="The position within the block, from 0")]
+SignerKeys = Annotated[list[Hash], Meta(description="The public keys that signed the request")]
 Payload = Annotated[
     Any,
     Meta(
@@ -29,3 +32,16 @@ Payload = Annotated[
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True):
     """The base of all JSON objects. Decoding ignores unknown fields."""
+
+
+class NewSignature(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """An Ed25519 public key, and its signature of the cluster id and the request's content."""
+
+    key: Hash
+    signature: Annotated[str, Meta(pattern="^[0-9a-f]{128}$", description="64 bytes in hex")]
+
+
+Signatures = Annotated[
+    list[NewSignature],
+    Meta(max_length=MAX_SIGNATURES, description="A signed request needs an `id` or a `key`"),
+]

@@ -109,6 +109,8 @@ class HistoryRow(msgspec.Struct, frozen=True):
     place: Place
     transaction: bytes
     timestamp_us: int
+    signers: tuple[str, ...] = ()
+    """The public keys that signed the record, in hex."""
 
 
 class Selection(msgspec.Struct, frozen=True):

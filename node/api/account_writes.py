@@ -10,7 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import msgspec
-from msgspec import UNSET
 
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.node.account_types import encode_exact
@@ -30,8 +29,7 @@ from bitnexus.node.api.problems import (
 from bitnexus.node.api.reads import encoded, make_each, read_id
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.api.simple_transfers import posted_bodies, read_simple_batch, read_simple_singles
-from bitnexus.node.api.submit import refused_batch, require_accounts_format
-from bitnexus.node.input import operations
+from bitnexus.node.api.submit import refused_batch, submit_operations
 from bitnexus.node.input.account_requests import (
     AccountChange,
     Booking,
@@ -39,10 +37,13 @@ from bitnexus.node.input.account_requests import (
     NewCapture,
     NewTransfer,
     Write,
+    encode_change,
+    encode_follow_up,
+    encode_opening,
     encode_transfer,
 )
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import Decided, Refusal, RefusalReason
+from bitnexus.node.outcomes import Decided, Refusal, RefusalReason, Wait
 from bitnexus.node.runtime.account_views import Recorded, decline_error, transfer_view
 
 if TYPE_CHECKING:
@@ -60,32 +61,13 @@ _CREATED: Final = 201
 
 async def open_account(api: ApiContext, request: ApiRequest) -> Reply:
     """Open an account. Respond with 200 if it already had this definition."""
-
-    def encode(new: NewAccount) -> bytes:
-        return operations.open_operation(
-            new.account,
-            currency=new.currency,
-            floor=new.floor,
-            decimals=new.decimals,
-            operation_id=new.id,
-            key=new.key,
-        )
-
-    return await _account_reply(api, await _decide(api, request, NewAccount, encode), _CREATED)
+    outcome = await _decide(api, request, NewAccount, encode_opening)
+    return await _account_reply(api, outcome, _CREATED)
 
 
 async def update_account(api: ApiContext, request: ApiRequest) -> Reply:
-    """Change an account's floor, close the account or reopen it."""
-
-    def encode(change: AccountChange) -> bytes:
-        return operations.update_operation(
-            request.path["account"],
-            floor=operations.UNCHANGED if change.floor is UNSET else change.floor,
-            closed=change.closed,
-            operation_id=change.id,
-            key=change.key,
-        )
-
+    """Change an account's floor or keys, close the account or reopen it."""
+    encode = partial(encode_change, request.path["account"])
     return await _account_reply(api, await _decide(api, request, AccountChange, encode), _OK)
 
 
@@ -99,21 +81,7 @@ async def record_follow_up(
     action: Literal["capture", "void", "reverse"], api: ApiContext, request: ApiRequest
 ) -> Reply:
     """Capture, void or reverse the transfer with the id in the path."""
-    original = read_id(request.path)
-
-    def encode(new: Booking) -> bytes:
-        return operations.follow_up_operation(
-            action,
-            original,
-            amount=new.amount if isinstance(new, NewCapture) else None,
-            date=new.date,
-            memo=new.memo,
-            reference=new.reference,
-            metadata=new.metadata,
-            operation_id=new.id,
-            key=new.key,
-        )
-
+    encode = partial(encode_follow_up, action, read_id(request.path))
     request = msgspec.structs.replace(request, body=request.body or b"{}")
     outcome = await _decide(api, request, NewCapture if action == "capture" else Booking, encode)
     return transfer_reply(outcome, request.client.users)
@@ -127,7 +95,8 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     await _refuse_while_full(api)
     async with api.bodies.to_read(api.node, len(request.body), request.source):
         await api.fair.take(request.source)
-        simple = read_simple_batch(request.body) if request.client.users is None else None
+        is_plain = request.client.users is None and not _may_be_signed(request.body)
+        simple = read_simple_batch(request.body) if is_plain else None
         batch = [] if simple else await read_batch(request.body)
     raws = simple or [one.raw for one in batch]
     api.bodies.note_read(len(request.body), len(raws))
@@ -154,7 +123,7 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
 
 def read_plain_transfers(node: Node, bodies: Sequence[bytes]) -> list[bytes] | None:
     """Encode the transfers of unscoped tokens. Return None if any needs `record_transfer`."""
-    if node.chain_format < ACCOUNTS_FORMAT:
+    if node.chain_format < ACCOUNTS_FORMAT or any(map(_may_be_signed, bodies)):
         return None
     try:
         return read_simple_singles(bodies) or [
@@ -203,9 +172,10 @@ async def _decide(
 async def _submit(
     api: ApiContext, request: ApiRequest, raws: Sequence[bytes], *, is_ordered: bool
 ) -> list[Outcome]:
-    timeout_s = _timeout_s(request)
-    await require_accounts_format(api.node, request.client, timeout_s=timeout_s)
-    return await api.node.submit(raws, timeout_s=timeout_s, is_ordered=is_ordered)
+    path = "$.transfers[{}]" if is_ordered else "$"
+    return await submit_operations(
+        api, request, raws, path.format, Wait.COMMITTED, is_ordered=is_ordered
+    )
 
 
 def _timeout_s(request: ApiRequest) -> float:
@@ -234,3 +204,8 @@ def _batch_result(outcome: Outcome, scope: Scope) -> msgspec.Raw:
         return encoded(FailedTransfer(id=uuid_text(outcome.id), status="failed", problem=problem))
     assert isinstance(outcome, Decided), "a committed operation has a decision"
     return encoded(transfer_view(Recorded.of(outcome), scope))
+
+
+def _may_be_signed(body: bytes) -> bool:
+    """Return False if a body has no field `signatures`, even with an escaped name."""
+    return b"signatures" in body or b"\\u00" in body

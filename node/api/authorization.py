@@ -49,7 +49,7 @@ async def require_users(client: ApiClient, submission: SubmitBody) -> None:
         if place and place % _SLICE_TRANSACTIONS == 0:
             await asyncio.sleep(0)
         if user_of(raw).decode() not in client.users:
-            raise _other_users(client, f"{_path_of(submission, place)}.user_id")
+            raise _other_users(client, f"{submission.path_of(place)}.user_id")
 
 
 async def require_own_ids(
@@ -85,7 +85,7 @@ async def require_own_ids(
             await node.read_barrier(timeout_s=timeout_s)
             has_barrier = True
         if not await is_in_scope(node, await node.lookup(identifier), client.users):
-            raise derived_id_error(client, _path_of(submission, place))
+            raise derived_id_error(client, submission.path_of(place))
 
 
 def derived_id_error(client: ApiClient, path: str) -> ProblemError:
@@ -127,14 +127,6 @@ async def own_status(client: ApiClient, node: Node, status: ReceiptStatus) -> Re
 
 def _other_users(client: ApiClient, path: str) -> ProblemError:
     return fault_error(ProblemKind.FORBIDDEN, path, f"{client.name} has no access to this user")
-
-
-def _path_of(submission: SubmitBody, place: int) -> str:
-    """Return the JSON path of a deduplicated transaction in the original request."""
-    if not submission.is_batch:
-        return "$"
-    sent = place if submission.order is None else submission.order.index(place)
-    return f"$.transactions[{sent}]"
 
 
 class Access(Shape, frozen=True, kw_only=True):

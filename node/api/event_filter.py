@@ -11,7 +11,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.consensus.accounts.results import count_plain, records_in
+from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
@@ -21,7 +21,7 @@ from bitnexus.node.api.serializers import decision_item, history_item, time_text
 from bitnexus.node.api.shapes import FilteredBlock
 from bitnexus.node.outcomes import HistoryRow
 from bitnexus.node.runtime.account_reads import STEP_BYTES
-from bitnexus.node.runtime.account_views import Recorded, kind_shown
+from bitnexus.node.runtime.account_views import Recorded, kind_shown, signers_of
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -136,9 +136,15 @@ def encode_start(block: Block) -> bytes:
 
 def encode_rows(block: Block) -> list[EncodedTransaction]:
     """Encode each accepted record of a block separately, so that streams can filter them."""
+    plain = block.transactions[: count_plain(block.transactions)]
+    records = [(position, raw, ()) for position, raw in enumerate(plain)] + [
+        (position, raw, tuple(signers_of(decision)))
+        for position, decision in decisions_in(block.transactions)
+        if (raw := decision.record) is not None
+    ]
     items = (
-        history_item(HistoryRow(Place(block.index, position), raw, block.timestamp_us))
-        for position, raw in records_in(block.transactions)
+        history_item(HistoryRow(Place(block.index, position), raw, block.timestamp_us, signers))
+        for position, raw, signers in records
     )
     return [EncodedTransaction(item.user_id, item.kind, encode_json(item)) for item in items]
 

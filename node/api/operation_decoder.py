@@ -21,7 +21,13 @@ from bitnexus.node.api.transaction_decoder import (
     explain,
     locate,
 )
-from bitnexus.node.input.account_requests import Booking, NewTransfer, Write, encode_transfer
+from bitnexus.node.input.account_requests import (
+    Booking,
+    NewTransfer,
+    Write,
+    encode_transfer,
+    signed_as,
+)
 from bitnexus.node.input.exact_numbers import are_exact
 
 if TYPE_CHECKING:
@@ -67,13 +73,14 @@ def read_operation(
 ) -> Requested:
     """Decode a JSON object as `shape`, and encode it. Raises ProblemError.
 
-    `header_key` is the Idempotency-Key, which applies if the body has neither `id` nor `key`.
+    `header_key` is the Idempotency-Key, which applies if the body has neither `id` nor `key`
+    and is unsigned.
     """
     new = _decode(body, shape, path)
-    if header_key is not None and new.id is None and new.key is None:
+    if header_key is not None and new.id is None and new.key is None and not new.signatures:
         new = msgspec.structs.replace(new, key=header_key)
     try:
-        return Requested(encode(new), new.key is not None, path)
+        return Requested(signed_as(encode(new), new), new.key is not None, path)
     except InvalidTransactionError as error:
         if error.field == "operation":
             raise fault_error(ProblemKind.TOO_LARGE, path, error.detail) from None

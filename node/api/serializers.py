@@ -22,7 +22,7 @@ from bitnexus.node.api import shapes
 from bitnexus.node.input.times import time_text as time_text  # noqa: PLC0414 - exported here
 from bitnexus.node.input.uuid7 import uuid_text, uuid_texts
 from bitnexus.node.outcomes import MemberStatus
-from bitnexus.node.runtime.account_views import Recorded, account_view, transfer_view
+from bitnexus.node.runtime.account_views import Recorded, account_view, signers_of, transfer_view
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -120,6 +120,7 @@ def history_item(row: HistoryRow) -> shapes.HistoryItem:
         index=row.place.index,
         position=row.place.position,
         timestamp=time_text(row.timestamp_us),
+        signers=row.signers,
     )
 
 
@@ -169,13 +170,13 @@ def decision_item(recorded: Recorded, scope: Scope = None) -> BlockItem:
     if decision.status is not None:
         return BlockItem("transfers", transfer_view(recorded, scope))
     if (record := decision.record) is not None:
-        return BlockItem("transactions", recorded_transaction(record))
+        return BlockItem("transactions", recorded_transaction(record, signers_of(decision)))
     for state in decision.accounts:
         return BlockItem("accounts", account_view(state, recorded.receipt.index))
     return BlockItem("", None)
 
 
-def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:
+def recorded_transaction(raw: bytes, signers: Sequence[str] = ()) -> shapes.RecordedTransaction:
     """Convert a transaction's canonical bytes to its JSON struct."""
     transaction = decode_transaction(raw)
     return shapes.RecordedTransaction(
@@ -183,6 +184,7 @@ def recorded_transaction(raw: bytes) -> shapes.RecordedTransaction:
         user_id=transaction.user_id,
         kind=transaction.kind,
         payload=_PAYLOAD_DECODER.decode(transaction.payload),
+        signers=tuple(signers),
     )
 
 

@@ -15,7 +15,16 @@ from msgspec import UNSET, Meta, UnsetType
 from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES, ChangeRefusal
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.account_types import Account, Transfer
-from bitnexus.node.json_types import Hash, Index, Payload, Position, Shape, Time, TransactionId
+from bitnexus.node.json_types import (
+    Hash,
+    Index,
+    Payload,
+    Position,
+    Shape,
+    Signatures,
+    Time,
+    TransactionId,
+)
 
 MAX_TIMEOUT_MS: Final = 60_000
 """The largest `timeout_ms` that a request may specify."""
@@ -60,6 +69,7 @@ class NewTransaction(Shape, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     id: UUID | UnsetType | None = UNSET
     key: Annotated[str, _KEY] | UnsetType | None = UNSET
     if_last: Annotated[UUID, _IF_LAST] | UnsetType | None = UNSET
+    signatures: Signatures | UnsetType | None = UNSET
 
 
 class NewBatch(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -145,13 +155,16 @@ class BatchRefusal(Problem, frozen=True, kw_only=True, omit_defaults=True):
     receipts: list[Problem] = []  # noqa: RUF012 - msgspec copies it
 
 
-class RecordedTransaction(Shape, frozen=True, kw_only=True):
+class RecordedTransaction(Shape, frozen=True, kw_only=True, omit_defaults=True):
     """A transaction as it is listed in a block."""
 
     id: TransactionId
     user_id: UserId
     kind: Kind
     payload: Payload
+    signers: Annotated[
+        tuple[Hash, ...], Meta(description="The public keys that signed. Absent if it is unsigned")
+    ] = ()
 
 
 class HistoryItem(RecordedTransaction, frozen=True, kw_only=True):

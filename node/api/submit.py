@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final, TypeGuard
 
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.accounts.signatures import verify_signatures
+from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.authorization import require_own_ids, require_users
 from bitnexus.node.api.idempotency_key import check_reuse, read_key, read_with_key
 from bitnexus.node.api.problem_kinds import ProblemKind, fault_error
@@ -37,9 +39,8 @@ from bitnexus.node.rights import Right
 from bitnexus.node.runtime.account_views import decline_error
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
-    from bitnexus.node.access import ApiClient
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.transaction_decoder import SubmitBody
@@ -88,12 +89,13 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
     await require_users(request.client, submission)
     await require_own_ids(api, request, submission, key, timeout_s=timeout_s)
     await check_deferred_errors(node, submission.deferred_errors, timeout_s=timeout_s)
-    if submission.has_condition:
-        await require_accounts_format(node, request.client, timeout_s=timeout_s)
-    is_ordered = submission.has_condition and submission.is_batch
-    outcomes = await node.submit(
-        submission.transactions, wait=wait, timeout_s=timeout_s, is_ordered=is_ordered
-    )
+    raws = submission.transactions
+    if submission.has_operation:
+        outcomes = await submit_operations(
+            api, request, raws, submission.path_of, wait, is_ordered=submission.is_batch
+        )
+    else:
+        outcomes = await node.submit(raws, wait=wait, timeout_s=timeout_s)
     if key is not None:
         check_reuse(submission.transactions, key, outcomes)
     await api.fair.take(request.source)
@@ -111,10 +113,44 @@ async def record_batch(api: ApiContext, request: ApiRequest) -> Reply:
     return await record_transactions(api, request)
 
 
-async def require_accounts_format(node: Node, client: ApiClient, *, timeout_s: float) -> None:
-    """Raise ChainFormatError unless the chain can hold operations or the client may switch it."""
-    may_switch = Right.ADMINISTER in client.rights
-    await node.require_format(ACCOUNTS_FORMAT, may_switch=may_switch, timeout_s=timeout_s)
+async def submit_operations(
+    api: ApiContext,
+    request: ApiRequest,
+    raws: Sequence[bytes],
+    path_of: Callable[[int], str],
+    wait: Wait,
+    *,
+    is_ordered: bool,
+) -> list[Outcome]:
+    """Submit transactions that need chain format 2. `path_of` locates each in the request.
+
+    Raises:
+        ProblemError: a signature is invalid. Nothing was recorded.
+        ChainFormatError: the chain has format 1, and the client may not switch it.
+    """
+    node, timeout_s = api.node, request.query.integer("timeout_ms") / 1000
+    if node.chain_format < ACCOUNTS_FORMAT:  # an invalid request must not switch the format
+        await _reject_invalid_signature(api, request, raws, path_of)
+        may_switch = Right.ADMINISTER in request.client.rights
+        await node.require_format(ACCOUNTS_FORMAT, may_switch=may_switch, timeout_s=timeout_s)
+    try:
+        return await node.submit(raws, wait=wait, timeout_s=timeout_s, is_ordered=is_ordered)
+    except InvalidTransactionError:
+        await _reject_invalid_signature(api, request, raws, path_of)
+        raise
+
+
+async def _reject_invalid_signature(
+    api: ApiContext, request: ApiRequest, raws: Sequence[bytes], path_of: Callable[[int], str]
+) -> None:
+    """Raise ProblemError for the first transaction that has an invalid signature."""
+    for place, raw in enumerate(raws):
+        await api.fair.take(request.source)
+        try:
+            verify_signatures(api.node.cluster_id, raw)
+        except InvalidTransactionError as error:
+            path = f"{path_of(place)}.{error.field}"
+            raise fault_error(ProblemKind.INVALID_CONTENT, path, error.detail) from None
 
 
 def refuse_while_full(node: Node) -> None:

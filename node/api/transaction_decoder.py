@@ -18,6 +18,7 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.block import (
     MAX_TRANSACTION_BYTES,
     RESERVED_KINDS,
@@ -42,7 +43,9 @@ from bitnexus.node.input.exact_numbers import (
 from bitnexus.node.input.operations import conditional_record
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.rules import DeferredError
+from bitnexus.node.input.signing import attach_signatures
 from bitnexus.node.input.user_names import are_valid_names, name_fault
+from bitnexus.node.json_types import Signatures
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
@@ -72,6 +75,7 @@ class _Incoming(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     id: UUID | UnsetType | None = UNSET
     key: str | UnsetType | None = UNSET
     if_last: UUID | UnsetType | None = UNSET
+    signatures: Signatures | UnsetType | None = UNSET
 
 
 class _Plain(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -119,6 +123,7 @@ class _Either(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     id: UUID | UnsetType | None = UNSET
     key: str | UnsetType | None = UNSET
     if_last: UUID | UnsetType | None = UNSET
+    signatures: Signatures | UnsetType | None = UNSET
     transactions: list[msgspec.Raw] | UnsetType = UNSET
 
 
@@ -165,8 +170,14 @@ class SubmitBody(msgspec.Struct, frozen=True):
     deferred_errors: tuple[DeferredError, ...] = ()
     keyed_ids: frozenset[bytes] = frozenset()
     """The ids that were derived from a `key` in the body."""
-    has_condition: bool = False
-    """True if a transaction has `if_last`, which needs chain format 2 and orders the batch."""
+    has_operation: bool = False
+    """True if a record is conditional or signed. That needs chain format 2 and orders the batch."""
+
+    def path_of(self, place: int) -> str:
+        """Return the JSON path of a deduplicated transaction in the original request."""
+        if not self.is_batch:
+            return "$"
+        return f"$.transactions[{place if self.order is None else self.order.index(place)}]"
 
 
 class _Notes(NamedTuple):
@@ -176,13 +187,13 @@ class _Notes(NamedTuple):
     keyed_ids: set[bytes]
 
     def add_to(self, submission: SubmitBody) -> SubmitBody:
-        has_condition = max(submission.transactions).startswith(OPERATION_MARK)
-        if has_condition:
+        has_operation = max(submission.transactions).startswith(OPERATION_MARK)
+        if has_operation:
             raws = submission.transactions
             check_ordered_batch("transactions", len(raws), sum(map(len, raws)))
         return msgspec.structs.replace(
             submission,
-            has_condition=has_condition,
+            has_operation=has_operation,
             deferred_errors=tuple(self.deferred_errors),
             keyed_ids=frozenset(self.keyed_ids),
         )
@@ -282,7 +293,9 @@ def _read_single(
         raise _duplicate(body, "$", _SINGLE_DEPTH)
     assert isinstance(head.user_id, str)
     assert isinstance(head.kind, str)
-    incoming = _Incoming(head.user_id, head.kind, head.payload, head.id, head.key, head.if_last)
+    incoming = _Incoming(
+        head.user_id, head.kind, head.payload, head.id, head.key, head.if_last, head.signatures
+    )
     return _encode(incoming, body, "$", new_ids, notes)
 
 
@@ -308,7 +321,7 @@ def read_plain_singles(
 
 def _refuse_both(head: _Either) -> None:
     """Reject a body that has both `transactions` and the fields of a single transaction."""
-    for name in ("user_id", "kind", "payload", "id", "key", "if_last"):
+    for name in ("user_id", "kind", "payload", "id", "key", "if_last", "signatures"):
         if getattr(head, name) is not UNSET:
             detail = "must not be combined with `transactions`"
             raise fault_error(ProblemKind.INVALID_CONTENT, f"$.{name}", detail)
@@ -462,6 +475,9 @@ def _encode(
             kind=incoming.kind,
             payload=incoming.payload,
         )
+        if incoming.signatures:
+            has_id = bool(incoming.id or incoming.key)
+            raw = attach_signatures(raw, incoming.signatures, has_id=has_id)
     except InvalidTransactionError as error:
         if error.field == "operation":
             raise _too_large(path, error.detail) from None
@@ -525,9 +541,12 @@ def without_repeats(transactions: list[bytes]) -> SubmitBody:
         if place == len(unique):
             unique.append(raw)
         elif unique[place] != raw:
-            detail = (
-                f"is also used by $.transactions[{ids.index(identifier)}], whose content differs"
+            what = (
+                "content differs"
+                if content_of(unique[place]) != content_of(raw)
+                else "signatures differ"
             )
+            detail = f"is also used by $.transactions[{ids.index(identifier)}], whose {what}"
             path = f"$.transactions[{position}].id"
             raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
         order.append(place)

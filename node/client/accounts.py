@@ -7,14 +7,11 @@ attempt sends the same content.
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, Unpack
-from uuid import UUID
+from typing import TYPE_CHECKING, Final, Literal, TypeVar, Unpack, cast
 
 import msgspec
 
 from bitnexus.consensus.accounts import operations as terms
-from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.account_types import (
     Account,
     AccountPage,
@@ -27,9 +24,9 @@ from bitnexus.node.account_types import (
     join_pages,
 )
 from bitnexus.node.api.account_shapes import TransferResults, read_result
+from bitnexus.node.api.shapes import Receipt
 from bitnexus.node.client.errors import (
     BatchError,
-    InvalidContentError,
     LedgerClientError,
     ProtocolError,
     UnknownOutcomeError,
@@ -51,37 +48,44 @@ from bitnexus.node.client.outcomes import (
     is_conclusive,
     lost,
     refusal,
+    validating,
 )
 from bitnexus.node.client.retrying import OutOfTimeError, Request, failure_of, worse_of
+from bitnexus.node.client.write_requests import body_of, route_of
 from bitnexus.node.input import operations
 from bitnexus.node.input.account_requests import (
     NewTransfer,
     check_batch_size,
     encode_transfer,
     requested_postings,
+    signed_as,
 )
 from bitnexus.node.input.operations import UNCHANGED
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+    from uuid import UUID
 
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.http_calls import Consistency, Moment
     from bitnexus.node.client.retrying import Failure
     from bitnexus.node.input.account_requests import By, Details
-    from bitnexus.node.input.identifiers import IdLike
+    from bitnexus.node.input.identifiers import HashLike, IdLike
     from bitnexus.node.input.operations import AmountLike, Unchanged
 
 _ACCOUNTS: Final = LEDGER_PATH + "accounts"
 _TRANSFERS: Final = LEDGER_PATH + "transfers"
 _LARGEST_PAGE: Final = 1_000
 
-_Result = TypeVar("_Result", Account, Transfer)
+_Result = TypeVar("_Result", Account, Receipt, Transfer)
 _Page = TypeVar("_Page", AccountPage, EntryPage, Statement, TransferPage, TrialBalance)
 
 
 class AccountCalls(HttpCalls):
     """The account methods of `LedgerClient`. They have the names of the methods of `Node`."""
+
+    _drafts: list[tuple[bytes, str | None]] | None = None
+    """If set, `_decide` appends each operation and its key here instead of sending it."""
 
     async def open_account(
         self,
@@ -90,6 +94,8 @@ class AccountCalls(HttpCalls):
         currency: str,
         floor: AmountLike | None = "0",
         decimals: int | None = None,
+        keys: Collection[HashLike] | None = None,
+        threshold: int | None = None,
         transaction_id: IdLike | None = None,
         key: str | None = None,
         timeout_s: float | None = None,
@@ -97,18 +103,21 @@ class AccountCalls(HttpCalls):
         """Open an account, or return it if it was opened with the same definition.
 
         `floor` is the lowest available amount that a transfer may leave, or None for no limit.
-        `decimals` defaults to ISO 4217. The errors are those of `transfer`.
+        `decimals` defaults to ISO 4217. With `keys`, a debit needs the signatures of `threshold` of
+        these public keys (default: 1). The errors are those of `transfer`.
         """
-        with _validating():
+        with validating():
             raw = operations.open_operation(
                 account,
                 currency=currency,
                 floor=floor,
                 decimals=decimals,
+                keys=keys,
+                threshold=threshold,
                 operation_id=transaction_id,
                 key=key,
             )
-        return await self._decide("POST", _ACCOUNTS, _body_of(raw, key), Account, timeout_s)
+        return await self._decide(raw, key, Account, timeout_s)
 
     async def update_account(
         self,
@@ -116,20 +125,28 @@ class AccountCalls(HttpCalls):
         *,
         floor: AmountLike | Unchanged | None = UNCHANGED,
         closed: bool | None = None,
+        keys: Collection[HashLike] | None = None,
+        threshold: int | None = None,
         transaction_id: IdLike | None = None,
         key: str | None = None,
         timeout_s: float | None = None,
     ) -> Account:
-        """Change an account's floor (None for no floor), close the account or reopen it.
+        """Change an account's floor (None for no floor) or keys, close it or reopen it.
 
-        The errors are those of `transfer`.
+        `keys` replaces all keys and the threshold (default: 1), and an empty list removes them. The
+        errors are those of `transfer`.
         """
-        with _validating():
+        with validating():
             raw = operations.update_operation(
-                account, floor=floor, closed=closed, operation_id=transaction_id, key=key
+                account,
+                floor=floor,
+                closed=closed,
+                keys=keys,
+                threshold=threshold,
+                operation_id=transaction_id,
+                key=key,
             )
-        path = f"{_ACCOUNTS}/{path_segment(account)}"
-        return await self._decide("PATCH", path, _body_of(raw, key), Account, timeout_s)
+        return await self._decide(raw, key, Account, timeout_s)
 
     async def transfer(
         self,
@@ -160,7 +177,7 @@ class AccountCalls(HttpCalls):
             UnknownOutcomeError: it may have been recorded. Retry with the same key, or with the
                 error's `transaction_id`.
         """
-        with _validating():
+        with validating():
             raw = operations.transfer_operation(
                 requested_postings(source, target, amount, currency, postings),
                 hold_s=hold_s,
@@ -168,8 +185,7 @@ class AccountCalls(HttpCalls):
                 operation_id=transaction_id,
                 **details,
             )
-        body = _body_of(raw, details.get("key"))
-        return await self._decide("POST", _TRANSFERS, body, Transfer, timeout_s)
+        return await self._decide(raw, details.get("key"), Transfer, timeout_s)
 
     async def transfers(
         self, transfers: Iterable[NewTransfer], *, timeout_s: float | None = None
@@ -183,7 +199,11 @@ class AccountCalls(HttpCalls):
             RejectedError: the ledger rejected the whole batch. Nothing was recorded.
             BatchError: some transfers have no recorded outcome. The error lists every outcome.
         """
-        bodies = _batch_bodies(transfers)
+        news = list(transfers)
+        raws = await self._sign(_encode_batch(news), timeout_s)
+        with validating():
+            check_batch_size("transfers", len(raws), sum(map(len, raws)))
+        bodies = [body_of(raw, new.key) for raw, new in zip(raws, news, strict=True)]
         content = msgspec.json.encode({"transfers": bodies})
         request = Request("POST", f"{_TRANSFERS}/batch", content, is_timed=True)
         batch, attempts = _BatchOutcomes([body["id"] for body in bodies]), self._attempts(timeout_s)
@@ -414,29 +434,28 @@ class AccountCalls(HttpCalls):
         timeout_s: float | None,
         details: Details,
     ) -> Transfer:
-        path = f"{_TRANSFERS}/{as_uuid(original)}/{action}"
-        with _validating():
+        original = as_uuid(original)
+        with validating():
             raw = operations.follow_up_operation(
                 action, original, amount=amount, operation_id=transaction_id, **details
             )
-        body = _body_of(raw, details.get("key"))
-        return await self._decide("POST", path, body, Transfer, timeout_s)
+        return await self._decide(raw, details.get("key"), Transfer, timeout_s)
 
     async def _decide(
-        self,
-        method: str,
-        path: str,
-        body: dict[str, Any],
-        shape: type[_Result],
-        timeout_s: float | None,
+        self, raw: bytes, key: str | None, shape: type[_Result], timeout_s: float | None
     ) -> _Result:
-        """Send one operation until a node reports its outcome."""
-        request = Request(method, path, msgspec.json.encode(body), is_timed=True)
+        """Sign one operation, and send it until a node reports its outcome."""
+        (raw,) = await self._sign([raw], timeout_s)
+        if self._drafts is not None:
+            self._drafts.append((raw, key))
+            return cast("_Result", None)
+        body, route = body_of(raw, key), route_of(terms.decode_operation(raw))
+        request = Request(*route, msgspec.json.encode(body), is_timed=True)
         attempts = self._attempts(timeout_s)
         try:
             response = await self._nodes.exchange(request, attempts, is_final_for_one)
             result = decode_body(response, shape)
-            if isinstance(result, Transfer):
+            if not isinstance(result, Account):
                 _check_id(result.id, body["id"])
         except OutOfTimeError as error:
             raise lost(body["id"], error) from error
@@ -497,63 +516,22 @@ class _BatchOutcomes:
         return transfers
 
 
-@contextmanager
-def _validating(prefix: str = "") -> Iterator[None]:
-    """Convert a validation error to the client's InvalidContentError."""
-    try:
-        yield
-    except InvalidTransactionError as error:
-        raise InvalidContentError(prefix + error.field, error.detail) from None
-
-
-def _batch_bodies(transfers: Iterable[NewTransfer]) -> list[dict[str, Any]]:
-    """Validate a batch, and return the JSON object of each transfer. Raises UsageError."""
-    news = list(transfers)
-    with _validating():
+def _encode_batch(news: Sequence[NewTransfer]) -> list[bytes]:
+    """Validate a batch, and return the canonical bytes of each transfer. Raises UsageError."""
+    with validating():
         check_batch_size("transfers", len(news))
     raws = []
     for number, new in enumerate(news):
         if not isinstance(new, NewTransfer):
             raise UsageError(f"transfer {number} must be a NewTransfer, not {type(new).__name__}")
-        with _validating(f"transfers[{number}]."):
-            raws.append(encode_transfer(new))
-    with _validating():
-        check_batch_size("transfers", len(raws), sum(map(len, raws)))
-    return [_body_of(raw, new.key) for raw, new in zip(raws, news, strict=True)]
-
-
-def _body_of(raw: bytes, key: str | None) -> dict[str, Any]:
-    """Return the JSON object from which a node encodes the same operation.
-
-    It includes the key, because a scoped token may send a derived id only with its key.
-    """
-    operation = terms.decode_operation(raw)
-    wanted = operation.terms
-    body: dict[str, Any] = {"id": UUID(bytes=operation.id), "key": key}
-    if isinstance(wanted, terms.Movement):
-        body |= {"date": wanted.date, "memo": wanted.memo, "reference": wanted.reference}
-        body["metadata"] = msgspec.msgpack.decode(operation.payload)
-    floor: dict[str, str | None] = {}  # None is a value of this field only
-    match wanted:
-        case terms.Open():
-            body |= {"account": operation.user_id, "currency": wanted.currency}
-            body["decimals"], floor["floor"] = wanted.decimals, wanted.floor
-        case terms.Update():
-            body["closed"] = wanted.closed
-            floor = {"floor": wanted.floor} if wanted.sets_floor else {}
-        case terms.Transfer():
-            body["postings"] = list(map(msgspec.structs.asdict, wanted.postings))
-            body |= {"hold_s": wanted.hold_s, "if_version": dict(wanted.if_version) or None}
-        case terms.Capture():
-            body["amount"] = wanted.amount
-        case _:
-            pass
-    return {name: value for name, value in body.items() if value is not None} | floor
+        with validating(f"transfers[{number}]."):
+            raws.append(signed_as(encode_transfer(new), new))
+    return raws
 
 
 def _check_id(received: str, expected: UUID) -> None:
     if received != str(expected):
-        raise ProtocolError(f"expected transfer {expected}, but received transfer {received}")
+        raise ProtocolError(f"expected transaction {expected}, but received transaction {received}")
 
 
 def _query(**values: object) -> dict[str, str]:

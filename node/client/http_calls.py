@@ -1,4 +1,4 @@
-"""`HttpCalls`, the base of `LedgerClient`: sends requests with failover, and decodes responses."""
+"""`HttpCalls`, the base of `LedgerClient`: signs and sends requests, and decodes responses."""
 
 from __future__ import annotations
 
@@ -8,19 +8,23 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypeVar
 import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.node.api.shapes import Cluster
 from bitnexus.node.client.errors import NoHttpError, ProtocolError, UsageError
-from bitnexus.node.client.lazy_imports import urllib_parse
-from bitnexus.node.client.outcomes import refusal
+from bitnexus.node.client.lazy_imports import asyncio, urllib_parse
+from bitnexus.node.client.outcomes import refusal, validating
 from bitnexus.node.client.retrying import RETRIED, Attempts, Request, problem_of
 from bitnexus.node.input.identifiers import to_uuid
+from bitnexus.node.input.signing import sign_all
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from uuid import UUID
 
+    from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import HttpNodes, NodePicker
     from bitnexus.node.input.identifiers import IdLike
+    from bitnexus.node.input.signing import KeyedSigners
 
 LEDGER_PATH: Final = "/api/v1/ledger/"
 NO_TIMEOUT: Final = "a timeout must be greater than 0 s"
@@ -34,10 +38,28 @@ _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
 class HttpCalls:
-    """The HTTP transport and the default timeout of a client."""
+    """The HTTP transport, the default timeout and the signers of a client."""
 
     _http: HttpNodes | None
     _timeout_s: float
+    _pin: ClusterPin
+    _signers: KeyedSigners = {}  # noqa: RUF012 - never modified
+
+    async def _sign(self, raws: list[bytes], timeout_s: float | None) -> list[bytes]:
+        """Add the client's signatures. Call this before the first attempt, and never in a retry."""
+        if not self._signers:
+            return raws
+        cluster_id = bytes.fromhex(await self._cluster_id(timeout_s))
+        with validating():
+            return await asyncio.to_thread(sign_all, cluster_id, raws, self._signers)
+
+    async def _cluster_id(self, timeout_s: float | None) -> str:
+        """Return the pinned cluster id. Without a pin, the first node that responds sets it."""
+        if self._pin.cluster_id is None:
+            request = Request("GET", "/api/v1/cluster")
+            response = await self._nodes.exchange(request, self._attempts(timeout_s), _is_final)
+            self._pin.cluster_id = decode_response(response, Cluster).cluster_id
+        return self._pin.cluster_id
 
     async def _get(
         self,

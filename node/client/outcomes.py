@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -37,11 +38,13 @@ from bitnexus.node.client.retrying import (
     problem_of,
     worse_of,
 )
+from bitnexus.node.input.operations import conditional_record
+from bitnexus.node.input.signing import attach_signatures
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.json_types import Hash, Index, Position
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from bitnexus.node.account_types import DeclinedError
     from bitnexus.node.client.http import Response
@@ -154,6 +157,31 @@ def canonical_bytes(new: NewTransaction) -> bytes:
         )
     except InvalidTransactionError as error:
         raise InvalidContentError(error.field, error.detail) from error
+
+
+def record_operation(new: NewTransaction) -> bytes:
+    """Return the canonical bytes of a record with its condition and its signatures."""
+    assert isinstance(new.id, UUID), "`with_id` was called"
+    raw = canonical_bytes(new)
+    with validating():
+        if new.if_last is not msgspec.UNSET:
+            raw = conditional_record(
+                transaction_id=new.id.bytes,
+                user_id=new.user_id,
+                kind=new.kind,
+                payload=new.payload,
+                if_last=new.if_last,
+            )
+        return attach_signatures(raw, new.signatures, has_id=True) if new.signatures else raw
+
+
+@contextmanager
+def validating(prefix: str = "") -> Iterator[None]:
+    """Convert a validation error to the client's InvalidContentError."""
+    try:
+        yield
+    except InvalidTransactionError as error:
+        raise InvalidContentError(prefix + error.field, error.detail) from None
 
 
 def checked(receipt: Receipt, transaction_id: object) -> Receipt:

@@ -65,22 +65,25 @@ def new_loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
         return asyncio.SelectorEventLoop if os.name == "nt" else asyncio.new_event_loop
 
     class GeventLoop(asyncio.SelectorEventLoop):
-        """Resolves names in a greenlet, because joining asyncio's executor would hang the exit."""
+        """Runs blocking calls in greenlets, because joining an executor would hang the exit."""
+
+        def run_in_executor(self, executor: object, func: Any, *args: Any) -> Any:  # type: ignore[override] # noqa: ANN401, ARG002 - as in asyncio
+            returning_errors = import_module("gevent.util").wrap_errors(Exception, func)
+
+            async def run() -> object:
+                done = asyncio.Event()
+                greenlet = import_module("gevent").spawn(returning_errors, *args)
+                greenlet.link(lambda _: self.call_soon_threadsafe(done.set))
+                await done.wait()
+                if isinstance(outcome := greenlet.get(), Exception):
+                    raise outcome
+                return outcome
+
+            return self.create_task(run())
 
         async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401 - as in socket
-            def resolve() -> object:
-                try:
-                    return import_module("gevent.socket").getaddrinfo(*args, **kwargs)
-                except (OSError, UnicodeError) as error:
-                    return error
-
-            done = asyncio.Event()
-            lookup = import_module("gevent").spawn(resolve)
-            lookup.link(lambda _: self.call_soon_threadsafe(done.set))
-            await done.wait()
-            if isinstance(outcome := lookup.get(), Exception):
-                raise outcome
-            return outcome
+            resolve = import_module("gevent.socket").getaddrinfo
+            return await self.run_in_executor(None, lambda: resolve(*args, **kwargs))
 
     return GeventLoop
 

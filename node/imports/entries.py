@@ -330,6 +330,10 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
         raise _FaultError(detail) from error
     if submission.is_batch:
         raise _FaultError("$: a batch cannot contain another batch")
+    if submission.has_operation:
+        raise _FaultError(
+            "$: a file cannot contain `if_last` or `signatures`. To sign, pass --sign"
+        )
     entry = Entry(line, submission.transactions[0])
     if submission.keyed_ids:
         return Entry(line, entry.raw, _KEYED.decode(text).key)

@@ -11,13 +11,23 @@ from msgspec import UNSET, Meta, UnsetType
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.account_types import Day
-from bitnexus.node.input.operations import postings_of, simple_postings, transfer_operation
-from bitnexus.node.json_types import Payload, Shape
+from bitnexus.node.input.operations import (
+    UNCHANGED,
+    follow_up_operation,
+    open_operation,
+    postings_of,
+    simple_postings,
+    transfer_operation,
+    update_operation,
+)
+from bitnexus.node.input.signing import attach_signatures
+from bitnexus.node.json_types import Hash, Payload, Shape, Signatures
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.consensus.accounts.operations import Posting
+    from bitnexus.node.input.identifiers import IdLike
     from bitnexus.node.input.operations import AmountLike, DateLike
 
     Line = tuple[str, AmountLike, str]
@@ -28,6 +38,8 @@ AmountText = Annotated[str, Meta(description='A decimal string, such as "19.99".
 _KEY: Final = Meta(
     min_length=1, description="An idempotency key, from which the operation's id is derived"
 )
+_Keys = Annotated[list[Hash], Meta(description="The Ed25519 public keys that can sign a debit")]
+_Threshold = Annotated[int, Meta(description="How many of `keys` must sign. The default is 1")]
 
 
 class Details(TypedDict, total=False):
@@ -45,6 +57,7 @@ class Write(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_d
 
     id: UUID | None = None
     key: Annotated[str, _KEY] | None = None
+    signatures: Signatures | None = None
 
 
 class NewAccount(Write, frozen=True, kw_only=True):
@@ -54,13 +67,17 @@ class NewAccount(Write, frozen=True, kw_only=True):
     currency: str
     floor: AmountText | None = "0"
     decimals: int | None = None
+    keys: _Keys | None = None
+    threshold: _Threshold | None = None
 
 
 class AccountChange(Write, frozen=True, kw_only=True):
-    """A new floor (null for none), or a request to close or reopen the account."""
+    """A new floor (null for none), new keys (empty for none), or a request to close or reopen."""
 
     floor: AmountText | UnsetType | None = UNSET
     closed: bool | None = None
+    keys: _Keys | None = None
+    threshold: _Threshold | None = None
 
 
 class NewPosting(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -139,8 +156,59 @@ def _line_of(number: int, posting: object) -> Line:
     raise InvalidTransactionError(f"postings[{number}]", detail)
 
 
+def encode_opening(new: NewAccount) -> bytes:
+    """Return the canonical bytes that open an account. Raises InvalidTransactionError."""
+    return open_operation(
+        new.account,
+        currency=new.currency,
+        floor=new.floor,
+        decimals=new.decimals,
+        keys=new.keys,
+        threshold=new.threshold,
+        operation_id=new.id,
+        key=new.key,
+    )
+
+
+def encode_change(account: str, change: AccountChange) -> bytes:
+    """Return the canonical bytes that update an account. Raises InvalidTransactionError."""
+    return update_operation(
+        account,
+        floor=UNCHANGED if change.floor is UNSET else change.floor,
+        closed=change.closed,
+        keys=change.keys,
+        threshold=change.threshold,
+        operation_id=change.id,
+        key=change.key,
+    )
+
+
+def encode_follow_up(
+    action: Literal["capture", "void", "reverse"], original: IdLike, new: Booking
+) -> bytes:
+    """Return the canonical bytes that end or reverse a transfer. Raises InvalidTransactionError."""
+    return follow_up_operation(
+        action,
+        original,
+        amount=new.amount if isinstance(new, NewCapture) else None,
+        date=new.date,
+        memo=new.memo,
+        reference=new.reference,
+        metadata=new.metadata,
+        operation_id=new.id,
+        key=new.key,
+    )
+
+
+def signed_as(raw: bytes, new: Write) -> bytes:
+    """Add the signatures of a request to its encoded content. Raises InvalidTransactionError."""
+    if not new.signatures:
+        return raw
+    return attach_signatures(raw, new.signatures, has_id=(new.id, new.key) != (None, None))
+
+
 def encode_transfer(new: NewTransfer) -> bytes:
-    """Return a transfer's canonical bytes. Raises InvalidTransactionError."""
+    """Return a transfer's canonical bytes, without signatures. Raises InvalidTransactionError."""
     return transfer_operation(
         requested_postings(new.source, new.target, new.amount, new.currency, new.postings),
         hold_s=new.hold_s,

@@ -22,8 +22,10 @@ from bitnexus.node.input.account_requests import (
     check_batch_size,
     encode_transfer,
     requested_postings,
+    signed_as,
 )
 from bitnexus.node.input.operations import UNCHANGED
+from bitnexus.node.input.signing import sign_all
 from bitnexus.node.input.times import parse_moment
 from bitnexus.node.input.uuid7 import id_bytes, uuid_text
 from bitnexus.node.outcomes import Decided, LedgerError, Refusal, RefusedError
@@ -31,12 +33,13 @@ from bitnexus.node.runtime.account_reads import STEP_ROWS, EntryQuery
 from bitnexus.node.runtime.account_views import Recorded, decline_error, transfer_view
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 
     from bitnexus.node.account_types import Account, Entry, Transfer
     from bitnexus.node.input.account_requests import By, Details, NewTransfer
-    from bitnexus.node.input.identifiers import IdLike
+    from bitnexus.node.input.identifiers import HashLike, IdLike
     from bitnexus.node.input.operations import AmountLike, Unchanged
+    from bitnexus.node.input.signing import KeyedSigners
     from bitnexus.node.input.times import Moment, TimeLike
     from bitnexus.node.outcomes import Outcome
     from bitnexus.node.runtime.account_reads import AccountReader
@@ -54,6 +57,9 @@ class UnknownTransferError(LedgerError, LookupError):
 
 class AccountMethods(ABC):
     """The account methods of `Node`."""
+
+    cluster_id: bytes
+    _signers: KeyedSigners
 
     @property
     @abstractmethod
@@ -87,6 +93,8 @@ class AccountMethods(ABC):
         currency: str,
         floor: AmountLike | None = "0",
         decimals: int | None = None,
+        keys: Collection[HashLike] | None = None,
+        threshold: int | None = None,
         transaction_id: IdLike | None = None,
         key: str | None = None,
         timeout_s: float = TIMEOUT_S,
@@ -97,6 +105,8 @@ class AccountMethods(ABC):
             currency=currency,
             floor=floor,
             decimals=decimals,
+            keys=keys,
+            threshold=threshold,
             operation_id=transaction_id,
             key=key,
         )
@@ -109,13 +119,21 @@ class AccountMethods(ABC):
         *,
         floor: AmountLike | Unchanged | None = UNCHANGED,
         closed: bool | None = None,
+        keys: Collection[HashLike] | None = None,
+        threshold: int | None = None,
         transaction_id: IdLike | None = None,
         key: str | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> Account:
-        """Change an account's floor (None for no floor), close the account or reopen it."""
+        """Change an account's floor (None for no floor) or keys, close it or reopen it."""
         raw = operations.update_operation(
-            account, floor=floor, closed=closed, operation_id=transaction_id, key=key
+            account,
+            floor=floor,
+            closed=closed,
+            keys=keys,
+            threshold=threshold,
+            operation_id=transaction_id,
+            key=key,
         )
         await self._decide(raw, timeout_s)
         return await self._existing(account)
@@ -158,11 +176,12 @@ class AccountMethods(ABC):
         raws = []
         for number, new in enumerate(transfers):
             try:
-                raws.append(encode_transfer(new))
+                raws.append(signed_as(encode_transfer(new), new))
             except InvalidTransactionError as error:
                 field = f"transfers[{number}].{error.field}"
                 raise InvalidTransactionError(field, error.detail) from None
             await _yield_after(number)
+        raws = await self._sign(raws)
         check_batch_size("transfers", len(raws), sum(map(len, raws)))
         await self.require_format(ACCOUNTS_FORMAT, may_switch=True, timeout_s=timeout_s)
         results: list[Transfer] = []
@@ -298,12 +317,19 @@ class AccountMethods(ABC):
 
     async def _decide(self, raw: bytes, timeout_s: float) -> Recorded:
         """Record one operation and return it if it was accepted."""
+        (raw,) = await self._sign([raw])
         await self.require_format(ACCOUNTS_FORMAT, may_switch=True, timeout_s=timeout_s)
         (outcome,) = await self.submit([raw], timeout_s=timeout_s)
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
             raise decline_error(recorded.decision)
         return recorded
+
+    async def _sign(self, raws: list[bytes]) -> list[bytes]:
+        """Add the signatures of the node's signers. A slow signer must not block the node."""
+        if not self._signers:
+            return raws
+        return await asyncio.to_thread(sign_all, self.cluster_id, raws, self._signers)
 
     async def _existing(
         self, name: str, index: int | None = None, day: str | None = None

@@ -85,6 +85,8 @@ def account_view(state: AccountState, read_index: int) -> Account:
         closed=state.closed,
         version=state.version,
         read_index=read_index,
+        keys=[key.hex() for key in state.signers.keys] if state.signers else [],
+        threshold=state.signers.threshold if state.signers else 0,
     )
 
 
@@ -116,6 +118,7 @@ def transfer_view(recorded: Recorded, scope: Scope, ended_by: Decision | None = 
         reason=None if decline is None else decline.reason,
         account=None if decline is None else decline.account,
         available=None if decline is None else decline.available,
+        signers=signers_of(decision),
     )
 
 
@@ -140,7 +143,13 @@ def entry_view(recorded: Recorded, state: AccountState) -> Entry:
         memo=None if movement is None else movement.memo,
         reference=None if movement is None else movement.reference,
         counterparties=[name for name in parties if name != state.name],
+        signers=signers_of(decision),
     )
+
+
+def signers_of(decision: Decision) -> list[str]:
+    """Return the public keys that signed an operation, in hex."""
+    return [one.key.hex() for one in decision.operation.signatures]
 
 
 def decline_error(decision: Decision, scope: Scope = None) -> DeclinedError:

@@ -31,6 +31,7 @@ from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
 from bitnexus.node.input.operations import UNCHANGED, Unchanged, conditional_record
 from bitnexus.node.input.rules import is_new
+from bitnexus.node.input.signing import SignerLike, keyed_signers
 from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.log import current_queue
@@ -107,9 +108,19 @@ MICROS_PER_MILLI: Final = 1_000
 class Node(AccountMethods):
     """A member of a cluster, embedded in this process: `async with Node(config) as node`."""
 
-    def __init__(self, config: NodeConfig, *, beside: Callable[[], None] = lambda: None) -> None:
-        """Create a stopped node. `start` runs the `beside` callback while the indexer starts."""
+    def __init__(
+        self,
+        config: NodeConfig,
+        *,
+        signer: SignerLike = None,
+        beside: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Create a stopped node. `start` runs the `beside` callback while the indexer starts.
+
+        `signer` signs the writes of this object's methods, but never the requests of clients.
+        """
         self.config = config
+        self._signers = keyed_signers(signer)
         self.failed: BaseException | None = None
         self.arriving = 0  # transactions waiting to be decoded, set by the HTTP server
         self.decoding = 0  # `arriving` plus the transactions being decoded
@@ -221,6 +232,7 @@ class Node(AccountMethods):
                 payload=payload,
                 if_last=if_last,
             )
+        if if_last is not UNCHANGED or self._signers:
             return (await self._decide(raw, timeout_s)).receipt
         (outcome,) = await self.submit([raw], wait=Wait.COMMITTED, timeout_s=timeout_s)
         if isinstance(outcome, Refusal):

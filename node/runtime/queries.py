@@ -24,6 +24,7 @@ from bitnexus.node.outcomes import (
     TransactionState,
     UsersNotReadyError,
 )
+from bitnexus.node.runtime.account_views import signers_of
 from bitnexus.storage.errors import (
     BlockNotFoundError,
     DamagedBlockError,
@@ -319,14 +320,16 @@ def rows_of(user_id: str, rows: Mapping[Place, StoredRow | None]) -> list[Histor
     own = []
     for place, row in rows.items():
         record = None if row is None else row.transaction
+        signers: tuple[str, ...] = ()
         if record is not None and is_decision(record):
-            record = decode_decision(record).record
+            decision = decode_decision(record)
+            record, signers = decision.record, tuple(signers_of(decision))
         found = b"" if record is None else user_of(record)
         if row is None or record is None or user_key(found.decode()) != user_key(user_id):
             what = f"the index lists {place} for a user who has no transaction there"
             raise IndexMismatchError(what)
         if found == user:
-            own.append(HistoryRow(place, record, row.timestamp_us))
+            own.append(HistoryRow(place, record, row.timestamp_us, signers))
     return own
 
 

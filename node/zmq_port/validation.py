@@ -114,8 +114,8 @@ def transaction_problem(raw: bytes, place: str = "$") -> Problem | None:
     """Return the problem of an invalid transaction, or None. `place` is its JSON path."""
     if raw.startswith(OPERATION_MARK):
         detail = (
-            "is an account operation or a conditional record. The client port accepts only plain"
-            " records: send this request over HTTP"
+            "is an account operation, or a conditional or signed record. The client port accepts"
+            " only plain records: send this request over HTTP"
         )
         return fault_error(ProblemKind.INVALID_CONTENT, place, detail).problem
     try:

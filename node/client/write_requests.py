@@ -1,0 +1,65 @@
+"""Converts an operation's canonical bytes to the HTTP request from which a node rebuilds them."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.consensus.accounts import operations as terms
+from bitnexus.node.client.http_calls import LEDGER_PATH, path_segment
+from bitnexus.node.input.signing import listed_signatures
+
+
+def route_of(operation: terms.Operation) -> tuple[str, str]:
+    """Return the method and the path of an operation."""
+    match operation.terms:
+        case terms.Record() | terms.Condition():
+            return "POST", f"{LEDGER_PATH}transactions"
+        case terms.Open():
+            return "POST", f"{LEDGER_PATH}accounts"
+        case terms.Update():
+            return "PATCH", f"{LEDGER_PATH}accounts/{path_segment(operation.user_id)}"
+        case terms.Transfer():
+            return "POST", f"{LEDGER_PATH}transfers"
+        case _:
+            return "POST", f"{LEDGER_PATH}transfers/{operation.user_id}/{operation.kind}"
+
+
+def body_of(raw: bytes, key: str | None) -> dict[str, Any]:
+    """Return the JSON object of an operation.
+
+    It includes the key, because a scoped token may send a derived id only with its key.
+    """
+    operation = terms.decode_operation(raw)
+    wanted, payload = operation.terms, msgspec.msgpack.decode(operation.payload)
+    body: dict[str, Any] = {"id": UUID(bytes=operation.id), "key": key}
+    if isinstance(wanted, terms.Movement):
+        body |= {"date": wanted.date, "memo": wanted.memo, "reference": wanted.reference}
+        body["metadata"] = payload
+    kept: dict[str, Any] = {}  # the fields for which None is a value
+    match wanted:
+        case terms.Record() | terms.Condition():
+            kept = {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
+            if isinstance(wanted, terms.Condition):
+                kept["if_last"] = wanted.last and UUID(bytes=wanted.last)
+        case terms.Open():
+            body |= {"account": operation.user_id, "currency": wanted.currency}
+            body["decimals"], kept["floor"] = wanted.decimals, wanted.floor
+        case terms.Update():
+            body["closed"] = wanted.closed
+            kept = {"floor": wanted.floor} if wanted.sets_floor else {}
+        case terms.Transfer():
+            body["postings"] = list(map(msgspec.structs.asdict, wanted.postings))
+            body |= {"hold_s": wanted.hold_s, "if_version": dict(wanted.if_version) or None}
+        case terms.Capture():
+            body["amount"] = wanted.amount
+        case _:
+            pass
+    if isinstance(wanted, terms.Open | terms.Update) and wanted.signers is not None:
+        body["keys"] = [one.hex() for one in wanted.signers.keys]
+        body["threshold"] = wanted.signers.threshold or None
+    if operation.signatures:
+        kept["signatures"] = listed_signatures(raw)
+    return {name: value for name, value in body.items() if value is not None} | kept
