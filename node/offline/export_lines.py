@@ -91,6 +91,7 @@ def transaction_line(row: HistoryRow) -> bytes:
         fields = msgspec.structs.asdict(
             history_item(HistoryRow(row.place, record, row.timestamp_us))
         )
+        del fields["signers"]  # an export lists them in `decision`
     else:
         fields = {"id": uuid_text(decision.operation.id), **row.place._asdict()}
         fields["timestamp"] = time_text(row.timestamp_us)
