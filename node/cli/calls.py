@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, TypeVar
+import re
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from typer._click.globals import get_current_context
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.account_types import DeclinedError
 from bitnexus.node.cli.errors import CommandError, ExitCode, command_error
 from bitnexus.node.cli.node_options import client_key
 from bitnexus.node.cli.output import write_json
-from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.client.errors import LedgerClientError, RejectedError
 from bitnexus.node.client.ledger import PORT_SCHEME, LedgerClient
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
 Value = TypeVar("Value")
+
+_QUERY_PARAMETER: Final = re.compile(r"query\.(\w+)(: .*)")
 
 
 def open_client(urls: Sequence[str], *, timeout_s: float) -> LedgerClient:
@@ -51,5 +56,18 @@ def call(
         if as_json:
             write_json({"status": "declined", **vars(error), "detail": str(error)})
         raise command_error(error) from error
+    except RejectedError as error:
+        failure = command_error(error)
+        raise CommandError(_name_option(str(failure)), failure.exit_code) from error
     except (LedgerClientError, InvalidTransactionError) as error:
         raise command_error(error) from error
+
+
+def _name_option(message: str) -> str:
+    """Replace the query parameter that starts a node's error with the option of the same name."""
+    found, context = _QUERY_PARAMETER.fullmatch(message), get_current_context(silent=True)
+    if found is None or context is None:
+        return message
+    option = f"--{found[1].replace('_', '-')}"
+    has_option = any(option in parameter.opts for parameter in context.command.params)
+    return option + found[2] if has_option else message

@@ -87,6 +87,15 @@ def test_csv_and_xlsx_have_the_same_rows_and_keep_text(command, payer, tmp_path)
     assert ["'-2", "'@SUM(A1)", "'=1+1"] == [line["memo"] for line in lines[-3:]]
 
 
+@pytest.mark.parametrize(
+    ("line", "option"),
+    [("statement payer", "--from"), ("balance payer", "--at"), ("totals payer", "--to")],
+)
+@pytest.mark.usefixtures("payer")
+def test_an_invalid_date_is_reported_under_its_option(command, line, option):
+    assert command(f"{line} {option} BAD", ExitCode.REFUSED).error.startswith(f"{option}: must be")
+
+
 @pytest.mark.parametrize("name", ["march.pdf", "march.XLS", "march.ods"])
 def test_a_statement_is_not_written_under_the_name_of_another_format(
     command, payer, tmp_path, name

@@ -63,7 +63,8 @@ def test_text_that_would_be_calculated_stays_text(sign):
 def test_a_statement_of_some_days_and_a_kind(url):
     result = run("statement", "ada", "--node", url, "--kind", "note", "--from", "2023-11-14")
     assert 3 == len(result.stdout.lstrip("\ufeff").splitlines())
-    assert "query.from" in run("statement", "ada", "--node", url, "--from", "1.2.2023").error
+    invalid = run("statement", "ada", "--node", url, "--from", "1.2.2023")
+    assert invalid.error.startswith("--from: must be a day")
     shown = run("transactions", "ada", "--node", url, "--kind", "note", "--json").document
     assert 2 == len(shown["transactions"])
     assert (
