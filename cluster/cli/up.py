@@ -30,8 +30,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.local.supervisor import ClusterOptions, ClusterView
 
-_PAYLOAD: Final = '{"amount": "100.00", "currency": "EUR"}'
-_EXAMPLE: Final = f'{{"user_id": "alice", "kind": "deposit", "payload": {_PAYLOAD}}}'
+_EXAMPLE: Final = '{"user_id": "alice", "kind": "order", "payload": {"item": "tea"}}'
 
 
 class _RaisingConsole(Console):
@@ -218,11 +217,14 @@ def _client_lines(cluster: LocalCluster) -> list[Text]:
 def _next_steps(urls: tuple[str, ...]) -> list[str]:
     bitnexus = _own_name()
     steps = [
+        f"{bitnexus} account open bank --currency EUR --floor none",
+        f"{bitnexus} account open ada --currency EUR",
+        f"{bitnexus} transfer bank ada 100.00 EUR",
+        f"{bitnexus} statement ada",
         (
             f"curl -s {urls[0]}/api/v1/ledger/transactions -H 'Content-Type: application/json' "
             f"-d '{_EXAMPLE}'"
         ),
-        f"{bitnexus} submit --user alice --kind deposit --payload '{_PAYLOAD}'",
         f"{bitnexus} transactions alice",
         f"{bitnexus} status --watch",
     ]

@@ -125,7 +125,6 @@ def test_people_are_told_what_to_type_next(tmp_path):
     assert "PostgreSQL  none" in text
     assert "export BITNEXUS_NODES=http://127.0.0.1:" in text
     assert "curl -s http://127.0.0.1:" in text
-    payload = '{"amount": "100.00", "currency": "EUR"}'
-    assert f" submit --user alice --kind deposit --payload '{payload}'" in text
+    assert " transfer bank ada 100.00 EUR" in text
     assert rest == ["stopping (press Ctrl-C again to kill)", "stopped"]
     assert process.returncode == 0
