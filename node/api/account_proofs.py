@@ -21,10 +21,10 @@ from bitnexus.node.api.reads import (
     PROOF_PARAMETERS,
     barrier,
     find_provable,
+    proof_reply,
     read_size,
     slot,
 )
-from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.make import StatementQuery
 from bitnexus.node.proofs.shapes import period_of
@@ -32,9 +32,9 @@ from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest
+    from bitnexus.node.api.reply import Reply
     from bitnexus.node.runtime.node import Node
 
-_OK: Final = 200
 DECISION_PARAMETERS: Final = (
     TextParam(
         "account",
@@ -73,7 +73,8 @@ async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
         detail = f"{account!r:.300} is not an account of this operation"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
-        return json_reply(_OK, await api.node.proving.decision(receipt, size, account, scope=scope))
+        proof = await api.node.proving.decision(receipt, size, account, scope=scope)
+    return await proof_reply(api, request, proof)
 
 
 async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
@@ -102,7 +103,7 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
         page, last = await api.node.proving.statement(
             wanted, places[:limit], has_more=len(places) > limit
         )
-        return json_reply(_OK, replace(page, next=last and encode_cursor(last, name)))
+    return await proof_reply(api, request, replace(page, next=last and encode_cursor(last, name)))
 
 
 def _require_account(request: ApiRequest, path: str, account: str) -> None:

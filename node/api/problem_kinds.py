@@ -53,6 +53,7 @@ class ProblemKind(StrEnum):
     UNKNOWN = "unknown", 503, "Outcome unknown"
     UNAVAILABLE = "unavailable", 503, "Node unavailable"
     NO_LEADER = "no-leader", 503, "The cluster has no leader"
+    NO_MAJORITY = "no-majority", 503, "Too few voters signed"
     NOT_LEADER = "not-leader", 307, "This node is not the leader"
     CROSS_ORIGIN = "cross-origin", 403, "Cross-origin request not allowed"
     UNKNOWN_MEMBER = "unknown-member", 404, "Member not found"

@@ -29,6 +29,7 @@ from bitnexus.node.outcomes import (
     RefusalReason,
     UnknownChangeError,
 )
+from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
@@ -133,6 +134,8 @@ def error_problem(error: Handled) -> Problem:  # noqa: PLR0911 - one case per er
         case NoLeaderError():
             detail = f"{error}; retry, or read with consistency=local"
             return retryable_problem(ProblemKind.NO_LEADER, detail)
+        case NoMajorityError():
+            return retryable_problem(ProblemKind.NO_MAJORITY, str(error))
         case BehindError():
             return retryable_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case UnknownChangeError():

@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.limits.fair_scheduling import FairSemaphore
     from bitnexus.node.outcomes import Receipt, ReceiptStatus
+    from bitnexus.node.proofs.shapes import AnyProof
     from bitnexus.node.runtime.node import Node
 
 MAX_PAGE_ROWS: Final = 1000
@@ -156,8 +157,13 @@ HEAD_TYPE: Final = "text/plain; charset=utf-8"
 _MAX_SIZE: Final = (1 << 63) - 1
 _HOW: Final = "Defaults to all applied blocks. The node waits if it has applied fewer"
 _SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"The number of blocks to cover. {_HOW}")
-HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, TIMEOUT)
-PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, *READ_PARAMETERS)
+_SIGNED_BY: Final = ChoiceParam(
+    "signed_by",
+    ("node", "majority"),
+    "`majority` adds the signature of every voter that responds, and fails without a majority",
+)
+HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _SIGNED_BY, TIMEOUT)
+PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _SIGNED_BY, *READ_PARAMETERS)
 CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     IntParam("from", 1, _MAX_SIZE, None, "The older chain size, in blocks", is_required=True),
     IntParam("to", 1, _MAX_SIZE, None, f"The newer chain size, in blocks. {_HOW}"),
@@ -557,7 +563,10 @@ def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
 async def read_head(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a signed head for the requested number of blocks."""
     size = await read_size(api, request, "size", began_s=time.monotonic())
-    note = await api.node.proving.head(size)
+    if (timeout_s := _cosigning_timeout(request)) is None:
+        note = await api.node.proving.head(size)
+    else:
+        note = await api.node.cosigning.note(size, timeout_s=timeout_s)
     return Reply(_OK, note.encode(), HEAD_TYPE.encode("ascii"))
 
 
@@ -571,7 +580,21 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
         )
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
-        return json_reply(_OK, await api.node.proving.transaction(receipt, size))
+        proof = await api.node.proving.transaction(receipt, size)
+    return await proof_reply(api, request, proof)
+
+
+async def proof_reply(api: ApiContext, request: ApiRequest, proof: AnyProof) -> Reply:
+    """Respond with a proof, after adding the signatures that `signed_by` requests."""
+    if (timeout_s := _cosigning_timeout(request)) is not None:
+        proof = await api.node.cosigning.cosign(proof, timeout_s=timeout_s)
+    return json_reply(_OK, proof)
+
+
+def _cosigning_timeout(request: ApiRequest) -> float | None:
+    """Return how long to wait for a majority's signatures, or None if they are not requested."""
+    query = request.query
+    return query.integer("timeout_ms") / 1000 if query.choice("signed_by") == "majority" else None
 
 
 async def find_provable(api: ApiContext, request: ApiRequest) -> tuple[Receipt, bytes | None, int]:

@@ -625,7 +625,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         _LEDGER + "head",
         "readHead",
-        "Get the head of the chain as a C2SP tlog-checkpoint, signed by this node",
+        "Get the head of the chain as a C2SP tlog-checkpoint, signed by this node or by a majority",
         read_head,
         (ResponseSpec(200, "The head", (), HEAD_TYPE), _BAD_REQUEST, error_response(503, _UNABLE)),
         parameters=HEAD_PARAMETERS,

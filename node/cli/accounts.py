@@ -23,7 +23,7 @@ from bitnexus.node.cli.output import (
     print_table,
     write_json,
 )
-from bitnexus.node.cli.proof import keep_file
+from bitnexus.node.cli.proof import TrustOptions, keep_file
 from bitnexus.node.cli.proof_report import report_statement
 from bitnexus.node.reports.groups import groups_of
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.account_types import Account
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement
 
 _NO_FLOOR: Final = "none"
@@ -217,14 +218,24 @@ def reopen_account(account: AccountArgument, *, ids: IdOptions, nodes: ClientOpt
 
 @with_options()
 def balance(
-    account: AccountArgument, *, past: PastOptions, proof: ProofOption = None, nodes: ClientOptions
+    account: AccountArgument,
+    *,
+    past: PastOptions,
+    proof: ProofOption = None,
+    trust: TrustOptions,
+    nodes: ClientOptions,
 ) -> None:
     """Show an account's balance, now or in the past."""
+    known, policy = read_trust(trust, proof)
     if proof is not None:
         if past.at_index is not None or past.by == "date":
             detail = "--proof works with --at, but not with --at-index or --by date"
             raise CommandError(detail, ExitCode.USAGE)
-        proved = nodes.call(lambda ledger: ledger.balance_proof(account, at=past.at))
+        proved = nodes.call(
+            lambda ledger: ledger.balance_proof(
+                account, at=past.at, cluster_id=known, policy=policy
+            )
+        )
         save_proof(proved, proof, as_json=nodes.as_json)
         return
     found = nodes.call(lambda ledger: past.account(ledger, account))
@@ -261,6 +272,14 @@ def trial_balance(
     verb = "booked" if past.basis == "date" else "recorded"
     until = "" if past.at is None else f", {verb} through {past.at}"
     print_line(f"{counted(len(found.accounts), 'account')} as of block {found.read_index}{until}")
+
+
+def read_trust(trust: TrustOptions, proof: Path | None) -> tuple[bytes | None, Policy | None]:
+    """Return the cluster id and the policy for `--proof`. Raises CommandError."""
+    if proof is None and trust != TrustOptions():
+        detail = "--cluster-id, --genesis, --majority and --policy need --proof"
+        raise CommandError(detail, ExitCode.USAGE)
+    return trust.read()
 
 
 def save_proof(proved: ProvedStatement, file: Path, *, as_json: bool) -> None:

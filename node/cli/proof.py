@@ -5,6 +5,7 @@ The membership is verified starting from the cluster id, so no node has to be tr
 
 from __future__ import annotations
 
+from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -21,15 +22,17 @@ from bitnexus.node.cli.proof_report import (
     AllowOption,
     allowed_outcomes,
     conclude,
-    recovery_fields,
+    print_trust,
     report_decision,
     report_statement,
     require_outcome,
+    trust_fields,
 )
 from bitnexus.node.files.text import decode_text
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.verify import ProvedTransaction
 
 _GET: Final = "get"
@@ -46,6 +49,69 @@ head_app = typer.Typer(
     no_args_is_help=True,
     help="Save the signed head of the chain, and verify later that history was not rewritten.",
 )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrustOptions:
+    """The options that specify a verifier's trusted inputs: the cluster id and the policy."""
+
+    genesis: GenesisOption = None
+    cluster_id: ClusterIdOption = None
+    majority: Annotated[
+        bool,
+        typer.Option(
+            "--majority",
+            help="Require the signatures of a majority of the voters. Needs --cluster-id or "
+            "--genesis.",
+        ),
+    ] = False
+    policy: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Require the signatures that this policy file lists."),
+    ] = None
+    accept_recovery: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="HASH",
+            help="With --majority or --policy: accept the forced recovery with this block hash.",
+        ),
+    ] = None
+
+    def read(self) -> tuple[bytes | None, Policy | None]:
+        """Return the expected cluster id and the policy, if specified. Raises CommandError."""
+        from bitnexus.node.input.identifiers import to_hash
+
+        known = known_cluster(self.genesis, self.cluster_id)
+        if not self.majority and self.policy is None:
+            if self.accept_recovery:
+                raise CommandError("--accept-recovery needs --majority or --policy", ExitCode.USAGE)
+            return known, None
+        policy = self._policy(known)
+        if known not in {None, policy.cluster_id}:
+            detail = f"{self.policy} is the policy of another cluster, {policy.cluster_id.hex()}"
+            raise CommandError(detail, ExitCode.USAGE)
+        try:
+            accepted = policy.accepted_recoveries.union(map(to_hash, self.accept_recovery or ()))
+        except ValueError as error:
+            raise CommandError(f"--accept-recovery {error}", ExitCode.USAGE) from None
+        return policy.cluster_id, replace(policy, accepted_recoveries=accepted)
+
+    def _policy(self, known: bytes | None) -> Policy:
+        from bitnexus.node.proofs.policy import MAX_POLICY_BYTES, Policy
+
+        if self.policy is None:
+            if known is None:
+                detail = "--majority needs --cluster-id or --genesis, which determine the voters"
+                raise CommandError(detail, ExitCode.USAGE)
+            return Policy(known)
+        if self.majority:
+            raise CommandError("specify only one of --majority and --policy", ExitCode.USAGE)
+        with reading(self.policy), self.policy.open("rb") as opened:
+            text = decode_text(opened.read(MAX_POLICY_BYTES + 1))
+        try:
+            return Policy.from_json(text)
+        except ValueError as error:
+            raise CommandError(f"{self.policy} is not a policy: {error}", ExitCode.INPUT) from None
 
 
 class ProofGroup(OneLineGroup):
@@ -79,8 +145,7 @@ def get(
         typer.Option(metavar="FILE", help="Save the proof to a new file, for `proof verify`."),
     ] = None,
     allow: AllowOption = None,
-    genesis: GenesisOption = None,
-    cluster_id: ClusterIdOption = None,
+    trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
     """Fetch and verify the proof of a record, a transfer or another operation.
@@ -93,17 +158,17 @@ def get(
     from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision
 
     wanted = parse_id(transaction_id, "ID")
-    known, allowed = known_cluster(genesis, cluster_id), allowed_outcomes(allow)
+    (known, policy), allowed = trust.read(), allowed_outcomes(allow)
 
     async def fetch(ledger: LedgerClient) -> ProvedDecision | ProvedTransaction:
         try:
             return await ledger.decision_proof(
-                wanted, account=account, allow=OUTCOMES, cluster_id=known
+                wanted, account=account, allow=OUTCOMES, cluster_id=known, policy=policy
             )
         except NotFoundError:
             if account is not None:
                 raise
-        return await ledger.proof(wanted, cluster_id=known)
+        return await ledger.proof(wanted, cluster_id=known, policy=policy)
 
     proved = nodes.call(fetch)
     if out is not None:
@@ -119,14 +184,14 @@ def get(
 
 
 @proof_app.command()
+@with_options()
 def verify(
     file: Annotated[
         Path, typer.Argument(metavar="FILE", help="A proof saved with --out or --proof.")
     ],
     *,
     allow: AllowOption = None,
-    genesis: GenesisOption = None,
-    cluster_id: ClusterIdOption = None,
+    trust: TrustOptions,
     as_json: JsonOption = False,
 ) -> None:
     """Verify the proof of a record, a transfer, a balance or a statement offline.
@@ -135,11 +200,12 @@ def verify(
     --genesis or --cluster-id, compare the printed cluster id with the expected id yourself.
     """
     from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
+    from bitnexus.node.proofs.errors import PolicyError
     from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
     from bitnexus.node.proofs.statements import verify_statement
     from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
 
-    known, allowed = known_cluster(genesis, cluster_id), allowed_outcomes(allow)
+    (known, policy), allowed = trust.read(), allowed_outcomes(allow)
     is_known = known is not None
     with reading(file), file.open("rb") as opened:
         raw = opened.read(MAX_PROOF_BYTES + 1)
@@ -149,20 +215,23 @@ def verify(
     try:
         if stated == STATEMENT_FORMAT:
             with naming(file), BytesIO(raw) if is_whole else file.open("rb") as pages:
-                statement = verify_statement(pages, cluster_id=known)
+                statement = verify_statement(pages, cluster_id=known, policy=policy)
             report_statement(statement, is_known=is_known, as_json=as_json)
         elif stated == DECISION_FORMAT:
-            decision = verify_decision(raw, cluster_id=known, allow=OUTCOMES)
+            decision = verify_decision(raw, cluster_id=known, policy=policy, allow=OUTCOMES)
             report_decision(decision, is_known=is_known, as_json=as_json)
             require_outcome(decision, allowed)
         elif as_json:
-            write_json(dict(_facts(verify_proof(raw, cluster_id=known))))
+            write_json(dict(_facts(verify_proof(raw, cluster_id=known, policy=policy))))
         else:
-            _show(verify_proof(raw, cluster_id=known), is_known=is_known)
+            _show(verify_proof(raw, cluster_id=known, policy=policy), is_known=is_known)
     except ProofError as error:
-        raise CommandError(
-            f"{file} is not a valid proof: {error}", ExitCode.VERIFY_FAILED
-        ) from error
+        what = (
+            "does not satisfy the policy"
+            if isinstance(error, PolicyError)
+            else "is not a valid proof"
+        )
+        raise CommandError(f"{file} {what}: {error}", ExitCode.VERIFY_FAILED) from error
 
 
 @proof_app.command()
@@ -241,7 +310,7 @@ def _facts(proved: ProvedTransaction) -> list[tuple[str, object]]:
         ("root", proved.head.root.hex()),
         ("signer", proved.signer.name),
         ("signer_key", proved.signer.public_key.hex()),
-        *recovery_fields(proved.recoveries).items(),
+        *trust_fields(proved).items(),
     ]
 
 
@@ -249,12 +318,12 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
     rows = [
         (name.replace("_", " "), one_line(value) if name == "payload" else str(value))
         for name, value in _facts(proved)
-        if name != "recoveries"
+        if name not in {"recoveries", "cosigners"}
     ]
     print_fields(rows)
     conclude(
         "The proof is valid: the transaction is in this cluster's chain.",
-        proved.recoveries,
+        proved,
         is_known=is_known,
     )
 
@@ -267,8 +336,7 @@ def head_get(
         Path | None,
         typer.Option(metavar="FILE", help="Save the head to a new file, for `head verify`."),
     ] = None,
-    genesis: GenesisOption = None,
-    cluster_id: ClusterIdOption = None,
+    trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
     """Fetch the signed head of the chain, and verify that a member signed it.
@@ -278,18 +346,19 @@ def head_get(
     """
     from bitnexus.node.client.kept_head import latest_head
 
-    known = known_cluster(genesis, cluster_id)
-    proved = nodes.call(lambda ledger: latest_head(ledger, cluster_id=known))
+    known, policy = trust.read()
+    proved = nodes.call(lambda ledger: latest_head(ledger, cluster_id=known, policy=policy))
     if out is not None:
         keep_file(out, proved.note.encode())
     if nodes.as_json:
-        write_json(proved.facts)
+        write_json(proved.facts | trust_fields(proved))
     elif out is None:
         for line in proved.note.removesuffix("\n").split("\n"):
             print_line(line)
     else:
         blocks = counted(proved.head.size, "block")
         print_line(f"{out} contains the head of {blocks}, signed by {proved.signer.name}")
+        print_trust(proved)
 
 
 @head_app.command("verify")
@@ -297,8 +366,7 @@ def head_get(
 def head_verify(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A head saved by `head get`.")],
     *,
-    genesis: GenesisOption = None,
-    cluster_id: ClusterIdOption = None,
+    trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
     """Verify that the current chain extends a saved head.
@@ -308,15 +376,17 @@ def head_verify(
     from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head
     from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
 
-    known = known_cluster(genesis, cluster_id)
+    known, policy = trust.read()
     with reading(file, "is not a signed head: "), file.open("rb") as opened:
         note = opened.read(MAX_NOTE_BYTES + 1).decode()
     try:
-        kept, latest = nodes.call(lambda ledger: check_kept_head(ledger, note, cluster_id=known))
+        kept, latest = nodes.call(
+            lambda ledger: check_kept_head(ledger, note, cluster_id=known, policy=policy)
+        )
     except KeptHeadError as error:
         raise CommandError(f"{file}: {error}", ExitCode.VERIFY_FAILED) from error
     if nodes.as_json:
-        write_json({"ok": True, "kept": kept.facts, "latest": latest.facts})
+        write_json({"ok": True, "kept": kept.facts, "latest": latest.facts | trust_fields(latest)})
         return
     grown = counted(latest.head.size - kept.head.size, "block")
     print_line(f"The chain has only grown: {grown} added to the {kept.head.size:,} in {file}.")
@@ -324,3 +394,4 @@ def head_verify(
         f"The saved head was signed by {kept.signer.name}, and the current head by "
         f"{latest.signer.name}."
     )
+    print_trust(latest)

@@ -18,11 +18,14 @@ from bitnexus.node.cli.output import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Collection, Mapping
 
-    from bitnexus.node.proofs.anchor import Recovery
+    from bitnexus.node.client.kept_head import ProvedHead
     from bitnexus.node.proofs.decisions import ProvedBalance, ProvedDecision
     from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
+    from bitnexus.node.proofs.verify import ProvedTransaction
+
+    Proved = ProvedDecision | ProvedHead | ProvedStatement | ProvedTransaction
 
 AllowOption = Annotated[
     list[str] | None,
@@ -77,7 +80,7 @@ def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) ->
         withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
         hidden = {"withheld": " and ".join(withheld) or None}
         _print_rows(summary, proved.facts, operation, state or {}, hidden, place)
-        conclude(_CONCLUSIONS[proved.outcome], proved.recoveries, is_known=is_known)
+        conclude(_CONCLUSIONS[proved.outcome], proved, is_known=is_known)
 
 
 def require_outcome(proved: ProvedDecision, allowed: Collection[str]) -> None:
@@ -117,31 +120,39 @@ def report_statement(proved: ProvedStatement, *, is_known: bool, as_json: bool) 
         claim = f"the balance was {summary['closing_balance']} {proved.currency} at"
     if proved.closing is None:
         claim = "the account did not exist at"
-    end = (
-        ""
-        if proved.attested_by is None
-        else f" Blocks after {proved.head.size - 1} are not covered."
-    )
+    end = ""
+    if proved.attested_by is not None:
+        end = " The note that no later entry exists satisfies the policy." * bool(proved.cosigners)
+        end += f" Blocks after {proved.head.size - 1} are not covered."
     conclude(
         f"The proof is valid: {claim} {summary['through']}.{end}",
-        proved.recoveries,
+        proved,
         is_known=is_known,
     )
 
 
-def conclude(sentence: str, recoveries: Sequence[Recovery], *, is_known: bool) -> None:
+def conclude(sentence: str, proved: Proved, *, is_known: bool) -> None:
     """Print the result of a verification, the recoveries, and a warning for an unchecked id."""
     print_line("")
     print_line(sentence)
-    for one in recoveries:
-        means = " with the recovery key" if one.with_recovery_key else ""
-        print_line(
-            f"Block {one.index} is a forced recovery{means}, which left only {one.member}. "
-            "Transactions that were acknowledged before that block may be missing."
-        )
+    print_trust(proved)
     if not is_known:
         print_line(
             "Check that the cluster id is the expected one, or pass --cluster-id or --genesis."
+        )
+
+
+def print_trust(proved: Proved) -> None:
+    """Print the members whose signatures satisfy the policy, and every forced recovery."""
+    if proved.cosigners:
+        names = ", ".join(member.name for member in proved.cosigners)
+        print_line(f"The head satisfies the policy. It is signed by {names}.")
+    for one in proved.recoveries:
+        means = " with the recovery key" if one.with_recovery_key else ""
+        print_line(
+            f"Block {one.index} is a forced recovery{means}, which left only {one.member}. "
+            "Transactions that were acknowledged before that block may be missing. "
+            f"The block's hash is {one.block_hash}."
         )
 
 
@@ -150,7 +161,7 @@ def _print_rows(*groups: Mapping[str, object]) -> None:
         (name.replace("_", " "), value if isinstance(value, str) else one_line(value))
         for group in groups
         for name, value in group.items()
-        if value is not None and name != "recoveries"  # `conclude` prints the recoveries
+        if value is not None and name not in {"recoveries", "cosigners"}  # `conclude` prints these
     )
 
 
@@ -161,12 +172,14 @@ def _head_fields(proved: ProvedDecision | ProvedStatement) -> dict[str, object]:
         "root": proved.head.root.hex(),
         "signer": proved.signer.name,
         "signer_key": proved.signer.public_key.hex(),
-    } | recovery_fields(proved.recoveries)
+    } | trust_fields(proved)
 
 
-def recovery_fields(recoveries: Sequence[Recovery]) -> dict[str, object]:
-    """Return the field that lists a proof's forced recoveries, or no field if there is none."""
-    return {"recoveries": [asdict(one) for one in recoveries]} if recoveries else {}
+def trust_fields(proved: Proved) -> dict[str, object]:
+    """Return the fields `cosigners` and `recoveries`, each only if it is not empty."""
+    cosigners = [{"name": one.name, "key": one.public_key.hex()} for one in proved.cosigners]
+    fields = {"cosigners": cosigners, "recoveries": [asdict(one) for one in proved.recoveries]}
+    return {name: value for name, value in fields.items() if value}
 
 
 def _state_fields(state: ProvedBalance | None) -> dict[str, object] | None:

@@ -13,7 +13,7 @@ import msgspec
 import typer
 
 from bitnexus.node.account_types import encode_exact
-from bitnexus.node.cli.accounts import ByOption, ProofOption, basis_for, save_proof
+from bitnexus.node.cli.accounts import ByOption, ProofOption, basis_for, read_trust, save_proof
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.ledger import has_account, point_to_statement
 from bitnexus.node.cli.node_options import ClientOptions, FilterOptions, with_options
@@ -25,6 +25,7 @@ from bitnexus.node.cli.output import (
     print_table,
     write_json,
 )
+from bitnexus.node.cli.proof import TrustOptions
 from bitnexus.node.input.times import parse_moment, parse_zone, time_text
 from bitnexus.node.printable import printable
 from bitnexus.node.reports import tables
@@ -111,6 +112,7 @@ def statement(
         ),
     ] = None,
     proof: ProofOption = None,
+    trust: TrustOptions,
     nodes: ClientOptions,
 ) -> None:
     """Write the statement of an account or of a user's records, as a table, CSV or .xlsx.
@@ -119,11 +121,16 @@ def statement(
     `bitnexus submit --file` can import for records. --proof proves that a statement is complete.
     """
     output, (since, until) = wanted.output, wanted.period()
+    known, policy = read_trust(trust, proof)
     if proof is not None:
         if of_account is False or wanted.by == "date" or wanted.kind or output or wanted.form:
             others = "--records, --by date, --kind, --format or --output"
             raise CommandError(f"--proof cannot be combined with {others}", ExitCode.USAGE)
-        proved = nodes.call(lambda ledger: ledger.statement_proof(name, since=since, until=until))
+        proved = nodes.call(
+            lambda ledger: ledger.statement_proof(
+                name, since=since, until=until, cluster_id=known, policy=policy
+            )
+        )
         save_proof(proved, proof, as_json=nodes.as_json)
         return
     if wanted.form is not None and nodes.as_json:

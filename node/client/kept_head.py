@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from bitnexus.node.client.errors import ProtocolError
+from bitnexus.node.client.proof_calls import genesis_id
 from bitnexus.node.proofs.signed_head import HeadError, origin_of, parse_head
 from bitnexus.node.proofs.verify import ProofError
 
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.proofs.anchor import Recovery
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.signed_head import Head
 
 
@@ -37,6 +40,8 @@ class ProvedHead:
     cluster_id: bytes
     members: Mapping[bytes, Member]
     """All current and former members, by public key."""
+    cosigners: tuple[Member, ...] = ()
+    recoveries: tuple[Recovery, ...] = ()
 
     @property
     def facts(self) -> dict[str, object]:
@@ -51,28 +56,36 @@ class ProvedHead:
         }
 
 
-async def latest_head(ledger: LedgerClient, *, cluster_id: bytes | None = None) -> ProvedHead:
+async def latest_head(
+    ledger: LedgerClient, *, cluster_id: bytes | None = None, policy: Policy | None = None
+) -> ProvedHead:
     """Return the current head, verified as signed by a member. Raises LedgerClientError.
 
     Without `cluster_id`, the caller must check the cluster id of the result.
     """
-    genesis = await ledger.block(0)
-    if len(genesis.transactions) != 1:
-        raise ProtocolError("the node's block 0 is not a genesis block")
-    proved = await ledger.proof(genesis.transactions[0].id, cluster_id=cluster_id)
+    genesis = genesis_id(await ledger.block(0))
+    proved = await ledger.proof(genesis, cluster_id=cluster_id, policy=policy)
     return ProvedHead(
         note=proved.note,
         head=proved.head,
         signer=proved.signer,
         cluster_id=proved.cluster_id,
         members=proved.members,
+        cosigners=proved.cosigners,
+        recoveries=proved.recoveries,
     )
 
 
 async def check_kept_head(
-    ledger: LedgerClient, note: str, *, cluster_id: bytes | None = None
+    ledger: LedgerClient,
+    note: str,
+    *,
+    cluster_id: bytes | None = None,
+    policy: Policy | None = None,
 ) -> tuple[ProvedHead, ProvedHead]:
     """Verify that the current chain extends the saved head `note`, and return both heads.
+
+    The current head must satisfy `policy`, and it then vouches for the saved head.
 
     Raises:
         KeptHeadError: the chain was rewritten or truncated, belongs to another cluster, or the
@@ -85,7 +98,7 @@ async def check_kept_head(
         raise KeptHeadError(f"is not a signed head: {error}") from error
     if cluster_id is not None and kept.head.origin != origin_of(cluster_id):
         raise KeptHeadError(f"is a head of {kept.head.origin}, not of {origin_of(cluster_id)}")
-    latest = await latest_head(ledger)
+    latest = await latest_head(ledger, policy=policy)
     if kept.head.origin != latest.head.origin:
         detail = f"is a head of {kept.head.origin}, but the nodes serve {latest.head.origin}"
         raise KeptHeadError(detail)

@@ -97,7 +97,7 @@ from bitnexus.node.client.outcomes import (
     with_id,
     without_key,
 )
-from bitnexus.node.client.proof_calls import ProofCalls
+from bitnexus.node.client.proof_calls import ProofCalls, genesis_id, policy_parameters
 from bitnexus.node.client.retrying import (
     Attempts,
     HttpNodes,
@@ -116,6 +116,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import Failure
     from bitnexus.node.client.zmq import Ports
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.signed_head import Head, SignedHead
     from bitnexus.node.proofs.verify import ProvedTransaction
 
@@ -632,15 +633,25 @@ class LedgerClient(AccountCalls, ProofCalls):
         ).blocks()
 
     async def head(
-        self, size: int | None = None, *, keys: Collection[HashLike] | None = None
+        self,
+        size: int | None = None,
+        *,
+        keys: Collection[HashLike] | None = None,
+        policy: Policy | None = None,
     ) -> SignedHead:
         """Return the signed head of the first `size` blocks, or of all applied blocks.
 
         Raises ProtocolError unless it is signed by one of `keys`, which default to the keys of the
-        members that the nodes report.
+        members that the nodes report. Alternatively, pass a `policy` that the head must satisfy.
         """
         from bitnexus.node.proofs.signed_head import HeadError, parse_head
 
+        if policy is not None:
+            if keys is not None:
+                raise UsageError("specify only one of `keys` and `policy`")
+            return parse_head(
+                (await self.proof(genesis_id(await self.block(0)), size=size, policy=policy)).note
+            )
         parameters = {} if size is None else {"size": str(size)}
         response = await self._fetch(LEDGER_PATH + "head", parameters, is_timed=True)
         try:
@@ -659,10 +670,12 @@ class LedgerClient(AccountCalls, ProofCalls):
         *,
         size: int | None = None,
         cluster_id: HashLike | None = None,
+        policy: Policy | None = None,
     ) -> ProvedTransaction:
         """Fetch and verify a record's inclusion proof. The result's `document` is the proof.
 
-        The proof must belong to `cluster_id`, which defaults to the client's cluster.
+        The proof must belong to `cluster_id`, which defaults to the client's cluster. With a
+        `policy`, the node collects the other voters' signatures, and the proof must satisfy it.
 
         Raises:
             NotFoundError: no accepted record has this id. For a transfer, use `decision_proof`.
@@ -674,15 +687,20 @@ class LedgerClient(AccountCalls, ProofCalls):
         wanted = as_uuid(transaction_id)
         expected = None if cluster_id is None else as_hash("cluster_id", cluster_id)
         parameters = {} if size is None else {"size": str(size)}
+        parameters |= policy_parameters(policy)
         path = f"{LEDGER_PATH}proofs/{wanted}"
         try:
             response = await self._fetch(path, parameters, is_timed=True)
         except NotFoundError:
             with suppress(NotFoundError, ProofError):  # a conditional record is a decision
-                return record_of(await self.decision_proof(wanted, size=size, cluster_id=expected))
+                return record_of(
+                    await self.decision_proof(wanted, size=size, cluster_id=expected, policy=policy)
+                )
             raise
         try:
-            proved = verify_proof(response.content, cluster_id=expected or self._pin.cluster_id)
+            proved = verify_proof(
+                response.content, cluster_id=expected or self._pin.cluster_id, policy=policy
+            )
         except ProofError as error:
             raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
         if proved.transaction.id != wanted.bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.node.client.errors import NotProvedError, UsageError
+from bitnexus.node.client.errors import NotProvedError, ProtocolError, UsageError
 from bitnexus.node.client.http_calls import (
     LEDGER_PATH,
     HttpCalls,
@@ -18,15 +18,20 @@ from bitnexus.node.input.identifiers import to_hash
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from bitnexus.node.api.shapes import BlockDetail
     from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.http_calls import Moment
     from bitnexus.node.input.identifiers import HashLike, IdLike
     from bitnexus.node.proofs.decisions import Outcome, ProvedDecision
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement
 
 
 class ProofCalls(HttpCalls):
-    """Each proof must belong to `cluster_id`, which defaults to the client's cluster."""
+    """Each proof must belong to `cluster_id`, which defaults to the client's cluster.
+
+    With a `policy`, the node collects the other voters' signatures, and the proof must satisfy it.
+    """
 
     _pin: ClusterPin
 
@@ -38,6 +43,7 @@ class ProofCalls(HttpCalls):
         allow: Collection[Outcome] = (),
         size: int | None = None,
         cluster_id: HashLike | None = None,
+        policy: Policy | None = None,
     ) -> ProvedDecision:
         """Fetch and verify the proof of a transfer or of another operation.
 
@@ -54,10 +60,14 @@ class ProofCalls(HttpCalls):
 
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
-        response = await self._fetch(path, _given(account=account, size=size), is_timed=True)
+        parameters = _given(account=account, size=size) | policy_parameters(policy)
+        response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_decision(
-                response.content, cluster_id=expected or self._pin.cluster_id, allow=allow
+                response.content,
+                cluster_id=expected or self._pin.cluster_id,
+                allow=allow,
+                policy=policy,
             )
         except OutcomeError:
             raise
@@ -79,18 +89,26 @@ class ProofCalls(HttpCalls):
         since: Moment | None = None,
         until: Moment | None = None,
         cluster_id: HashLike | None = None,
+        policy: Policy | None = None,
     ) -> ProvedStatement:
         """Fetch and verify the proof of all entries in an inclusive period of recording time.
 
         Raises NotFoundError for an unknown account, and NotProvedError for an invalid proof.
         """
-        return await self._prove_account(account, since, until, cluster_id, balance_only=False)
+        return await self._prove_account(
+            account, since, until, cluster_id, policy, balance_only=False
+        )
 
     async def balance_proof(
-        self, account: str, *, at: Moment | None = None, cluster_id: HashLike | None = None
+        self,
+        account: str,
+        *,
+        at: Moment | None = None,
+        cluster_id: HashLike | None = None,
+        policy: Policy | None = None,
     ) -> ProvedStatement:
         """Fetch and verify the proof of `closing_balance`. Raises like `statement_proof`."""
-        return await self._prove_account(account, None, at, cluster_id, balance_only=True)
+        return await self._prove_account(account, None, at, cluster_id, policy, balance_only=True)
 
     async def _prove_account(
         self,
@@ -98,6 +116,7 @@ class ProofCalls(HttpCalls):
         since: Moment | None,
         until: Moment | None,
         cluster_id: HashLike | None,
+        policy: Policy | None,
         *,
         balance_only: bool,
     ) -> ProvedStatement:
@@ -108,8 +127,9 @@ class ProofCalls(HttpCalls):
         wanted = (account, balance_only, *_period(first, last))
         path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
         parameters = _given(**{"from": first}, to=last, balance_only=str(balance_only).lower())
+        parameters |= policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)
-        verifier, lines = StatementVerifier(expected or self._pin.cluster_id), []
+        verifier, lines = StatementVerifier(expected or self._pin.cluster_id, policy), []
         try:
             while True:
                 page = await asyncio.to_thread(verifier.add, response.content)
@@ -123,6 +143,22 @@ class ProofCalls(HttpCalls):
                 response = await self._fetch(path, parameters, is_timed=True)
         except ProofError as error:
             raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
+
+
+def genesis_id(block: BlockDetail) -> IdLike:
+    """Return the id of block 0's transaction, whose proof has a head and all membership changes."""
+    if len(block.transactions) != 1:
+        raise ProtocolError("the node's block 0 is not a genesis block")
+    return block.transactions[0].id
+
+
+def policy_parameters(policy: Policy | None) -> dict[str, str]:
+    """Return the query parameters that request a policy's signatures. Raises UsageError."""
+    from bitnexus.node.proofs.policy import Policy
+
+    if not isinstance(policy, Policy | None):
+        raise UsageError(f"`policy` must be a Policy, not {policy!r:.80}")
+    return {} if policy is None else {"signed_by": "majority"}
 
 
 def _given(**parameters: object) -> dict[str, str]:

@@ -6,8 +6,8 @@ must be a leaf of the head's tree. This shows that the block's sealer and the he
 current or former members. Omitting a change can hide a removal but cannot add a member.
 The same holds for the recovery key, whose replacement a proof can hide.
 
-The signer is still trusted. A malicious member can sign a different chain, which is detected only
-by comparing two heads that turn out to be inconsistent.
+Without a policy, the signer is still trusted, and a malicious member can sign a different chain.
+With a policy, the head needs the signatures of a quorum (`node.proofs.quorum`).
 """
 
 from __future__ import annotations
@@ -26,19 +26,23 @@ from bitnexus.consensus.block import (
     check_content,
     check_signature,
 )
-from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.membership.changes import ChangeKind, is_membership_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.identifiers import HashLike, to_hash
-from bitnexus.node.proofs.signed_head import HeadError, origin_of, parse_head
+from bitnexus.node.proofs.errors import ProofError as ProofError  # noqa: PLC0414 - exported here
+from bitnexus.node.proofs.quorum import quorum_of
+from bitnexus.node.proofs.signed_head import HeadError, approval_text, origin_of, parse_head
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Set as AbstractSet
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.proofs.policy import Policy
+    from bitnexus.node.proofs.quorum import Quorum
     from bitnexus.node.proofs.shapes import AnyProof, SealedHeader
     from bitnexus.node.proofs.signed_head import Head, SignedHead
 
@@ -46,15 +50,6 @@ MAX_PROOF_BYTES: Final = 16 << 20
 """The size limit for a proof or one page of it. It allows for a thousand membership changes."""
 
 _Shape = TypeVar("_Shape")
-
-
-class ProofError(PicklableError, ValueError):
-    """A proof failed verification. `field` is the path of the invalid part."""
-
-    def __init__(self, field: str, detail: str) -> None:
-        super().__init__(f"{field}: {detail}")
-        self.field = field
-        self.detail = detail
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +60,8 @@ class Recovery:
     member: str
     """The name of the member with which the chain continued."""
     with_recovery_key: bool
+    block_hash: str
+    """The hash in hex by which a policy accepts this recovery."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,18 +71,25 @@ class Anchor:
     cluster_id: bytes
     signed: SignedHead
     roster: Roster
+    quorum: Quorum | None = None
+    """The members whose signatures the policy counts, or None without a policy."""
+    cosigners: tuple[Member, ...] = ()
+    """The members of the quorum that signed the head."""
 
     @property
     def recoveries(self) -> tuple[Recovery, ...]:
         """The forced recoveries that the proof shows, oldest first."""
+        found = zip(self.roster.recoveries, self.roster.incarnations[1:], strict=True)
         return tuple(
-            Recovery(index, member.name, kind is ChangeKind.RECOVER_WITH_KEY)
-            for index, kind, member in self.roster.recoveries
+            Recovery(index, member.name, kind is ChangeKind.RECOVER_WITH_KEY, block_hash.hex())
+            for (index, kind, member), block_hash in found
         )
 
     def signer_of(self, field: str, signed: SignedHead) -> Member:
-        """Return the current or former member that signed a note. Raises ProofError."""
+        """Return a member that signed a note, which must satisfy the policy. Raises ProofError."""
         known = signers_of(self.roster)
+        if self.quorum is not None:
+            return self.quorum.require(field, _signed_by(field, signed, known))[0]
         try:
             return known[signed.verify(known)]
         except HeadError as error:
@@ -115,17 +119,29 @@ def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
         raise ProofError("$", f"malformed proof: {error}") from None
 
 
-def check_anchor(proof: AnyProof, cluster_id: HashLike | None) -> Anchor:
-    """Check a proof's cluster id, head and members. The caller must check the head's signer."""
+def check_anchor(
+    proof: AnyProof, cluster_id: HashLike | None, policy: Policy | None = None
+) -> Anchor:
+    """Check a proof's cluster id, head, members and policy. Call `signer_of` for the head too."""
     named = from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
-    if cluster_id is not None and named != to_hash(cluster_id):
+    if any(
+        one is not None and to_hash(one) != named
+        for one in (cluster_id, policy and policy.cluster_id)
+    ):
         raise ProofError("cluster_id", f"the proof belongs to another cluster, {named.hex()}")
     signed = read_note("head", proof.head)
     if signed.head.origin != origin_of(named):
         raise ProofError("head", "the head belongs to another cluster")
     if signed.head.size != proof.size:
         raise ProofError("size", f"is {proof.size}, but the head covers {signed.head.size} blocks")
-    return Anchor(named, signed, _check_members(proof, named, signed.head))
+    roster = _check_members(proof, named, signed.head)
+    if policy is None:
+        return Anchor(named, signed, roster)
+    known = signers_of(roster)
+    keys = _signed_by("head", signed, known)
+    signers = ((index, keys | found) for index, found in _approvals(proof, named, known))
+    quorum = quorum_of(policy, roster, known, signers)
+    return Anchor(named, signed, roster, quorum, quorum.require("head", keys))
 
 
 def check_leaf(field: str, leaf: bytes, position: int, path: Sequence[str], block: Block) -> None:
@@ -171,6 +187,28 @@ def from_hex(field: str, text: str, length: int | None = None) -> bytes:
     if length is not None and len(raw) != length:
         raise ProofError(field, f"has {len(raw)} bytes, not {length}")
     return raw
+
+
+def _signed_by(field: str, signed: SignedHead, keys: Collection[bytes]) -> set[bytes]:
+    try:
+        return set(signed.signed_by(keys))
+    except HeadError as error:
+        raise ProofError(field, str(error)) from None
+
+
+def _approvals(
+    proof: AnyProof, cluster_id: bytes, known: Collection[bytes]
+) -> Iterator[tuple[int, AbstractSet[bytes]]]:
+    """Yield the index of each verified change, and the members that signed its approval."""
+    for number, each in enumerate(proof.members[1:], 1):
+        field = f"members[{number}].approval"
+        if each.approval is msgspec.UNSET:
+            yield each.index, set()
+            continue
+        signed = read_note(field, each.approval)
+        if signed.text != approval_text(cluster_id, each.index, _block_of(field, each, []).hash):
+            raise ProofError(field, f"is not the approval of block {each.index}")
+        yield each.index, _signed_by(field, signed, known)
 
 
 def _check_members(proof: AnyProof, cluster_id: bytes, head: Head) -> Roster:

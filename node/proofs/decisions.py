@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import Disclosure
     from bitnexus.node.proofs.signed_head import Head
 
@@ -189,14 +190,20 @@ class ProvedDecision:
     note: str
     members: Mapping[bytes, Member]
     recoveries: tuple[Recovery, ...]
+    cosigners: tuple[Member, ...]
+    """The members whose signatures satisfy the policy. Empty without a policy."""
 
 
 def verify_decision(
-    raw: bytes | str, *, cluster_id: HashLike | None = None, allow: Collection[Outcome] = ()
+    raw: bytes | str,
+    *,
+    cluster_id: HashLike | None = None,
+    allow: Collection[Outcome] = (),
+    policy: Policy | None = None,
 ) -> ProvedDecision:
     """Verify the proof of a transfer, an account operation or a conditional record.
 
-    `cluster_id` works as in `verify_proof`.
+    `cluster_id` and `policy` work as in `verify_proof`.
 
     Raises:
         ProofError: the proof is invalid.
@@ -204,7 +211,7 @@ def verify_decision(
             `allow` does not contain it.
     """
     proof = decode_proof(raw, DecisionProof)
-    anchor = check_anchor(proof, cluster_id)
+    anchor = check_anchor(proof, cluster_id, policy)
     signer = anchor.signer_of("head", anchor.signed)
     block = anchor.check_block("block", proof.block)
     disclosed = check_disclosure("decision", proof.decision, block)
@@ -236,6 +243,7 @@ def verify_decision(
         note=anchor.signed.note,
         members=signers_of(anchor.roster),
         recoveries=anchor.recoveries,
+        cosigners=anchor.cosigners,
     )
 
 

@@ -143,6 +143,10 @@ class ProofBuilder:
         assert places[-1].index < query.size, "the head must cover every entry"
         return await self._in_thread(partial(self._prove_page, query, places, has_more=has_more))
 
+    async def newest(self, account: str, size: int, version: int) -> str:
+        """Return the signed note that `version` is the account's newest. Raises like `head`."""
+        return await self._in_thread(partial(self._newest, account, size, version))
+
     async def consistency(self, old_size: int, new_size: int) -> Consistency:
         """Return a consistency proof between two chain sizes. Raises the same errors as `head`."""
         assert 0 < old_size <= new_size, "the sizes must be positive and in order"
@@ -215,7 +219,9 @@ class ProofBuilder:
             from_us=query.from_us,
             to_us=query.to_us,
             blocks=blocks,
-            newest=self._newest(query, version) if is_last and not is_closed else None,
+            newest=self._newest(query.account, query.size, version)
+            if is_last and not is_closed
+            else None,
             next=None,
             size=query.size,
             head=self._head(query.size),
@@ -250,12 +256,12 @@ class ProofBuilder:
                 return blocks, version, is_later
         return blocks, version, False
 
-    def _newest(self, query: StatementQuery, version: int) -> str:
-        tip = self._chain.tip(query.size - 1)
+    def _newest(self, account: str, size: int, version: int) -> str:
+        tip = self._chain.tip(size - 1)
         text = newest_text(
             self._cluster_id,
-            Head(origin_of(self._cluster_id), query.size, tip.history.root()),
-            account=query.account,
+            Head(origin_of(self._cluster_id), size, tip.history.root()),
+            account=account,
             version=version,
             timestamp_us=tip.timestamp_us,
         )

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Annotated, Final, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
 
-ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2"]
+ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2", "bitnexus-proof/3"]
 DECISION_FORMAT: Final = "bitnexus-decision/1"
 STATEMENT_FORMAT: Final = "bitnexus-statement/1"
 
@@ -50,6 +50,10 @@ class MembersBlock(SealedHeader, frozen=True, kw_only=True, forbid_unknown_field
     """A block that defines the cluster's members, including its single transaction."""
 
     transaction: Hex
+    approval: (
+        Annotated[str, Meta(description="A note in which the previous voters signed this change")]
+        | UnsetType
+    ) = UNSET
 
 
 Members = Annotated[
@@ -67,7 +71,10 @@ class Proof(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     format: Annotated[
         ProofFormat,
-        Meta(description="Version 2 exactly if `members` contains a `recover-with-key` change"),
+        Meta(
+            description="Version 3 if `members` contains an `approval`, or else version 2 if it"
+            " contains a `recover-with-key` change"
+        ),
     ]
     cluster_id: Hash
     id: TransactionId

@@ -28,7 +28,7 @@ from bitnexus.consensus.block import HASH_BYTES, SIGNATURE_BYTES
 from bitnexus.node.input.identifiers import HashLike, to_hash
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from nacl.signing import SigningKey
 
@@ -37,6 +37,7 @@ MAX_NOTE_BYTES: Final = 64 << 10
 
 _ORIGIN: Final = "bitnexus-ledger/"
 _NEWEST_ORIGIN: Final = "bitnexus-newest/"
+_APPROVAL_ORIGIN: Final = "bitnexus-change/"
 ED25519: Final = b"\x01"
 """The signed-note signature type for plain Ed25519."""
 KEY_ID_BYTES: Final = 4
@@ -80,26 +81,28 @@ class SignedHead:
     """One pair per signature line: the key name, and the key id plus signature bytes."""
 
     def verify(self, keys: Iterable[HashLike]) -> bytes:
-        """Return the public key among `keys` that signed the head, or raise HeadError.
+        """Return the first public key among `keys` that signed the head, or raise HeadError."""
+        for key in self.signed_by(keys):
+            return key
+        raise HeadError("the head is not signed by any known key")
+
+    def signed_by(self, keys: Iterable[HashLike]) -> dict[bytes, bytes]:
+        """Return the signature of each key among `keys` that signed the head.
 
         Signatures from unknown keys are ignored. As signed-note requires, an invalid signature from
-        a known key rejects the whole note.
+        a known key rejects the whole note, with HeadError.
         """
         known = {key_id(self.head.origin, key): key for key in map(to_hash, keys)}
-        signer: bytes | None = None
+        found = {}
         for name, raw in self.signatures:
             key = known.get(raw[:KEY_ID_BYTES]) if name == self.head.origin else None
             if key is None:
                 continue
             signature = raw[KEY_ID_BYTES:]
-            if len(signature) != SIGNATURE_BYTES or not is_valid_signature(
-                key, self.text, signature
-            ):
+            if not is_valid_signature(key, self.text, signature):
                 raise HeadError(f"the signature from key {key.hex()} is invalid")
-            signer = signer or key
-        if signer is None:
-            raise HeadError("the head is not signed by any known key")
-        return signer
+            found[key] = signature
+        return found
 
 
 def origin_of(cluster_id: bytes) -> str:
@@ -119,11 +122,21 @@ def newest_text(
     return f"{start}{account.encode().hex()}\n{version}\n{timestamp_us}\n"
 
 
+def approval_text(cluster_id: bytes, index: int, block_hash: bytes) -> str:
+    """Return the text of the note "I have applied the membership change in this block"."""
+    return Head(_APPROVAL_ORIGIN + cluster_id.hex(), index, block_hash).text
+
+
 def sign_note(text: str, key: SigningKey) -> str:
     """Return `text` followed by a signature line. The first line of `text` is the key name."""
+    return note_of(text, {bytes(key.verify_key): key.sign(text.encode()).signature})
+
+
+def note_of(text: str, signatures: Mapping[bytes, bytes]) -> str:
+    """Return `text` followed by one line for each public key and its signature."""
     name = text.partition("\n")[0]
-    raw = key_id(name, bytes(key.verify_key)) + key.sign(text.encode()).signature
-    return f"{text}\n{signature_line(name, raw)}"
+    raws = (key_id(name, key) + signature for key, signature in signatures.items())
+    return text + "\n" + "".join(signature_line(name, raw) for raw in raws)
 
 
 def signature_line(name: str, raw: bytes) -> str:
@@ -182,7 +195,9 @@ def from_base64(text: str) -> bytes | None:
 
 
 def is_valid_signature(key: bytes, text: str, signature: bytes) -> bool:
-    """Return True if the 64 bytes of `signature` are the Ed25519 signature of `text` by `key`."""
+    """Return True if `signature` is the Ed25519 signature of `key` over `text`."""
+    if len(signature) != SIGNATURE_BYTES:
+        return False
     try:
         VerifyKey(key).verify(text.encode(), signature)
     except BadSignatureError:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Anchor, Recovery
     from bitnexus.node.proofs.decisions import Outcome
+    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import Disclosure
     from bitnexus.node.proofs.signed_head import Head
 
@@ -82,18 +83,20 @@ class ProvedStatement:
     attested_by: Member | None
     """The member that signed that no later entry exists, or None if a later entry is shown."""
     recoveries: tuple[Recovery, ...]
+    cosigners: tuple[Member, ...] = ()
+    """The members whose signatures satisfy the policy. The closing note must satisfy it too."""
 
 
 def verify_statement(
-    raw: bytes | str | BinaryIO, *, cluster_id: HashLike | None = None
+    raw: bytes | str | BinaryIO, *, cluster_id: HashLike | None = None, policy: Policy | None = None
 ) -> ProvedStatement:
     """Verify a statement proof or a balance proof. Raises ProofError for the first invalid part.
 
-    A binary file is read one page at a time. `cluster_id` works as in `verify_proof`.
+    A binary file is read one page at a time. `cluster_id` and `policy` work as in `verify_proof`.
     """
     raw = raw.encode(errors="surrogatepass") if isinstance(raw, str) else raw
     stream = BytesIO(raw) if isinstance(raw, bytes) else raw
-    verifier = StatementVerifier(cluster_id)
+    verifier = StatementVerifier(cluster_id, policy)
     while line := stream.readline(MAX_PROOF_BYTES + 1):
         if line.strip(b"\r\n"):
             verifier.add(line)
@@ -103,7 +106,8 @@ def verify_statement(
 class StatementVerifier:
     """Verifies the pages of one statement proof in order. Discard it after a ProofError."""
 
-    def __init__(self, cluster_id: HashLike | None) -> None:
+    def __init__(self, cluster_id: HashLike | None, policy: Policy | None = None) -> None:
+        self._policy = policy
         self._cluster_id = cluster_id
         self._last: tuple[StatementPage, Anchor, Member] | None = None
         self._previous: tuple[AccountState, ProvedEntry] | None = None
@@ -116,7 +120,7 @@ class StatementVerifier:
     def add(self, raw: bytes) -> StatementPage:
         """Verify the next page, and return it. Raises ProofError."""
         page = decode_proof(raw, StatementPage)
-        anchor = check_anchor(page, self._cluster_id)
+        anchor = check_anchor(page, self._cluster_id, self._policy)
         signer = anchor.signer_of("head", anchor.signed)
         if self._last is not None:
             for name in _SHARED_FIELDS:
@@ -163,6 +167,7 @@ class StatementVerifier:
             head=anchor.signed.head,
             signer=signer,
             recoveries=anchor.recoveries,
+            cosigners=anchor.cosigners,
             attested_by=self._attested_by,
         )
 

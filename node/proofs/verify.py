@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.decisions import ProvedDecision
-    from bitnexus.node.proofs.shapes import ProofFormat
+    from bitnexus.node.proofs.policy import Policy
+    from bitnexus.node.proofs.shapes import MembersBlock, ProofFormat
     from bitnexus.node.proofs.signed_head import Head, SignedHead
 
 __all__ = [
@@ -75,23 +76,28 @@ class ProvedTransaction:
     members: Mapping[bytes, Member]
     """All current and former members as of the head, by public key."""
     recoveries: tuple[Recovery, ...] = ()
+    cosigners: tuple[Member, ...] = ()
+    """The members whose signatures satisfy the policy. Empty without a policy."""
 
 
-def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> ProvedTransaction:
+def verify_proof(
+    raw: bytes | str, *, cluster_id: HashLike | None = None, policy: Policy | None = None
+) -> ProvedTransaction:
     """Verify the proof of an accepted record. Raises ProofError for the first invalid part.
 
     Without `cluster_id`, the proof is verified against the cluster id that it contains. This shows
     only that the proof is self-consistent, so the caller must then compare the result's
-    `cluster_id` with a trusted id.
+    `cluster_id` with a trusted id. A `policy` contains the cluster id, and PolicyError is raised
+    unless enough members signed the head. Without a policy, one current or former member suffices.
     """
     stated = format_of(raw)
     if stated == DECISION_FORMAT:
-        return record_of(verify_decision(raw, cluster_id=cluster_id, allow=OUTCOMES))
+        return record_of(verify_decision(raw, cluster_id=cluster_id, allow=OUTCOMES, policy=policy))
     if stated == STATEMENT_FORMAT:
         raise ProofError("format", "this is a statement proof. Use `verify_statement`")
     proof = decode_proof(raw, Proof)
-    anchor = check_anchor(proof, cluster_id)
-    expected = format_for(kind for _, kind, _ in anchor.roster.recoveries)
+    anchor = check_anchor(proof, cluster_id, policy)
+    expected = format_for((kind for _, kind, _ in anchor.roster.recoveries), proof.members)
     if proof.format != expected:
         raise ProofError("format", f"is {proof.format}, but the members require {expected}")
     block = anchor.check_block("block", proof.block)
@@ -114,6 +120,7 @@ def verify_proof(raw: bytes | str, *, cluster_id: HashLike | None = None) -> Pro
         note=anchor.signed.note,
         members=signers_of(anchor.roster),
         recoveries=anchor.recoveries,
+        cosigners=anchor.cosigners,
     )
 
 
@@ -136,11 +143,16 @@ def record_of(proved: ProvedDecision) -> ProvedTransaction:
         note=proved.note,
         members=proved.members,
         recoveries=proved.recoveries,
+        cosigners=proved.cosigners,
     )
 
 
-def format_for(changes: Iterable[ChangeKind | None]) -> ProofFormat:
+def format_for(
+    changes: Iterable[ChangeKind | None], members: Iterable[MembersBlock] = ()
+) -> ProofFormat:
     """Return the format of a record's proof that contains these membership changes."""
+    if any(each.approval is not msgspec.UNSET for each in members):
+        return "bitnexus-proof/3"
     return "bitnexus-proof/2" if ChangeKind.RECOVER_WITH_KEY in changes else "bitnexus-proof/1"
 
 

@@ -7,6 +7,7 @@ retries at the leader.
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -67,9 +68,11 @@ class Administration:
         replica: Replica,
         *,
         switch_format: Callable[[int, float], Awaitable[None]],
+        wait_approved: Callable[[float], Awaitable[None]],
     ) -> None:
         """`switch_format` takes a chain format and a timeout; see `Node.require_format`."""
         self._switch_format = switch_format
+        self._wait_approved = wait_approved
         self._loop = loop
         self._replica = replica
 
@@ -99,7 +102,11 @@ class Administration:
         self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> CommittedChange:
         """Remove a member. A leader that removes itself then transfers leadership."""
-        return await self._change(ChangeKind.REMOVE, name, timeout_s, client)
+        ends_s = time.monotonic() + timeout_s
+        made = await self._change(ChangeKind.REMOVE, name, timeout_s, client)
+        # The operator may now destroy the member, whose signature the change may need.
+        await self._wait_approved(ends_s - time.monotonic())
+        return made
 
     async def move(
         self,

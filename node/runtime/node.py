@@ -12,6 +12,7 @@ import random
 import secrets
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from bitnexus.consensus.accounts.signatures import maybe_signed
@@ -64,8 +65,10 @@ from bitnexus.node.runtime.account_reads import AccountReader
 from bitnexus.node.runtime.account_views import raise_decline
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
+from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
 from bitnexus.node.runtime.continuous_backup import ContinuousBackup
+from bitnexus.node.runtime.cosigning import APPLY_S, Cosigner
 from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.format_switch import switch_format
@@ -98,6 +101,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.config import NodeConfig
+    from bitnexus.node.member.channel import Channel
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.storage.index.recent import Place
@@ -640,7 +644,7 @@ class Node(AccountMethods):
             replica=self._replica,
             chain=self._chain,
             probe_space=self._disk_space.check,
-            on_applied=self._indexer.request,
+            on_applied=self._on_applied,
             on_members=self._connect_peers,
             on_repaired=lambda: self._indexer.request(self.applied_index),
             on_failure=self.fail,
@@ -653,8 +657,12 @@ class Node(AccountMethods):
         self._signatures = RequestSignatures(self._replica.books.signatures)
         self._repairs.attach(self._loop, self._replica.fetching)
         self._open_reads(lookup)
+        self._open_signing()
         self._administration = Administration(
-            self._loop, self._replica, switch_format=self._switch_format
+            self._loop,
+            self._replica,
+            switch_format=self._switch_format,
+            wait_approved=self._approvals.wait_exchanged,
         )
         await self._open_transport(opened)
         if self.failed is not None or self._stop_asked.is_set():
@@ -671,6 +679,8 @@ class Node(AccountMethods):
             key = bytes.fromhex(config.initial_recovery_key)
             self._run_task(opened, self._administration.register_initial_key(key))
         self._start_copies(opened)
+        self._run_task(opened, self._approvals.run())
+        self._run_task(opened, self.cosigning.run())
         self._alarm_monitor = AlarmMonitor(
             self._raft,
             certificate=config.tls_certificate,
@@ -720,6 +730,29 @@ class Node(AccountMethods):
             cluster_id=self.cluster_id,
             signing_key=self._bootstrap.identity.signing_key,
             on_damage=self._repairs.fault,
+        )
+
+    def _open_signing(self) -> None:
+        signing_key = self._bootstrap.identity.signing_key
+
+        def send(peer: MemberId, channel: Channel, raw: bytes) -> bool:
+            return self._transport.send(peer, channel, raw)  # the transport is opened later
+
+        self._approvals = ChangeApprovals(
+            self._chain,
+            self._replica,
+            signing_key=signing_key,
+            data_dir=self.config.data_dir,
+            send=send,
+        )
+        self.cosigning = Cosigner(
+            proving=self.proving,
+            books=self._books,
+            approvals=self._approvals,
+            roster=self._raft.log.roster,
+            signing_key=signing_key,
+            send=send,
+            wait_applied=partial(self.wait_applied, timeout_s=APPLY_S),
         )
 
     async def _open_transport(self, opened: AsyncExitStack) -> None:
@@ -829,12 +862,21 @@ class Node(AccountMethods):
         return peer.hex() if member is None else member.name
 
     def _on_message(self, peer: MemberId, raw: bytes) -> None:
-        if not self._key_guard.receive(peer, raw) and not self._watch.receive(peer, raw):
+        if not (
+            self._key_guard.receive(peer, raw)
+            or self._watch.receive(peer, raw)
+            or self.cosigning.receive(peer, raw)
+        ):
             self._loop.receive(peer, raw)
 
     def _on_connect(self, peer: MemberId) -> None:
         self._watch.connected_again(peer)
+        self._approvals.on_connect(peer)
         self._loop.reachable(peer)
+
+    def _on_applied(self, index: int) -> None:
+        self._indexer.request(index)
+        self._approvals.on_applied()
 
     def _report(self) -> Report:
         return Report(

@@ -5,7 +5,7 @@
 
 import { checkProof, parseHead, showTime, ANCHOR, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED } from "./proof.js";
 import { asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, readProof, readShape } from "./proof.js";
-import { describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, readBlock, signerOf } from "./proof.js";
+import { describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, list, namesOf, readBlock } from "./proof.js";
 import { toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner } from "./proof.js";
 
 const DECISION_FORMAT = "bitnexus-decision/1";
@@ -42,10 +42,10 @@ export async function checkFile(proof, clusterId, options) {
  * authentic decline, hold, void, expiry or withheld operation, `decision` is set but `ok` is false, unless `allow` lists
  * the outcome. For an invalid proof, only `ok` and `steps` are set.
  */
-export async function checkDecision(given, clusterId, { allow = [] } = {}) {
+export async function checkDecision(given, clusterId, { allow = [], policy } = {}) {
   return inSteps(async (step) => {
     const proof = await step("The file is a proof", () => [`Its format is ${DECISION_FORMAT}.`, readProof(given, DECISION)]);
-    const { head, roster } = await verifyAnchor(step, proof, clusterId);
+    const { head, roster } = await verifyAnchor(step, proof, clusterId, policy);
     const signer = await verifySigner(step, head, roster);
     const block = await step("The block is in the chain, and a member sealed it", () => readBlock("block", proof.block, proof, head, roster));
     const decision = await step("The decision is in that block, unchanged", async () => {
@@ -70,14 +70,14 @@ export async function checkDecision(given, clusterId, { allow = [] } = {}) {
  * Resolves to `{ ok, steps, summary, statement, head }`. The caller must check that `statement.account`, `from` and `to`
  * are the expected values. For an invalid proof, only `ok` and `steps` are set.
  */
-export async function checkStatement(given, clusterId) {
+export async function checkStatement(given, clusterId, { policy } = {}) {
   return inSteps(async (step) => {
     const [first, ...rest] = await step("The file is a proof", () => {
       const lines = decodeText(given).split("\n").filter((line) => /[^\r]/.test(line));
       if (lines.length === 0) fail("$", "The file is empty.");
       return [`Its format is ${STATEMENT_FORMAT}.`, [readProof(lines[0], PAGE), ...lines.slice(1)]];
     });
-    const statement = new Statement(first);
+    const statement = new Statement(first, policy);
     await statement.enter(step, first, clusterId);
     await step("Each entry is in the chain and follows the previous entry", async () => {
       await statement.add(first);
@@ -96,7 +96,8 @@ export async function checkStatement(given, clusterId) {
 
 /** The verified part of a statement. */
 class Statement {
-  constructor(first) {
+  constructor(first, policy) {
+    this.policy = policy;
     this.first = first;
     this.end = first.to_us ?? LATEST_US;
     this.start = first.balance_only ? this.end + 1n : first.from_us ?? 0n;
@@ -106,7 +107,7 @@ class Statement {
 
   /** Verify a page's head and members, and that the page belongs to the same statement as the previous page. */
   async enter(step, page, clusterId) {
-    const { head, roster } = await verifyAnchor(step, page, clusterId);
+    const { head, roster } = await verifyAnchor(step, page, clusterId, this.policy);
     this.signer = await verifySigner(step, head, roster);
     const differing = ["account", "balance_only", "from_us", "to_us"].find((name) => page[name] !== this.first[name]);
     const isSameHead = this.head === null || (head.size === this.head.size && isEqual(head.root, this.head.root));
@@ -169,8 +170,7 @@ class Statement {
     if (this.through !== null || note.text !== expected || time < timestamp || time > LATEST_US) {
       fail("newest", `The signed note does not state that version ${state.version} is the newest at this head.`);
     }
-    const members = this.roster.allMembers;
-    this.attestedBy = members.get(await signerOf(note, members.keys(), "newest")).name;
+    this.attestedBy = await namesOf(note, this.roster, "newest");
     this.through = time < this.end ? time : this.end;
   }
 
@@ -182,7 +182,7 @@ class Statement {
     const zero = formatUnits(0n, decimals);
     const detail = this.attestedBy === null
       ? "The account's next entry was recorded after the period."
-      : `${this.attestedBy} signed that version ${version} is the newest as of block ${this.head.size - 1n}. Later blocks are not covered.`;
+      : `${list(this.attestedBy)} signed that version ${version} is the newest as of block ${this.head.size - 1n}. Later blocks are not covered.`;
     return [`It is proved through ${showTime(isoOf(this.through))}. ${detail}`, {
       account, currency, balance_only, closing,
       from: from === null ? null : isoOf(from),
@@ -191,7 +191,7 @@ class Statement {
       opening_balance: this.opening?.state.balance ?? zero,
       closing_balance: closing?.balance ?? zero,
       entries: this.entries,
-      attested_by: this.attestedBy,
+      attested_by: this.attestedBy?.[0] ?? null,
     }];
   }
 }

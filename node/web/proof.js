@@ -9,6 +9,7 @@ import { Point } from "./vendor/noble.js";
 
 const FORMAT = "bitnexus-proof/1";
 const RECOVERED_FORMAT = "bitnexus-proof/2";
+const APPROVED_FORMAT = "bitnexus-proof/3";
 const BLOCK_VERSION = 1n;
 const MAX_PROOF_BYTES = 16 << 20;
 const MAX_TRANSACTION_BYTES = 65_536;
@@ -37,9 +38,12 @@ const fail = (field, detail) => {
  *
  * Resolves to `{ ok, steps, transaction, block, members, head }`. Each step is `{ title, detail, ok }`. Verification
  * stops at the first failed step, which also names the invalid `field`. On failure, only `ok` and `steps` are set.
+ *
+ * `policy` has the fields of a policy file (docs/cosigning.md), and `{}` requires a majority of the voters. An invalid
+ * policy is rejected with a TypeError. `head` lists the `cosigners` that satisfy the policy, and the forced `recoveries`.
  */
-async function checkProof(proof, clusterId) {
-  return inSteps((step) => verifyProof(step, proof, clusterId));
+async function checkProof(proof, clusterId, { policy } = {}) {
+  return inSteps((step) => verifyProof(step, proof, clusterId, policy));
 }
 
 /**
@@ -89,7 +93,8 @@ async function inSteps(work) {
 }
 
 /** Verify the link from the cluster id to the head and the members, which every proof format contains. */
-async function verifyAnchor(step, proof, clusterId) {
+async function verifyAnchor(step, proof, clusterId, givenPolicy) {
+  const policy = givenPolicy ? readPolicy(givenPolicy, clusterId) : null;
   await step("The proof matches the cluster id", () => {
     if (toHex(proof.cluster_id) !== clusterId) {
       fail("cluster_id", `The proof belongs to a different cluster, with id ${toHex(proof.cluster_id)}.`);
@@ -98,26 +103,29 @@ async function verifyAnchor(step, proof, clusterId) {
   });
   const head = await step("The proof contains a signed head of that cluster", () => readHead(proof, clusterId));
   const roster = await step("The membership history is valid from block 0", () => readMembers(proof, head));
+  head.recoveries = roster.entries.filter(({ isFresh }) => isFresh).map(({ index, members, change, hash }) => (
+    { index: Number(index), member: members[0].name, with_recovery_key: change === WITH_KEY, block_hash: hash }));
+  if (policy) head.cosigners = await step(POLICY_STEP, () => checkPolicy(policy, proof, head, roster));
   return { head, roster };
 }
 
 /** Verify the signature of the head, and return the signer's name. */
 function verifySigner(step, head, roster) {
   return step("A member signed the chain head", async () => {
-    const key = await signerOf(head, roster.allMembers.keys());
-    const { name } = roster.allMembers.get(key);
+    const [name] = await namesOf(head, roster);
     return [`${name} signed the head, which covers ${blocks(head.size)}.`, name];
   });
 }
 
-async function verifyProof(step, given, clusterId) {
+async function verifyProof(step, given, clusterId, policy) {
   const proof = await step("The file is a proof", () => {
     const read = readProof(given, PROOF);
     return [`Its format is ${read.format}.`, read];
   });
-  const { head, roster } = await verifyAnchor(step, proof, clusterId);
+  const { head, roster } = await verifyAnchor(step, proof, clusterId, policy);
   const block = await step("The block is in the chain, and a member sealed it", () => {
-    const expected = roster.entries.some(({ change }) => change === WITH_KEY) ? RECOVERED_FORMAT : FORMAT;
+    const plain = roster.entries.some(({ change }) => change === WITH_KEY) ? RECOVERED_FORMAT : FORMAT;
+    const expected = proof.members.some(({ approval }) => approval !== undefined) ? APPROVED_FORMAT : plain;
     if (proof.format !== expected) fail("format", `The proof states the format ${proof.format}, but its members require ${expected}.`);
     return readBlock("block", proof.block, proof, head, roster);
   });
@@ -139,7 +147,7 @@ const describeBlock = (block, position) => ({
   time: isoOf(block.timestamp),
   sealer: block.sealerName,
 });
-const describeHead = ({ size, root, note }) => ({ size: Number(size), root: toHex(root), note });
+const describeHead = ({ size, root, note, cosigners = [], recoveries = [] }) => ({ size: Number(size), root: toHex(root), note, cosigners, recoveries });
 
 // The parts of a proof
 
@@ -246,6 +254,97 @@ async function checkInclusion(field, { history_path: path }, { index, hash }, { 
   }
 }
 
+// Policies: the same rules as node/proofs/policy.py and quorum.py
+
+const POLICY_STEP = "The head satisfies the policy";
+const POLICY_FIELDS = ["cluster_id", "keys", "threshold", "accepted_recoveries"];
+const majorityOf = (count) => Math.floor(count / 2) + 1;
+
+/** Validate a policy and fill in its defaults. Throws a TypeError. */
+function readPolicy(given, clusterId) {
+  const reject = (detail) => {
+    throw new TypeError(`Invalid policy: ${detail}.`);
+  };
+  const hashes = (name, values = []) => {
+    const isValid = Array.isArray(values) && values.every((one) => typeof one === "string" && /^[0-9a-f]{64}$/i.test(one));
+    return isValid ? new Set(values.map((one) => one.toLowerCase())) : reject(`each value in ${name} must be 64 hexadecimal characters`);
+  };
+  if (typeof given !== "object" || Array.isArray(given)) reject("it is not an object");
+  const unknown = Object.keys(given).find((name) => !POLICY_FIELDS.includes(name));
+  if (unknown !== undefined) reject(`${unknown} is not a field of a policy`);
+  if (!hashes("cluster_id", [given.cluster_id ?? clusterId]).has(clusterId)) reject(`it belongs to another cluster, ${given.cluster_id}`);
+  const keys = hashes("keys", given.keys);
+  const threshold = given.threshold ?? (keys.size > 0 ? majorityOf(keys.size) : null);
+  if (threshold !== null && !(Number.isInteger(threshold) && threshold >= 1 && threshold <= keys.size)) {
+    reject(`threshold must be from 1 to the number of distinct keys (${keys.size})`);
+  }
+  return { keys, threshold, accepted: hashes("accepted_recoveries", given.accepted_recoveries) };
+}
+
+/** The members whose signatures count, and the number that must sign. */
+class Quorum {
+  constructor(members, threshold = majorityOf(members.length)) {
+    Object.assign(this, { members, threshold });
+  }
+
+  static ofVoters({ members }) {
+    return new Quorum(members.filter(({ role }) => role === "voter"));
+  }
+
+  signers(keys) {
+    return this.members.filter((member) => keys.includes(member.public_key)).map(({ name }) => name);
+  }
+
+  /** Describe the missing signatures, or return null if enough members are among `keys`. */
+  shortfall(keys) {
+    const count = this.signers(keys).length;
+    const missing = list(this.members.filter((member) => !keys.includes(member.public_key)).map(({ name }) => name));
+    return count >= this.threshold ? null : `${count} of the ${this.threshold} required signatures (missing: ${missing || "pinned keys that are not members"})`;
+  }
+}
+
+/** Determine the quorum, keep it in `roster.quorum`, and check that it signed the head. */
+async function checkPolicy(policy, proof, head, roster) {
+  const keys = await signersOf(head, roster.allMembers.keys());
+  for (const { index, block_hash: hash } of head.recoveries) {
+    if (!policy.accepted.has(hash)) {
+      fail("members", `Block ${index} is a forced recovery that the policy does not accept. If the cluster's operator confirms it, accept its hash, ${hash}.`);
+    }
+  }
+  const pinned = [...roster.allMembers.values()].filter((member) => policy.keys.has(member.public_key));
+  roster.quorum = policy.threshold === null ? await followVoters(proof, roster, keys) : new Quorum(pinned, policy.threshold);
+  const names = await namesOf(head, roster);
+  const required = policy.threshold === null ? `of the ${roster.quorum.members.length} voters` : "of the pinned keys";
+  return [`${list(names)} signed it. The policy requires ${roster.quorum.threshold} ${required}.`, names];
+}
+
+/** Follow the voters from block 0 through each change that a majority of the trusted voters has signed. */
+async function followVoters(proof, roster, headKeys) {
+  let [trusted, failure] = [Quorum.ofVoters(roster.entries[0]), null];
+  for (const [number, entry] of [...roster.entries.entries()].slice(1)) {
+    const [field, { approval }, keys] = [`members[${number}].approval`, proof.members[number], [...headKeys]];
+    if (approval !== undefined) {
+      const note = parseHead(approval, field);
+      const expected = `bitnexus-change/${toHex(proof.cluster_id)}\n${entry.index}\n${btoa(String.fromCharCode(...fromHex(entry.hash)))}\n`;
+      if (note.text !== expected) fail(field, `The note is not the approval of block ${entry.index}.`);
+      keys.push(...(await signersOf(note, roster.allMembers.keys(), field)));
+    }
+    const [voters, shortfall] = [Quorum.ofVoters(entry), trusted.shortfall(keys)];
+    const [before, after] = [trusted, voters].map(({ members }) => members.map((member) => member.public_key).sort().join());
+    if (before === after || entry.isFresh || shortfall === null) [trusted, failure] = [voters, null];
+    else failure ??= `Block ${entry.index} changes the voters with ${shortfall}.`;
+  }
+  return failure === null ? trusted : fail("members", failure);
+}
+
+/** Return the names of the members that signed a note, which must satisfy the policy if there is one. */
+async function namesOf(note, { quorum, allMembers }, field = "head") {
+  if (!quorum) return [allMembers.get(await signerOf(note, allMembers.keys(), field)).name];
+  const keys = await signersOf(note, allMembers.keys(), field);
+  const shortfall = quorum.shortfall(keys);
+  return shortfall === null ? quorum.signers(keys) : fail(field, `The ${field === "head" ? "head" : "closing note"} has ${shortfall}.`);
+}
+
 // Membership
 
 /** The membership after each block that changes it. */
@@ -275,13 +374,13 @@ class Roster {
   }
 
   /** Validate and apply a membership change. */
-  take(field, { index, sealer }, { change, member, key, text }) {
+  take(field, { index, sealer, hash }, { change, member, key, text }) {
     const { members: before, recoveryKey } = this.latest;
     const isUnused = (given) => ![...this.allMembers.keys()].some((known) => bareKey(known) === bareKey(given));
     if (change === SET_KEY) {
       const expected = JSON.stringify({ change, members: before.map(showMember), recovery_key: key });
       if (text !== expected || !isPoint(key) || !isUnused(key)) fail(field, `Block ${index} contains an invalid recovery key.`);
-      this.entries.push({ index, members: before, isFresh: false, change, recoveryKey: key });
+      this.entries.push({ index, members: before, isFresh: false, change, recoveryKey: key, hash: toHex(hash) });
       return;
     }
     const after = membersAfter(change, { ...member, since: Number(index), until: null }, before);
@@ -289,7 +388,7 @@ class Roster {
     const isNew = !["add", WITH_KEY].includes(change) || (isUnused(member.public_key) && member.public_key !== recoveryKey);
     const isOwn = change !== "recover" || toHex(sealer) === member.public_key;
     if (!isValid || !isNew || !isOwn) fail(field, `Block ${index} contains an invalid membership change.`);
-    this.entries.push({ index, members: after, isFresh: ["recover", WITH_KEY].includes(change), change, recoveryKey });
+    this.entries.push({ index, members: after, isFresh: ["recover", WITH_KEY].includes(change), change, recoveryKey, hash: toHex(hash) });
     const stays = new Set(after.map((one) => one.public_key));
     for (const gone of before.filter((one) => !stays.has(one.public_key))) {
       this.former.set(gone.public_key, { ...gone, until: Number(index) });
@@ -426,23 +525,28 @@ function parseHead(note, field = "head") {
   return { origin, size: BigInt(size), root, text: note.slice(0, end + 1), note, signatures };
 }
 
-/** Return the key among `keys` that signed a head. An invalid signature by any of them rejects the head. */
-async function signerOf({ origin, text, signatures }, keys, field = "head") {
+/** Return the first key among `keys` that signed a head. */
+async function signerOf(head, keys, field = "head") {
+  return (await signersOf(head, keys, field))[0] ?? fail(field, "The head is not signed by any current or former member.");
+}
+
+/** Return the keys among `keys` that signed a note. An invalid signature by any of them rejects the note. */
+async function signersOf({ origin, text, signatures }, keys, field = "head") {
   const known = new Map();
   for (const key of keys) {
     const hash = await sha256(encode(`${origin}\n\x01`), fromHex(key));
     known.set(toHex(hash.subarray(0, 4)), key);
   }
-  let signer = null;
+  const signers = [];
   for (const { name, keyId, signature } of signatures) {
     const key = name === origin ? known.get(toHex(keyId)) : undefined;
     if (key === undefined) continue;
     if (!(await isSigned(fromHex(key), encode(text), signature))) {
       fail(field, "The signature of the head does not match its contents.");
     }
-    signer ??= key;
+    signers.push(key);
   }
-  return signer ?? fail(field, "The head is not signed by any current or former member.");
+  return signers;
 }
 
 /** Verify that the chain of an old head is a prefix of the current chain (RFC 9162, section 2.1.4.2). */
@@ -636,7 +740,7 @@ function readString(text) {
   }
 }
 
-/** Read an object with exactly the keys of `shape`. Each value of `shape` is a parser that returns undefined for invalid input. */
+/** Read an object with exactly the keys of `shape`, of which only `approval` is optional. Each value of `shape` is a parser that returns undefined for invalid input. */
 function readShape(entries, shape, place) {
   if (!(entries instanceof Entries)) fail("$", `Invalid proof: ${place} is not an object.`);
   const read = {};
@@ -644,7 +748,7 @@ function readShape(entries, shape, place) {
     const known = Object.hasOwn(shape, name) ? shape[name](value, `${place}.${name}`) : undefined;
     read[name] = known === undefined ? fail("$", `Invalid proof: ${place}.${name} does not conform to the format.`) : known;
   }
-  const missing = Object.keys(shape).find((name) => !Object.hasOwn(read, name));
+  const missing = Object.keys(shape).find((name) => !Object.hasOwn(read, name) && name !== "approval");
   return missing === undefined ? read : fail("$", `Invalid proof: ${place}.${missing} is missing.`);
 }
 
@@ -659,11 +763,11 @@ const asList = (read) => (value, place) => {
   return items.includes(undefined) ? undefined : items;
 };
 const SEALED = { index: asUnsigned, header: asHex, signature: asHex, history_path: asList(asHash) };
-const MEMBERS = { ...SEALED, transaction: asHex };
+const MEMBERS = { ...SEALED, transaction: asHex, approval: asText };
 const asObjects = (shape) => (value, place) => (value?.length > 0 ? asList((one, at) => readShape(one, shape, at))(value, place) : undefined);
 const ANCHOR = { cluster_id: asHash, size: asSize, head: asText, members: asObjects(MEMBERS) };
 const PROOF = {
-  format: (value) => (value === FORMAT || value === RECOVERED_FORMAT ? value : undefined),
+  format: (value) => ([FORMAT, RECOVERED_FORMAT, APPROVED_FORMAT].includes(value) ? value : undefined),
   ...ANCHOR,
   id: asText,
   transaction: asHex,
@@ -850,4 +954,4 @@ function toFields(payload) {
 }
 
 // The public functions are checkProof, checkHead, parseHead and showTime. The other names serve account_proof.js.
-export { checkProof, checkHead, parseHead, showTime, ANCHOR, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, readBlock, readProof, readShape, signerOf, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };
+export { checkProof, checkHead, parseHead, showTime, ANCHOR, POLICY_STEP, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, list, namesOf, readBlock, readProof, readShape, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };

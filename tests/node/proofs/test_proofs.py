@@ -282,7 +282,7 @@ def flip(text):
 def tampered():
     """Every field of the golden proof, changed; and what is said of it."""
     cases = [
-        ("format", "$: malformed proof", ["bitnexus-proof/3"]),
+        ("format", "$: malformed proof", ["bitnexus-proof/4"]),
         ("format", "format: is bitnexus-proof/2, but the members require", ["bitnexus-proof/2"]),
         ("cluster_id", "head: the head belongs to another cluster", ["00" * 32]),
         ("id", "id: does not match the transaction's id", [str(UUID(int=1))]),

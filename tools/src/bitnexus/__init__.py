@@ -164,6 +164,8 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.decisions import ProvedBalance as ProvedBalance
     from bitnexus.node.proofs.decisions import ProvedDecision as ProvedDecision
     from bitnexus.node.proofs.decisions import verify_decision as verify_decision
+    from bitnexus.node.proofs.errors import PolicyError as PolicyError
+    from bitnexus.node.proofs.policy import Policy as Policy
     from bitnexus.node.proofs.signed_head import Head as Head
     from bitnexus.node.proofs.signed_head import HeadError as HeadError
     from bitnexus.node.proofs.signed_head import SignedHead as SignedHead
@@ -246,6 +248,8 @@ _NAMES: Final = {
     "node.outcomes": "BehindError ChainFormatError LedgerError LostChainError NoLeaderError "
     "NodeFailedError RefusedError UnknownChangeError",
     "node.proofs.decisions": "OutcomeError ProvedBalance ProvedDecision verify_decision",
+    "node.proofs.errors": "PolicyError",
+    "node.proofs.policy": "Policy",
     "node.proofs.signed_head": "Head HeadError SignedHead",
     "node.proofs.statements": "ProvedEntry ProvedStatement verify_statement",
     "node.proofs.verify": "ProofError ProvedTransaction verify_proof",

@@ -1,0 +1,23 @@
+"""The errors of verifying a proof, and of collecting its signatures."""
+
+from __future__ import annotations
+
+from bitnexus.consensus.errors import PicklableError
+from bitnexus.node.errors import LedgerError
+
+
+class ProofError(PicklableError, ValueError):
+    """A proof failed verification. `field` is the path of the invalid part."""
+
+    def __init__(self, field: str, detail: str) -> None:
+        super().__init__(f"{field}: {detail}")
+        self.field = field
+        self.detail = detail
+
+
+class PolicyError(ProofError):
+    """A proof lacks signatures that the policy requires, or shows an unaccepted recovery."""
+
+
+class NoMajorityError(LedgerError):
+    """Too few voters signed a head in time. The message names each missing voter and the cause."""
