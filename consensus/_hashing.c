@@ -2,8 +2,8 @@
  *
  * OpenSSL hashes one message per call, and the call overhead exceeds the cost of hashing 90 bytes.
  * Here each SIMD lane hashes a different message, 4, 8 or 16 at a time, and a finished lane takes
- * the next message. If the CPU has SHA extensions, they are used instead. `consensus/compiled.py`
- * loads this code through ctypes, so it needs no Python headers and works with every Python version.
+ * the next message. SHA extensions are faster than 8 lanes, and than 16 lanes that are mostly idle.
+ * `consensus/compiled.py` loads this code through ctypes, so it works with every Python version.
  * Tests compare each implementation with the Python fallback. Requires GCC or Clang vector types.
  */
 
@@ -140,12 +140,15 @@ static const Implementation IMPLEMENTATIONS[] = {
     {4, compress_4},
 #if defined(__x86_64__)
     {8, compress_8},
-    {16, compress_16},
     {1, compress_1},
+    {16, compress_16},
 #endif
 };
 enum { IMPLEMENTATION_COUNT = sizeof IMPLEMENTATIONS / sizeof *IMPLEMENTATIONS };
-static const Implementation *selected = &IMPLEMENTATIONS[0];
+
+/* The implementations for fewer than `FEW_MESSAGES` messages, and for more. */
+enum { FEW_MESSAGES = 12 };
+static const Implementation *for_few = &IMPLEMENTATIONS[0], *for_many = &IMPLEMENTATIONS[0];
 
 static int is_supported(int number)
 {
@@ -155,10 +158,10 @@ static int is_supported(int number)
     case 1:
         return __builtin_cpu_supports("avx2");
     case 2:
-        return __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw");
-    case 3:
         return __get_cpuid_count(7, 0, &a, &b, &c, &d) && (b >> 29 & 1) &&
                __builtin_cpu_supports("sse4.1");
+    case 3:
+        return __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw");
     }
 #endif
     return number == 0;
@@ -208,6 +211,7 @@ static void hash_all(const Message *messages, size_t count, int prefix, uint8_t 
 {
     const size_t shift = prefix != NO_PREFIX;
     static const uint8_t idle[BLOCK];
+    const Implementation *selected = count < FEW_MESSAGES ? for_few : for_many;
     const int lanes = selected->lanes;
     State state;
     Lane lane[LANES];
@@ -262,7 +266,7 @@ int ledger_choose_way(int number)
 {
     if (number < 0 || number >= IMPLEMENTATION_COUNT || !is_supported(number))
         return 0;
-    selected = &IMPLEMENTATIONS[number];
+    for_few = for_many = &IMPLEMENTATIONS[number];
     return 1;
 }
 
@@ -301,6 +305,11 @@ int ledger_hash_slices(const uint8_t *bytes, const uint32_t (*borders)[2], size_
 
 __attribute__((constructor)) static void choose_fastest(void)
 {
-    for (int number = 0; number < IMPLEMENTATION_COUNT; number++)
-        ledger_choose_way(number);
+    for (int number = 0; number < IMPLEMENTATION_COUNT; number++) {
+        if (!is_supported(number))
+            continue;
+        for_many = &IMPLEMENTATIONS[number];
+        if (for_few->lanes > 1)
+            for_few = for_many;
+    }
 }
