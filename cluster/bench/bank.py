@@ -31,7 +31,10 @@ ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
 TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"
 STATEMENT_ROWS: Final = 10
 _NAME: Final = "account-%07d"
-_TRANSFER: Final = f'{{"from":"{_NAME}","to":"{_NAME}","amount":"%d.%02d","currency":"EUR"}}'
+_TRANSFER: Final = f'{{"from":"{_NAME}","to":"{_NAME}","amount":"%02d.%02d","currency":"EUR"}}'
+_NAMES: Final = 10**7
+_CENTS: Final = 10**4
+"""The limits of the numbers in `_TRANSFER`."""
 _FLOOR: Final = "-10000000000"
 _OPENERS: Final = 128
 _READ_BYTES: Final = 4096
@@ -96,8 +99,10 @@ def transfer_requests(
 ) -> Iterator[bytes]:
     """Yield requests that each move random amounts between `size` pairs of random accounts."""
     random = np.random.default_rng()
-    text = _TRANSFER if size == 1 else f'{{"transfers":[{",".join([_TRANSFER] * size)}]}}'
-    template, path = text.encode(), TRANSFERS_PATH if size == 1 else f"{TRANSFERS_PATH}/batch"
+    path = TRANSFERS_PATH if size == 1 else f"{TRANSFERS_PATH}/batch"
+    # Writing digits into fixed columns takes a fifth of the time that formatting does.
+    zeros = np.frombuffer((_TRANSFER % (0, 0, 0, 0) + ",").encode(), np.uint8)
+    rows, digits = np.tile(zeros, (BATCH, 1)), np.flatnonzero(zeros == ord("0"))
 
     def choose() -> NDArray[np.int64]:
         return (random.random(BATCH) ** (_SKEW if is_skewed else 1) * accounts).astype(np.int64)
@@ -105,9 +110,15 @@ def transfer_requests(
     while True:
         sources, targets = choose(), choose()
         targets = (targets + (targets == sources)) % accounts
-        rows = np.column_stack((sources, targets, *random.integers(1, 100, (2, BATCH))))
-        for values in rows.reshape(-1, 4 * size).tolist():
-            yield make_post(url + path, template % tuple(values))
+        numbers = (sources * _NAMES + targets) * _CENTS + random.integers(
+            _CENTS // 10, _CENTS, BATCH
+        )
+        for column in digits[::-1]:
+            rest = numbers // 10
+            rows[:, column], numbers = numbers - 10 * rest + ord("0"), rest
+        for batch in rows.reshape(BATCH // size, -1):
+            text = batch[:-1].tobytes()
+            yield make_post(url + path, text if size == 1 else b'{"transfers":[%b]}' % text)
 
 
 def read_requests(url: str, accounts: int, suffix: str) -> Iterator[bytes]:

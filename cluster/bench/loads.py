@@ -333,10 +333,24 @@ _NO_CPU: Final = (Measure.PER_S, Measure.P50_MS, Measure.P99_MS)
 _BATCHES: Final = f"{BATCHES_IN_FLIGHT} callers on 1 connections, {BATCH:,} at a time"
 LOADS: Final = {
     Workload.SEQUENTIAL: Load(_sequential(lambda stage: stage.leader_url()), measures=_OF_ONE),
+    Workload.TRANSFER_SEQUENTIAL: Load(
+        _exchange(partial(bank.transfer_requests, size=1)),
+        measures=_OF_ONE,
+        prepare=bank.open_accounts,
+    ),
     Workload.SEQUENTIAL_FOLLOWER: Load(
         _sequential(lambda stage: stage.follower_url()), measures=_OF_ONE
     ),
     Workload.SINGLE_64: Load(_post(64)),
+    Workload.TRANSFER_64: Load(
+        _bank_script("spread", bank.TRANSFERS_PATH), prepare=bank.open_accounts
+    ),
+    Workload.TRANSFER_HOT: Load(
+        _bank_script("hot", bank.TRANSFERS_PATH), prepare=bank.open_accounts
+    ),
+    Workload.BALANCE_64: Load(
+        _bank_script("balance", bank.ACCOUNTS_PATH), measures=_NO_CPU, prepare=bank.open_accounts
+    ),
     Workload.SINGLE_256: Load(_post(256)),
     Workload.NODES_1: Load(_post(64)),
     Workload.NODES_5: Load(_post(64)),
@@ -357,6 +371,7 @@ LOADS: Final = {
         _in_thread(_submit_encoded), f"{_BATCHES}, encoded beforehand, {_UNTIL_INDEXED}", BATCH
     ),
     Workload.BATCHED: _batches(_plain_batches),
+    Workload.TRANSFER_BATCHED: _batches(bank.transfer_requests, bank.open_accounts),
     Workload.BATCHED_RANDOM: _batches(_random_id_batches),
     Workload.READ_64: Load(_get("receipts/{}"), "receipts", measures=_NO_CPU),
     Workload.LOCAL_READ_64: Load(
@@ -367,25 +382,10 @@ LOADS: Final = {
         f"{PAGE_ROWS} rows, 64 clients",
         measures=_NO_CPU,
     ),
-    Workload.TRANSFER_SEQUENTIAL: Load(
-        _exchange(partial(bank.transfer_requests, size=1)),
-        measures=_OF_ONE,
-        prepare=bank.open_accounts,
-    ),
-    Workload.TRANSFER_64: Load(
-        _bank_script("spread", bank.TRANSFERS_PATH), prepare=bank.open_accounts
-    ),
-    Workload.TRANSFER_HOT: Load(
-        _bank_script("hot", bank.TRANSFERS_PATH), prepare=bank.open_accounts
-    ),
-    Workload.TRANSFER_BATCHED: _batches(bank.transfer_requests, bank.open_accounts),
     Workload.TRANSFER_SKEWED: _batches(
         partial(bank.transfer_requests, is_skewed=True), bank.open_accounts
     ),
     Workload.MIXED: _batches(_mixed_batches, bank.open_accounts),
-    Workload.BALANCE_64: Load(
-        _bank_script("balance", bank.ACCOUNTS_PATH), measures=_NO_CPU, prepare=bank.open_accounts
-    ),
     Workload.BALANCE: _reads(""),
     Workload.STATEMENT: _reads(
         f"/entries?limit={bank.STATEMENT_ROWS}", f"{bank.STATEMENT_ROWS} entries"
@@ -393,3 +393,5 @@ LOADS: Final = {
     Workload.RESTART: Load(_restart_follower, "until it is ready", measures=(Measure.P50_MS,)),
     Workload.TRANSFER_COLD: _batches(bank.transfer_requests, _restart_all),
 }
+"""The loads in the order in which they run. Transfers directly follow the plain records that they
+are compared with, because earlier loads leave a larger index and the machine's speed drifts."""
