@@ -28,7 +28,7 @@ int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count
  * function in the library change. */
 int ledger_interface_version(void)
 {
-    return 1;
+    return 2;
 }
 
 /* Reading */
@@ -675,11 +675,12 @@ int ledger_hash_decisions(const uint8_t *bytes, const uint32_t *sizes, size_t co
 {
     /* A part has at least half the size of its hash. */
     const size_t most = count + size / (HASH / 2), capacity = 2 * size + 1;
-    uint8_t *buffer = calloc(capacity, 1), *hashes = malloc(most * HASH);
+    uint8_t *buffer = malloc(capacity), *hashes = malloc(most * HASH);
     uint32_t *lengths = calloc(most, sizeof *lengths);
     size_t parts = 0;
     int is_done = buffer && hashes && lengths;
     if (is_done) {
+        *buffer = 0; /* GCC cannot see that only written bytes are read */
         const Writer writer = {buffer, buffer + capacity, 0};
         is_done = gather_parts(bytes, sizes, count, writer, lengths, &parts) &&
                   ledger_hash_leaves(buffer, lengths, parts, 0, hashes) &&
@@ -748,34 +749,54 @@ void ledger_list_subjects(const uint8_t *bytes, const uint32_t *sizes, size_t co
 
 /* Responses (`transfer_view` in `node/runtime/account_views.py`) */
 
-/* Return true if a text needs no escapes in JSON. */
-static int is_literal(Text text)
+static const char HEX[] = "0123456789abcdef";
+
+/* Write a JSON string with the escapes that msgspec uses, or null for an empty text. */
+static void write_string(Writer *writer, Text text)
 {
-    for (size_t i = 0; i < text.size; i++)
-        if (text.bytes[i] < ' ' || text.bytes[i] == '"' || text.bytes[i] == '\\')
-            return 0;
-    return 1;
+    static const char escaped[] = "\"\\\b\f\n\r\t", letters[] = "\"\\bfnrt";
+    if (!text.size) {
+        WRITE(writer, "null");
+        return;
+    }
+    const uint8_t *start = text.bytes, *end = start + text.size;
+    WRITE(writer, "\"");
+    for (const uint8_t *at = start; at < end; at++) {
+        if (*at >= ' ' && *at != '"' && *at != '\\')
+            continue;
+        const char *known = memchr(escaped, *at, sizeof escaped - 1);
+        const char escape[] = {'\\', known ? letters[known - escaped] : 'u',
+                               '0',  '0', HEX[*at >> 4], HEX[*at & 15]};
+        write_raw(writer, start, (size_t)(at - start));
+        write_raw(writer, escape, known ? 2 : sizeof escape);
+        start = at + 1;
+    }
+    write_raw(writer, start, (size_t)(end - start));
+    WRITE(writer, "\"");
 }
 
-/* Write `[postings, date, memo, reference, metadata]` for a verified, posted, simple transfer.
- * The postings are JSON. */
-static int write_description(Writer *writer, Text raw)
+static void write_uuid(Writer *writer, Text id)
 {
-    Decision decision;
-    Transfer transfer;
-    if (!read_request(raw, 1, &decision, &transfer) || transfer.key_count)
-        return 0;
-    WRITE(writer, "\x95");
-    const Writer header = begin_length(writer);
-    for (size_t i = 0; i < transfer.count; i++) {
+    char text[] = "\"00000000-0000-0000-0000-000000000000\"", *at = text + 1;
+    for (size_t i = 0; i < ID; i++) {
+        at += *at == '-';
+        *at++ = HEX[id.bytes[i] >> 4];
+        *at++ = HEX[id.bytes[i] & 15];
+    }
+    WRITE(writer, text);
+}
+
+static int write_postings(Writer *writer, const Decision *decision)
+{
+    for (size_t part = 1; part < decision->count; part++) {
         Account account;
         uint8_t buffer[NUMBER_TEXT];
-        if (!read_account(unsalted(decision.parts[1 + i]), &account) || !is_literal(account.name))
+        if (!read_account(unsalted(decision->parts[part]), &account))
             return 0;
-        write_raw(writer, i ? "," : "[", 1);
-        WRITE(writer, "{\"account\":\"");
-        write_text(writer, account.name);
-        WRITE(writer, "\",\"amount\":\"");
+        write_raw(writer, part > 1 ? "," : "[", 1);
+        WRITE(writer, "{\"account\":");
+        write_string(writer, account.name);
+        WRITE(writer, ",\"amount\":\"");
         write_text(writer, format_units(buffer, account.amount, account.decimals));
         WRITE(writer, "\",\"currency\":\"");
         write_text(writer, account.currency);
@@ -784,23 +805,64 @@ static int write_description(Writer *writer, Text raw)
         WRITE(writer, "\"}");
     }
     WRITE(writer, "]");
-    end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
-    write_optional(writer, transfer.date);
-    write_optional(writer, transfer.memo);
-    write_optional(writer, transfer.reference);
-    write_text(writer, transfer.metadata);
     return 1;
 }
 
-/* Write a list with the description of each decision, or nil. Returns 0 if it does not fit. */
+/* Copy a template up to its next NUL, which marks a gap, and skip the NUL. */
+static void write_to_gap(Writer *writer, const char **template)
+{
+    const size_t size = strlen(*template);
+    write_raw(writer, *template, size);
+    *template += size + 1;
+}
+
+/* Write the JSON of a verified, posted, unsigned simple transfer. See `describe_transfers`. */
+static int write_description(Writer *writer, Text raw, uint32_t position, const char *template,
+                             Text today)
+{
+    Decision decision;
+    Transfer transfer;
+    uint8_t buffer[NUMBER_TEXT];
+    if (!read_request(raw, 1, &decision, &transfer) || transfer.key_count)
+        return 0;
+    const int has_metadata = *transfer.metadata.bytes != (uint8_t)*NIL;
+    if (has_metadata) {
+        WRITE(writer, "\x92");
+        write_text(writer, transfer.metadata);
+    }
+    const Writer header = begin_length(writer);
+    write_to_gap(writer, &template);
+    write_uuid(writer, transfer.id);
+    write_to_gap(writer, &template);
+    if (!write_postings(writer, &decision))
+        return 0;
+    write_to_gap(writer, &template);
+    write_text(writer, format_units(buffer, position, 0));
+    const Text texts[] = {transfer.date.size ? transfer.date : today, transfer.memo,
+                          transfer.reference};
+    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
+        write_to_gap(writer, &template);
+        write_string(writer, texts[i]);
+    }
+    write_to_gap(writer, &template);
+    write_raw(writer, has_metadata ? "" : "null", has_metadata ? 1 : 4);
+    write_to_gap(writer, &template);
+    end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
+    return 1;
+}
+
+/* Write a list with the description of each decision, or nil. Returns 0 if it does not fit.
+ * `template` has seven gaps and ends with NUL. */
 int ledger_describe_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
+                              const uint32_t *positions, const char *template, const char *today,
                               uint8_t *output, size_t *output_size)
 {
     Writer writer = {output, output + *output_size, 0};
+    const Text date = {(const uint8_t *)today, strlen(today)};
     write_number(&writer, ARRAY_32, 4, count);
     for (size_t i = 0; i < count; i++) {
         Writer next = writer;
-        if (write_description(&next, next_input(&bytes, sizes[i])))
+        if (write_description(&next, next_input(&bytes, sizes[i]), positions[i], template, date))
             writer = next;
         else
             WRITE(&writer, NIL);

@@ -15,11 +15,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-INTERFACE_VERSION: Final = 1
+INTERFACE_VERSION: Final = 2
 """The required `ledger_interface_version()`. A stale build may export the same function names."""
 _HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16
 _NUMBER_BYTES: Final = 4
+_new_bytearray: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+    ("PyByteArray_FromStringAndSize", ctypes.pythonapi)
+)
 
 
 def _load() -> ctypes.CDLL | None:
@@ -45,7 +48,7 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *output)
         library.ledger_post_transfers.argtypes = (*messages, *accounts, data, size, *output)
         library.ledger_list_subjects.argtypes = (*messages, data, *output)
-        library.ledger_describe_transfers.argtypes = (*messages, *output)
+        library.ledger_describe_transfers.argtypes = (*messages, data, data, data, *output)
     except (OSError, AttributeError):  # built for another platform or from other sources
         return None
     library.ledger_find_users.restype = size
@@ -87,7 +90,8 @@ class Output:
     """A buffer for an output whose size the library reports."""
 
     def __init__(self, capacity: int) -> None:
-        self._buffer = bytearray(capacity + 1)
+        # Not initialized, because zeroing a megabyte of spare capacity would flush the CPU's cache.
+        self._buffer: bytearray = _new_bytearray(None, capacity + 1)
         self._size = ctypes.c_size_t(capacity)
         start = ctypes.byref(ctypes.c_char.from_buffer(self._buffer))
         self.arguments = start, ctypes.byref(self._size)

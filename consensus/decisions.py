@@ -73,6 +73,11 @@ def records_request(stored: bytes, request: bytes) -> bool:
     return stored == request
 
 
+def operations_in(decisions: Sequence[bytes]) -> tuple[bytes, ...]:
+    """Return the operation that each verified decision records."""
+    return tuple([one.parts[0][SALT_BYTES:] for one in map(_DECODER.decode, decisions)])
+
+
 def root_of_block(transactions: Sequence[bytes]) -> bytes:
     """Return the Merkle root of the leaves of a block's transactions. Raises like `leaves_of`."""
     root = None

@@ -99,6 +99,11 @@ class BlockChanges:
         return {name: decode_account(state) for name, state in self.states.items()}
 
     @cached_property
+    def ids(self) -> list[bytes]:
+        """The ids in the order of the block, which must be complete."""
+        return [*transaction_ids(self.records), *self.decisions]
+
+    @cached_property
     def last_records(self) -> dict[str, bytes]:
         """The id of each user's newest accepted record. Only conditions need it."""
         return {record.user_id: record.id for record in map(decode_transaction, self.records)}
@@ -248,10 +253,10 @@ def check_decisions(
     return state.changes
 
 
-def unique_ids(listed: Sequence[bytes]) -> set[bytes]:
-    """Return a block's ids as a set. Raises InvalidBlockError if an id occurs twice."""
+def unique_ids(listed: Sequence[bytes], count: int) -> set[bytes]:
+    """Return the ids of `count` transactions as a set. Raises InvalidBlockError for a repeat."""
     ids = set(listed)
-    if len(ids) < len(listed):
+    if len(ids) < count:
         raise InvalidBlockError(Rule.DUPLICATE, "an id occurs twice in the block")
     return ids
 

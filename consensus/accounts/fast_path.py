@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from array import array
 from itertools import count, islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 FEW: Final = 4
 """Below this many transactions, the library is not called."""
+GAP: Final = b"\0"
+"""Marks a missing value in a template. JSON never contains this byte."""
 
+_GAPS: Final = 7
 _MIN_RUN: Final = 16
 _MAX_SKIPPED: Final = 64
 _LIST_BYTES: Final = 16
@@ -29,6 +32,7 @@ _GROWTH_BYTES: Final = 128
 """An upper bound on the bytes that a posting adds to an output, in addition to its old state."""
 _NAMES: Final = msgspec.msgpack.Decoder(list[str])
 _POSTED: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[bytes]])
+_DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[bytes | tuple[Any, bytes] | None])
 
 
 class Accepted(NamedTuple):
@@ -98,16 +102,24 @@ def accept_transfers(
     return Accepted(decisions or transactions[:taken], zip(firsts, changed, strict=False))
 
 
-def describe_transfers(decisions: Sequence[bytes]) -> memoryview | None:
-    """Return a msgpack list that describes verified decisions, or None if the library is missing.
+def describe_transfers(
+    decisions: Sequence[bytes], positions: Iterable[int], template: bytes, today: str
+) -> list[bytes | tuple[object, bytes] | None]:
+    """Return the JSON of each posted, unsigned simple transfer among verified decisions, or None.
 
-    A posted simple transfer yields `[postings, date, memo, reference, metadata]`, and any other
-    decision yields nil. `postings` is the JSON of `account_types.Posting` objects, as bytes.
+    `template` has a `GAP` for each of the id, postings, position, date, memo, reference and
+    metadata, in this order. `today` is the default date. A transfer with metadata yields the
+    metadata and the JSON, in which the last gap remains.
     """
+    assert template.count(GAP) == _GAPS, "the library relies on the number of gaps"
     inputs = packed(decisions)
-    output = Output(2 * len(inputs[0]) + _LIST_BYTES)
-    is_done = LIBRARY is not None and LIBRARY.ledger_describe_transfers(*inputs, *output.arguments)
-    return output.written if is_done else None
+    output = Output(2 * len(inputs[0]) + len(template) * len(decisions) + _LIST_BYTES)
+    details = array("I", positions).tobytes(), template, today.encode()
+    if LIBRARY is None or not LIBRARY.ledger_describe_transfers(
+        *inputs, *details, *output.arguments
+    ):
+        return [None] * len(decisions)
+    return _DESCRIPTIONS.decode(output.written)
 
 
 def _scan(inputs: tuple[bytes, bytes, int], *, are_decided: bool) -> tuple[int, list[str]]:

@@ -36,7 +36,6 @@ class AppliedBooks(Books, Protocol):
 
 class _Unapplied(NamedTuple):
     block: Block
-    ids: set[bytes]
     changes: BlockChanges
 
 
@@ -99,39 +98,37 @@ class Tail:
         """Check the next block's ids and decisions, and append it. Raises InvalidBlockError."""
         chain_format = self._log.roster.format_at(block.index - 1)
         changes = check_decisions(block, self, chain_format=chain_format, cache=self.cached_states)
-        listed = transaction_ids(block.transactions)
-        ids = unique_ids(listed)
+        ids = unique_ids(changes.ids, len(block.transactions))
         shared = ids & self._ids
-        reused = min(shared) if shared else self._applied.first_recorded(listed)
+        reused = min(shared) if shared else self._applied.first_recorded(changes.ids)
         if reused is not None:
             detail = f"the id {UUID(bytes=reused)} is already recorded"
             raise InvalidBlockError(Rule.DUPLICATE, detail)
-        self.append(block, changes, ids)
+        self.append(block, changes)
 
-    def append(self, block: Block, changes: BlockChanges, ids: set[bytes] | None = None) -> None:
-        """Append the next block with its changes, and with its ids if the caller has them."""
+    def append(self, block: Block, changes: BlockChanges) -> None:
+        """Append the next block with its changes."""
         assert block.index == self._applied_index + len(self._blocks) + 1, "the tail has no gaps"
-        ids = ids or set(transaction_ids(block.transactions))
-        self._blocks.append(_Unapplied(block, ids, changes))
-        self._ids |= ids
+        self._blocks.append(_Unapplied(block, changes))
+        self._ids.update(changes.ids)
         self._accounts.update(changes.states)
 
-    def take_applied(self, block: Block) -> dict[str, bytes]:
-        """Remove the block that is being applied, and return the encoded accounts it changes."""
+    def take_applied(self, block: Block) -> tuple[list[bytes], dict[str, bytes]]:
+        """Remove the block that is being applied. Return its ids and the accounts it changes."""
         assert block.index == self._applied_index + 1, "blocks are applied in order"
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
-            return states_in(block.transactions)
-        _, ids, changes = self._blocks.popleft()
+            return transaction_ids(block.transactions), states_in(block.transactions)
+        changes = self._blocks.popleft().changes
         if not self._blocks:
             self._clear()
-            return changes.states
-        self._ids -= ids
+            return changes.ids, changes.states
+        self._ids.difference_update(changes.ids)
         for name, state in changes.states.items():
             if self._accounts[name] is state:
                 del self._accounts[name]
-        return changes.states
+        return changes.ids, changes.states
 
     def _clear(self) -> None:
         self._blocks.clear()

@@ -7,12 +7,14 @@ every error, or `transfer_view`. Tests hold both paths equal.
 
 from __future__ import annotations
 
+from itertools import chain, groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.amounts import canonical_amount
-from bitnexus.consensus.accounts.fast_path import count_simple, describe_transfers
+from bitnexus.consensus.accounts.fast_path import GAP, count_simple, describe_transfers
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER
 from bitnexus.node.account_types import Transfer
@@ -21,13 +23,13 @@ from bitnexus.node.input.account_requests import NewTransfer, NewTransferBatch
 from bitnexus.node.input.exact_numbers import are_exact
 from bitnexus.node.input.operations import id_of_key
 from bitnexus.node.input.times import time_text
-from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_texts
+from bitnexus.node.input.uuid7 import new_transaction_ids
 from bitnexus.node.outcomes import Decided
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.node.outcomes import Outcome, Receipt
+    from bitnexus.node.outcomes import Outcome
 
 _MAX_SEPARATORS: Final = 30_000
 """Limits the JSON values in a batch, so that decoding it takes only a few milliseconds."""
@@ -38,15 +40,9 @@ _BATCH_DECODER: Final = msgspec.json.Decoder(NewTransferBatch)
 _JSON_ENCODER: Final = msgspec.json.Encoder()
 _FAILURES: Final = (*DECODE_ERRORS, ValueError, OverflowError)
 
-
-_DESCRIPTIONS: Final[msgspec.msgpack.Decoder[list[Any]]] = msgspec.msgpack.Decoder(
-    list[tuple[bytes, str | None, str | None, str | None, Any] | None]
+_PLACEHOLDERS: Final[dict[str, Any]] = dict.fromkeys(
+    ("id", "postings", "position", "date", "memo", "reference", "metadata"), msgspec.Raw(GAP)
 )
-_PLACEHOLDERS: Final[dict[str, Any]] = {
-    "id": msgspec.Raw(b'"%b"'),
-    "position": msgspec.Raw(b"%d"),
-    **dict.fromkeys(("postings", "date", "memo", "reference", "metadata"), msgspec.Raw(b"%b")),
-}
 """The fields of a `Transfer` that differ between the transfers of one block."""
 
 
@@ -74,42 +70,32 @@ def read_simple_singles(bodies: Sequence[bytes]) -> list[bytes] | None:
 def posted_bodies(outcomes: Sequence[Outcome]) -> list[bytes | None]:
     """Return the JSON of `transfer_view` without a scope for each posted simple transfer."""
     decided = [outcome for outcome in outcomes if type(outcome) is Decided]
-    described = describe_transfers([outcome.decision for outcome in decided])
-    if described is None or len(decided) < len(outcomes):
+    if len(decided) < len(outcomes):
         return [None] * len(outcomes)
-    receipts = [outcome.receipt for outcome in decided]
-    ids = map(str.encode, uuid_texts([receipt.id for receipt in receipts]))
-    bodies: list[bytes | None] = []
-    index, template, today, encode = None, b"", "", _JSON_ENCODER.encode
-    defaults: tuple[bytes, ...] = ()
-    for text, receipt, found in zip(ids, receipts, _DESCRIPTIONS.decode(described), strict=True):
-        if found is None:
-            bodies.append(None)
-            continue
-        if receipt.index != index:
-            index, template = receipt.index, _template(receipt)
-            today = time_text(receipt.timestamp_us)[:_DATE_LENGTH]
-            defaults = encode(today), b"null", b"null", b"null"
-        postings, date, memo, reference, metadata = found
-        if date is memo is reference is metadata is None:
-            bodies.append(template % (text, postings, receipt.position, *defaults))
-        else:
-            details = map(encode, (date or today, memo, reference, metadata))
-            bodies.append(template % (text, postings, receipt.position, *details))
-    return bodies
+    blocks = groupby(decided, attrgetter("receipt.index"))
+    return list(chain.from_iterable(_bodies_of_block(list(block)) for _, block in blocks))
 
 
-def _template(receipt: Receipt) -> bytes:
-    """Return the JSON of a posted transfer in the receipt's block, with `_PLACEHOLDERS`."""
-    transfer = Transfer(
+def _bodies_of_block(outcomes: list[Decided]) -> list[bytes | None]:
+    receipt, encode = outcomes[0].receipt, _JSON_ENCODER.encode
+    timestamp = time_text(receipt.timestamp_us)
+    template = Transfer(
         kind=_KIND,
         status="posted",
         index=receipt.index,
         block_hash=receipt.block_hash.hex(),
-        timestamp=time_text(receipt.timestamp_us),
+        timestamp=timestamp,
         **_PLACEHOLDERS,
     )
-    return _JSON_ENCODER.encode(transfer)
+    described = describe_transfers(
+        [outcome.decision for outcome in outcomes],
+        [outcome.receipt.position for outcome in outcomes],
+        encode(template),
+        timestamp[:_DATE_LENGTH],
+    )
+    return [
+        one[1].replace(GAP, encode(one[0])) if isinstance(one, tuple) else one for one in described
+    ]
 
 
 def _encode_all(text: bytes, decoded: object, transfers: list[NewTransfer]) -> list[bytes] | None:

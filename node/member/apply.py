@@ -30,9 +30,9 @@ class BlockApplier:
         """Call `on_settled` with True if this membership block commits, or False if it is lost."""
         self._changes.append((block, on_settled))
 
-    def apply(self, block: Block) -> int:
-        """Apply the next committed block and return its number of transactions."""
-        ids = self._recent.add(block)
+    def apply(self, block: Block, ids: list[bytes]) -> int:
+        """Apply the next committed block, given its ids, and return their number."""
+        self._recent.add(block, ids)
         if self._recent.duplicate is not None:
             self._raft.raise_alarm(str(self._recent.duplicate))
         if self._changes:

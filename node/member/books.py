@@ -285,7 +285,7 @@ class MemberBooks:
             self._tail.append(
                 raft.propose((*changes.records, *changes.decisions.values())), changes
             )
-        return [*map(transaction_id, changes.records), *changes.decisions]
+        return changes.ids
 
     def forged(self, requests: Mapping[bytes, bytes]) -> list[bytes] | None:
         """Return the ids of the requests with an invalid signature, or None to be called again.
@@ -322,9 +322,11 @@ class MemberBooks:
         """Search the holds from the start, because the index or the leader has changed."""
         self._expired_through, self._next_holds = b"", None
 
-    def apply(self, block: Block) -> None:
-        """Advance the applied state to the next committed block."""
-        self.applied.apply(self._tail.take_applied(block))
+    def apply(self, block: Block) -> list[bytes]:
+        """Advance the applied state to the next committed block, and return the block's ids."""
+        ids, states = self._tail.take_applied(block)
+        self.applied.apply(states)
+        return ids
 
     def _read(self, place: Place) -> bytes:
         log = self._raft.log

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.consensus.block import transaction_ids
-from bitnexus.consensus.decisions import is_decision, records_request
+from bitnexus.consensus.decisions import is_decision, operations_in
 from bitnexus.node.member.build_outcome import receipts, recorded_outcome, timed_out
 from bitnexus.node.outcomes import Accepted, Decided, Outcome, Refusal, Wait
 
@@ -275,13 +275,14 @@ class PendingSubmissions:
             return entry.transactions[entry.slot_of(transaction_id)]
         return None if entry is None else entry.waiters[0].raw
 
-    def note_queued(self, transaction_id: bytes) -> None:
-        """Record that this member queued an id as leader. A later leader may still commit it."""
-        entry = self._entries[transaction_id]
-        if isinstance(entry, _Entry):
-            entry.is_traceable = False
-        else:
-            self._forwards.pop(transaction_id, None)
+    def note_queued(self, *ids: bytes) -> None:
+        """Record that this member queued ids as leader. A later leader may still commit them."""
+        for transaction_id in ids:
+            entry = self._entries[transaction_id]
+            if isinstance(entry, _Entry):
+                entry.is_traceable = False
+            else:
+                self._forwards.pop(transaction_id, None)
 
     def note_forward(self, transaction_id: bytes, number: int) -> None:
         """Record that an id is being forwarded in batch `number`."""
@@ -322,7 +323,7 @@ class PendingSubmissions:
         owners = list(map(self._entries.get, own_ids))
         own_raws = tuple(submission.transactions[slot : slot + len(raws)])
         are_decided = is_decision(raws[0])
-        are_same = all(map(records_request, raws, own_raws)) if are_decided else raws == own_raws
+        are_same = own_raws == (operations_in(raws) if are_decided else raws)
         if owners.count(submission) < len(owners) or not are_same:
             for place, one in enumerate(own_ids, position):
                 self._settle_one(block, one, place)

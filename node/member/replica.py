@@ -620,8 +620,7 @@ class Replica:
             if self._leadership is None:
                 self._send(Envelope(self._leader, Channel.BULK, self._forward_queue.whole(part)))
                 continue
-            for transaction_id in part:
-                self._pending.note_queued(transaction_id)
+            self._pending.note_queued(*part)
             new = part
             if not (self._dedup.unapplied.isdisjoint(part) and self._mempool.is_disjoint(part)):
                 new = {one: raw for one, raw in part.items() if not self._dedup.is_in_flight(one)}
@@ -665,8 +664,7 @@ class Replica:
 
     def _apply(self, block: Block) -> None:
         before = len(self._pending)
-        self.books.apply(block)
-        count = self._applier.apply(block)
+        count = self._applier.apply(block, self.books.apply(block))
         self.transactions_applied += count
         left = len(self._pending)
         self.transactions_answered += before - left

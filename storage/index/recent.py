@@ -253,10 +253,10 @@ class RecentIndex:
     def __contains__(self, transaction_id: bytes) -> bool:
         return transaction_id in self._places
 
-    def add(self, block: Block) -> list[bytes]:
-        """Append the next block to the window and return its transaction ids."""
+    def add(self, block: Block, ids: list[bytes] | None = None) -> list[bytes]:
+        """Append the next block to the window and return its ids, which the caller may supply."""
         assert self.last_index in {None, block.index - 1}, "the window has no gaps"
-        ids = ids_of(block)
+        ids = ids or ids_of(block)
         start = block.index << POSITION_BITS
         places = range(start, start + len(ids))
         own, known = ids, len(self._places)

@@ -198,4 +198,4 @@ def test_the_changes_of_a_block_can_be_read_without_the_rules(books):
 
 def test_an_id_may_occur_only_once_in_a_block():
     with pytest.raises(InvalidBlockError, match="occurs twice"):
-        unique_ids([bytes(16), bytes(16)])
+        unique_ids([bytes(16), bytes(16)], 2)

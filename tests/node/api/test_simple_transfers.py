@@ -14,8 +14,10 @@ from bitnexus.node.api.account_reads import cached_account_reply
 from bitnexus.node.api.operation_decoder import read_operation
 from bitnexus.node.api.simple_transfers import posted_bodies, read_simple_batch, read_simple_singles
 from bitnexus.node.input.account_requests import NewTransfer, encode_transfer
+from bitnexus.node.input.operations import open_operation, simple_postings, transfer_operation
 from bitnexus.node.outcomes import Decided, Receipt
 from bitnexus.node.runtime.account_views import Recorded, account_view, transfer_view
+from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.test_fast_path import SEEDS, decided, make_books, make_requests
 
 pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so there is no fast path")
@@ -115,6 +117,18 @@ def test_both_ways_build_the_same_response(seed):
     assert pairs
     for outcome, body in pairs:
         assert encode_exact(transfer_view(Recorded.of(outcome), None)) == body
+
+
+def test_both_ways_escape_every_character_alike():
+    text = "".join(map(chr, range(1, 0x90))) + "\u2028\U0010ffff"
+    books = MemoryBooks()
+    opened = (open_operation(one, currency="EUR", floor=None) for one in ("a", text))
+    books.follow(books.decide(*opened))
+    postings = simple_postings("a", text, "1", "EUR")
+    request = transfer_operation(postings, memo=text, reference=text, metadata={text: text})
+    (raw,), _ = decided([request], books)
+    outcome = Decided(Receipt(raw[3:19], 7, 1_999, bytes(32), 0), raw)
+    assert [encode_exact(transfer_view(Recorded.of(outcome), None))] == posted_bodies([outcome])
 
 
 @pytest.mark.parametrize("seed", range(10))

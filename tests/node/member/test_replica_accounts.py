@@ -7,8 +7,11 @@ from uuid import UUID
 import pytest
 
 from bitnexus.consensus.accounts import rules
-from bitnexus.consensus.accounts.results import count_plain, decode_decision
+from bitnexus.consensus.accounts.blocks import BlockState
+from bitnexus.consensus.accounts.operations import decode_operation
+from bitnexus.consensus.accounts.results import count_plain, decode_decision, encode_result
 from bitnexus.consensus.messages import Append, Forward
+from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.operations import (
     conditional_record,
     follow_up_operation,
@@ -256,6 +259,19 @@ def seal_a_recorded_id(bank, _monkeypatch):
     bank.leader.raft.propose([transaction(1)])
 
 
+def seal_a_transfer_twice(bank, _monkeypatch):
+    payment, raft = pay("bank", "ada", "1"), bank.leader.raft
+    state = BlockState(bank.leader.books.applied, [], 0)
+    decisions = []
+    for _ in range(2):
+        operation = decode_operation(payment)
+        verdict, results = state.decide(operation)
+        parts = [bytes(16) + data for data in (payment, *map(encode_result, results))]
+        decisions.append(ENCODER.encode((operation.id, verdict, parts)))
+        state.changes.add(decisions[-1], operation, results, is_accepted=True)
+    raft.propose(decisions)
+
+
 def seal_an_overdraft(bank, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(rules, "_check_floors", lambda _changes: None)
@@ -265,7 +281,11 @@ def seal_an_overdraft(bank, monkeypatch):
 
 @pytest.mark.parametrize(
     ("fault", "cause"),
-    [(seal_a_recorded_id, "is already recorded"), (seal_an_overdraft, "'insufficient_funds'")],
+    [
+        (seal_a_recorded_id, "is already recorded"),
+        (seal_a_transfer_twice, "occurs twice"),
+        (seal_an_overdraft, "'insufficient_funds'"),
+    ],
 )
 def test_a_leader_with_an_invalid_block_is_replaced(bank, monkeypatch, fault, cause):
     faulty = bank.leader
