@@ -187,6 +187,7 @@ async def _write_entries(
         page_size=_PAGE_ROWS,
     )
     head, count = await anext(pages), 0  # create the file only after the first response
+    title = tables.title_of(head, wanted.first, wanted.last)
 
     async def entries() -> AsyncIterator[StatementRow]:
         nonlocal count
@@ -199,18 +200,16 @@ async def _write_entries(
             page = await anext(pages, None)
 
     async def rows() -> AsyncIterator[Sequence[tables.Cell]]:
-        yield tables.balance_cells(head, is_opening=True)
+        yield tables.balance_cells(head, title, is_opening=True)
         async for entry in entries():
             yield tables.account_cells(entry)
-        yield tables.balance_cells(head, is_opening=False)
+        yield tables.balance_cells(head, title, is_opening=False)
 
     with new_output(wanted.output) as stream:
         if as_json:
             async for entry in entries():
                 stream.write(encode_exact(entry) + b"\n")
         elif wanted.form in {None, "table"}:
-            period = f"{wanted.first or 'the beginning'} to {wanted.last or 'the end'}"
-            title = f"{account} in {head.currency}, from {period}, {tables.basis_of(head)}"
             stream.write(f"{printable(title)}\n".encode())
             await _write_rows(
                 stream, _SHOWN, (_shown(row, head.by) async for row in rows()), wanted
@@ -224,7 +223,7 @@ def _shown(row: Sequence[tables.Cell], by: str) -> list[tables.Cell]:
     """Select the cells of the table. Its `date` is the date or time by which it is sorted."""
     cells = dict(zip(tables.ACCOUNT_COLUMNS, row, strict=True))
     if not cells["transfer"]:
-        cells["memo"] = ""  # the title names the basis
+        cells["memo"] = ""  # the title is above the table
     if by == "time":
         cells["date"] = cells["recorded"]
     return [cells[name] for name in _SHOWN]

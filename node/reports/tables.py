@@ -38,10 +38,13 @@ _FORMULA: Final = re.compile(r"(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uf
 _DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
-def basis_of(statement: Statement) -> str:
-    """Describe how a statement's period was selected."""
+def title_of(statement: Statement, first: str | None, last: str | None) -> str:
+    """Name a statement's account and period, and describe how the period was selected."""
     basis = "booking date" if statement.by == "date" else "recording time"
-    return f"by {basis}, time zone {statement.time_zone}"
+    return (
+        f"{statement.account} in {statement.currency}, from {first or 'the beginning'} "
+        f"to {last or 'the end'}, by {basis}, time zone {statement.time_zone}"
+    )
 
 
 def account_cells(row: StatementRow) -> tuple[Cell, ...]:
@@ -52,12 +55,12 @@ def account_cells(row: StatementRow) -> tuple[Cell, ...]:
     return (*when, *(text or "" for text in texts), *amounts, row.transfer or "")
 
 
-def balance_cells(statement: Statement, *, is_opening: bool) -> tuple[Cell, ...]:
-    """Return the cells of `ACCOUNT_COLUMNS` for the opening or the closing balance."""
+def balance_cells(statement: Statement, title: str, *, is_opening: bool) -> tuple[Cell, ...]:
+    """Return the cells of `ACCOUNT_COLUMNS` for a balance. Its `memo` is the title."""
     label, amounts = "closing balance", (statement.closing_balance, statement.closing_held)
     if is_opening:
         label, amounts = "opening balance", (statement.opening_balance, statement.opening_held)
-    return ("", "", label, "", "", basis_of(statement), "", "", *amounts, statement.currency, "")
+    return ("", "", label, "", "", title, "", "", *amounts, statement.currency, "")
 
 
 def record_date(item: HistoryItem, zone: dt.tzinfo) -> dt.date:

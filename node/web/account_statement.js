@@ -49,7 +49,7 @@ function Statement({ name, period, cluster }) {
   const [extend, isExtending, extendProblem] = useAction(async () => setLonger(await readRows(name, period, data, MAX_PRINTED_ROWS)));
   const [save, isSaving, saveProblem] = useAction(async () => {
     const statement = await readRows(name, period, data, Infinity, setProgress);
-    saveFile(`statement-${fileName(name)}.csv`, statementCsv(statement), "text/csv;charset=utf-8");
+    saveFile(`statement-${fileName(name)}.csv`, statementCsv(statement, period), "text/csv;charset=utf-8");
   });
   const problem = extendProblem ?? saveProblem;
   if (!data) return html`<${Title} kind="Statement"><bdi>${name}</bdi><//><${QueryResult} of=${first} />`;

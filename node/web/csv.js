@@ -15,9 +15,10 @@ const FORMULA = /(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])/g;
 export const recordsCsv = (rows, zone) => csvOf([RECORD_COLUMNS, ...rows.map((row) => [...recordCells(row), bookingDate(row, zone)]).reverse()]);
 
 /** Return the CSV text for an account's statement, whose `rows` must be complete. */
-export function statementCsv(statement) {
+export function statementCsv(statement, { from, to }) {
   const basis = `by ${statement.by === "date" ? "booking date" : "recording time"}, time zone ${statement.time_zone}`;
-  const balance = (end) => ["", "", `${end} balance`, "", "", basis, "", "", statement[`${end}_balance`], statement[`${end}_held`], statement.currency, ""];
+  const title = asText(`${statement.account} in ${statement.currency}, from ${from || "the beginning"} to ${to || "the end"}, ${basis}`);
+  const balance = (end) => ["", "", `${end} balance`, "", "", title, "", "", statement[`${end}_balance`], statement[`${end}_held`], statement.currency, ""];
   return csvOf([ACCOUNT_COLUMNS, balance("opening"), ...statement.rows.map(accountCells), balance("closing")]);
 }
 

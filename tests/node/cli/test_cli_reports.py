@@ -71,7 +71,8 @@ def test_csv_and_xlsx_have_the_same_rows_and_keep_text(command, payer, tmp_path)
         command(f"statement {payer} --from 2020-03-04 --output {tmp_path / name}")
     opening, *rows, closing = sheet_rows(tmp_path / "march.XLSX")
     assert ("opening balance", -1.5) == (opening["kind"], opening["balance"])
-    assert "by booking date, time zone UTC" == opening["memo"]
+    title = "payer in EUR, from 2020-03-04 to the end, by booking date, time zone UTC"
+    assert title == opening["memo"] == closing["memo"]
     assert ("closing balance", -1.5 * len(TEXTS)) == (closing["kind"], closing["balance"])
     assert [(text,) * 3 for text in TEXTS[-2::-1]] == [
         (row["counterparty"], row["memo"], row["reference"]) for row in rows
@@ -85,6 +86,13 @@ def test_csv_and_xlsx_have_the_same_rows_and_keep_text(command, payer, tmp_path)
         (line["date"], line["balance"], line["transfer"]) for line in lines
     ]
     assert ["'-2", "'@SUM(A1)", "'=1+1"] == [line["memo"] for line in lines[-3:]]
+
+
+def test_a_csv_statement_names_its_account_and_period_as_text(command, payer):
+    written = command("statement --format csv --from 2020-03-01 --to 2020-03-31 =1+1").stdout
+    opening, row, _ = csv_rows(written.lstrip("\ufeff"))
+    assert opening["memo"].startswith("'=1+1 in EUR, from 2020-03-01 to 2020-03-31, by booking")
+    assert payer == row["counterparty"]
 
 
 @pytest.mark.parametrize(
