@@ -156,6 +156,8 @@ def cached_account_reply(node: Node, name: str) -> Reply | None:
         closed=state.closed,
         version=state.version,
         read_index=node.applied_index,
+        keys=[key.hex() for key in state.signers.keys] if state.signers else [],
+        threshold=state.signers.threshold if state.signers else 0,
     )
     return Reply(_OK, encode_exact(account))
 

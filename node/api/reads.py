@@ -54,7 +54,7 @@ from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.limits.fair_scheduling import NoSlotError
 from bitnexus.node.outcomes import HistoryRow, Selection
 from bitnexus.node.rights import Right
-from bitnexus.node.runtime.account_views import raise_decline
+from bitnexus.node.runtime.account_views import raise_decline, signers_of
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -226,13 +226,15 @@ async def _transaction_reply(
     await barrier(api.node, request.query)
     status = await api.node.lookup(identifier)
     receipt, raw = status.receipt, None
+    signers: tuple[str, ...] = ()
     if status.decision is not None:
-        raw = decode_decision(status.decision).record
+        decision = decode_decision(status.decision)
+        raw, signers = decision.record, tuple(signers_of(decision))
     elif receipt is not None:
         async with slot(api.pages, request, request.query.integer("timeout_ms")):
             raw = (await api.node.block(receipt.index)).transactions[receipt.position]
     if receipt and raw and (users is None or decode_transaction(raw).user_id in users):
-        row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us)
+        row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us, signers)
         return json_reply(_OK, history_item(row))
     text = uuid_text(identifier)
     detail = f"no committed transaction was found for the id {text}"

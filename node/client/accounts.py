@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar, Unpack, cast
 
 import msgspec
 
-from bitnexus.consensus.accounts import operations as terms
 from bitnexus.node.account_types import (
     Account,
     AccountPage,
@@ -51,7 +50,7 @@ from bitnexus.node.client.outcomes import (
     validating,
 )
 from bitnexus.node.client.retrying import OutOfTimeError, Request, failure_of, worse_of
-from bitnexus.node.client.write_requests import body_of, route_of
+from bitnexus.node.client.write_requests import body_of, operation_of, route_of
 from bitnexus.node.input import operations
 from bitnexus.node.input.account_requests import (
     NewTransfer,
@@ -449,7 +448,7 @@ class AccountCalls(HttpCalls):
         if self._drafts is not None:
             self._drafts.append((raw, key))
             return cast("_Result", None)
-        body, route = body_of(raw, key), route_of(terms.decode_operation(raw))
+        body, route = body_of(raw, key), route_of(operation_of(raw))
         request = Request(*route, msgspec.json.encode(body), is_timed=True)
         attempts = self._attempts(timeout_s)
         try:

@@ -12,6 +12,7 @@ import functools
 import os
 import threading
 import weakref
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     )
 
     from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.input.signing import SignerLike
 
 Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")
@@ -222,6 +224,7 @@ class Ledger:
         token: str | None = None,
         ca_file: str | None = None,
         cluster_id: HashLike | None = None,
+        signer: SignerLike = None,
     ) -> None:
         """Accept a list of node URLs or a comma-separated string. Raises UsageError."""
         self._make = functools.partial(
@@ -233,6 +236,9 @@ class Ledger:
             token=token,
             ca_file=ca_file,
             cluster_id=cluster_id,
+            signer=list(signer)
+            if isinstance(signer, Iterator)
+            else signer,  # a fork reads it again
         )
         self._client = self._make()
         self._thread: _LoopThread | None = None
@@ -280,6 +286,8 @@ class Ledger:
     capture = _blocking(LedgerClient.capture)
     void = _blocking(LedgerClient.void)
     reverse = _blocking(LedgerClient.reverse)
+    prepare = _blocking(LedgerClient.prepare)
+    submit_prepared = _blocking(LedgerClient.submit_prepared)
     account = _blocking(LedgerClient.account)
     accounts = _iterating(LedgerClient.accounts)
     entries = _iterating(LedgerClient.entries)

@@ -24,6 +24,19 @@ class InvalidContentError(UsageError, InvalidTransactionError):
     """The transaction is invalid and was not sent. `field` names the invalid field."""
 
 
+class MissingSignaturesError(UsageError):
+    """A prepared request was not sent, because `account` needs `missing` more of its `keys`."""
+
+    def __init__(self, account: str, missing: int, keys: list[str]) -> None:
+        super().__init__(
+            f"account {account!r} needs {missing} more signature{'s' * (missing > 1)}, so the"
+            f" request was not sent. These keys can still sign: {', '.join(keys)}"
+        )
+        self.account = account
+        self.missing = missing
+        self.keys = keys
+
+
 class RejectedError(LedgerClientError):
     """The ledger rejected the request and recorded nothing. `problem` has the details."""
 

@@ -43,7 +43,7 @@ class HttpCalls:
     _http: HttpNodes | None
     _timeout_s: float
     _pin: ClusterPin
-    _signers: KeyedSigners = {}  # noqa: RUF012 - never modified
+    _signers: KeyedSigners
 
     async def _sign(self, raws: list[bytes], timeout_s: float | None) -> list[bytes]:
         """Add the client's signatures. Call this before the first attempt, and never in a retry."""

@@ -41,7 +41,7 @@ from bitnexus.node.api.shapes import (
     UserPage,
     read_outcome,
 )
-from bitnexus.node.client.accounts import AccountCalls
+from bitnexus.node.client.approval_calls import ApprovalCalls
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.coalescing import Coalescer
 from bitnexus.node.client.environment import (
@@ -94,6 +94,8 @@ from bitnexus.node.client.outcomes import (
     checked,
     has_outcomes,
     lost,
+    record_operation,
+    validating,
     with_id,
     without_key,
 )
@@ -106,8 +108,10 @@ from bitnexus.node.client.retrying import (
     check_token,
 )
 from bitnexus.node.client_keys import parse_key
+from bitnexus.node.input.account_requests import check_batch_size
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
 from bitnexus.node.input.operations import UNCHANGED, Unchanged
+from bitnexus.node.input.signing import SignerLike, keyed_signers, listed_signatures
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
@@ -157,7 +161,7 @@ _ADDED_AT_ONCE: Final = 10_000
 _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
-class LedgerClient(AccountCalls, ProofCalls):
+class LedgerClient(ApprovalCalls, ProofCalls):
     """An asyncio ledger client with failover. Use it with `async with`, on one event loop.
 
     Proxy settings in the environment are ignored.
@@ -172,6 +176,8 @@ class LedgerClient(AccountCalls, ProofCalls):
         ca_file: The CA certificates to trust. Defaults to SSL_CERT_FILE, then to the system's.
         cluster_id: Use only nodes of this cluster. Defaults to BITNEXUS_CLUSTER_ID for URLs in
             BITNEXUS_NODES, and otherwise to the cluster of the first node that responds.
+        signer: One or several signers, such as `FileSigner`, that sign every write. Signed writes
+            use HTTP. Also set `cluster_id`, or a node chooses the cluster for which they sign.
     """
 
     def __init__(
@@ -184,6 +190,7 @@ class LedgerClient(AccountCalls, ProofCalls):
         token: str | None = None,
         ca_file: str | None = None,
         cluster_id: HashLike | None = None,
+        signer: SignerLike = None,
     ) -> None:
         if urls is None:
             urls = environment_urls()
@@ -203,11 +210,12 @@ class LedgerClient(AccountCalls, ProofCalls):
             None if cluster_id is None else as_hash("cluster_id", cluster_id).hex()
         )
         try:
-            self._prepare(urls, attempt_timeout_s, client_key, token, ca_file)
+            self._signers = keyed_signers(signer)
+            self._create_transports(urls, attempt_timeout_s, client_key, token, ca_file)
         except (ValueError, TypeError) as error:
             raise UsageError(str(error)) from error
 
-    def _prepare(
+    def _create_transports(
         self,
         urls: Sequence[str],
         attempt_timeout_s: float,
@@ -297,9 +305,10 @@ class LedgerClient(AccountCalls, ProofCalls):
                 id=given, key=key, user_id=user_id, kind=kind, payload=payload, if_last=last
             )
         )
+        if last is not UNSET or self._signers or self._drafts is not None:
+            # Only HTTP accepts operations, and they limit the size of a batch.
+            return await self._decide(record_operation(new), key, Receipt, timeout_s)
         raw = canonical_bytes(new)
-        if last is not UNSET:  # only HTTP has conditions, and they limit the size of a batch
-            return await self._record_one(as_recorded(new, raw), self._attempts(timeout_s))
         if self._ports is not None:
             assert isinstance(new.id, UUID)
             return await self._ports.record(raw, new.id, self._attempts(timeout_s, self._ports))
@@ -343,8 +352,8 @@ class LedgerClient(AccountCalls, ProofCalls):
         """Record up to 10,000 transactions or 8 MiB, and return the receipts in the same order.
 
         A batch is not atomic: if some transactions are rejected, the others are still recorded. A
-        transaction without an `id` or a `key` gets a new id. A batch with an `if_last` keeps its
-        order and is limited to 2,000 transactions or 1 MiB.
+        transaction without an `id` or a `key` gets a new id. A batch with an `if_last` or a
+        signature keeps its order and is limited to 2,000 transactions or 1 MiB.
 
         Raises:
             InvalidContentError: a transaction is invalid. Nothing was sent.
@@ -356,8 +365,14 @@ class LedgerClient(AccountCalls, ProofCalls):
     async def _record_batch(
         self, batch: PendingBatch, timeout_s: float | None = None
     ) -> list[Receipt]:
-        has_condition = any(new.if_last is not UNSET for new in batch.open.values())
-        ports = None if has_condition else self._ports
+        if self._signers:
+            with validating():
+                check_batch_size("transactions", len(batch.open))
+            raws = await self._sign(list(map(record_operation, batch.open.values())), timeout_s)
+            for (position, new), raw in zip(batch.open.items(), raws, strict=True):
+                batch.open[position] = replace(new, signatures=listed_signatures(raw))
+        needs_http = any(new.if_last is not UNSET or new.signatures for new in batch.open.values())
+        ports = None if needs_http else self._ports
         attempts = self._attempts(timeout_s, ports)
         send = self._send_open if ports is None else ports.send_open
         while batch.open:

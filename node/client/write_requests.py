@@ -8,8 +8,20 @@ from uuid import UUID
 import msgspec
 
 from bitnexus.consensus.accounts import operations as terms
+from bitnexus.consensus.decisions import OPERATION_MARK
+from bitnexus.consensus.transaction import decode_transaction
 from bitnexus.node.client.http_calls import LEDGER_PATH, path_segment
 from bitnexus.node.input.signing import listed_signatures
+
+
+def operation_of(raw: bytes) -> terms.Operation:
+    """Decode an operation, or a plain record as an operation without signatures."""
+    if raw.startswith(OPERATION_MARK):
+        return terms.decode_operation(raw)
+    record = decode_transaction(raw)
+    return terms.Operation(
+        record.id, record.user_id, record.kind, record.payload, terms.Record(), ()
+    )
 
 
 def route_of(operation: terms.Operation) -> tuple[str, str]:
@@ -32,7 +44,7 @@ def body_of(raw: bytes, key: str | None) -> dict[str, Any]:
 
     It includes the key, because a scoped token may send a derived id only with its key.
     """
-    operation = terms.decode_operation(raw)
+    operation = operation_of(raw)
     wanted, payload = operation.terms, msgspec.msgpack.decode(operation.payload)
     body: dict[str, Any] = {"id": UUID(bytes=operation.id), "key": key}
     if isinstance(wanted, terms.Movement):

@@ -134,10 +134,12 @@ async def test_every_read_of_a_record_shows_its_signers(books):
     low, high = receipts[0]["index"], receipts[2]["index"]
     blocks = [await books.read(f"blocks/{index}") for index in range(low, high + 1)]
     filtered = await events(books, low, high, token="old", user_prefix=ada)
+    found = [await books.read(f"transactions-by-id/{one['id']}") for one in receipts]
     for pages in (
         blocks,
         filtered,
         [await books.read(f"transactions/{ada}", order="asc")],
+        [{"transactions": found}],
     ):
         shown = [one.get("signers") for page in pages for one in page["transactions"]]
         assert [[ONE, TWO], [THREE], None] == shown

@@ -91,6 +91,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.errors import (
         LedgerFullError as LedgerFullError,
     )
+    from bitnexus.node.client.errors import MissingSignaturesError as MissingSignaturesError
     from bitnexus.node.client.errors import (
         NoHttpError as NoHttpError,
     )
@@ -122,6 +123,7 @@ if TYPE_CHECKING:
         UsageError as UsageError,
     )
     from bitnexus.node.client.ledger import LedgerClient as LedgerClient
+    from bitnexus.node.client.prepared import Prepared as Prepared
     from bitnexus.node.config import (
         ConfigError as ConfigError,
     )
@@ -135,6 +137,9 @@ if TYPE_CHECKING:
     from bitnexus.node.identity import IdentityError as IdentityError
     from bitnexus.node.input.account_requests import NewPosting as NewPosting
     from bitnexus.node.input.account_requests import NewTransfer as NewTransfer
+    from bitnexus.node.input.signing import FileSigner as FileSigner
+    from bitnexus.node.input.signing import Signer as Signer
+    from bitnexus.node.json_types import NewSignature as NewSignature
     from bitnexus.node.outcomes import (
         BehindError as BehindError,
     )
@@ -238,10 +243,13 @@ _NAMES: Final = {
     "ReceiptLookup RecordedTransaction Total TotalsPage Verdict",
     "node.client.ledger": "LedgerClient",
     "node.client.blocking": "Ledger",
+    "node.client.prepared": "Prepared",
+    "node.input.signing": "FileSigner Signer",
+    "node.json_types": "NewSignature",
     "node.client.errors": "AccessError BatchError ChangeRefusedError ClusterMismatchError "
     "ConflictError InvalidContentError LedgerClientError LedgerFullError NoHttpError NotFoundError "
     "NotProvedError PositionError ProtocolError RejectedError UnavailableError "
-    "UnknownChangeFateError UnknownOutcomeError UsageError",
+    "MissingSignaturesError UnknownChangeFateError UnknownOutcomeError UsageError",
     "node.config": "ConfigError NodeConfig load_config",
     "node.files.folder_lock": "DataFolderInUseError",
     "node.identity": "IdentityError",

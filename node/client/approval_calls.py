@@ -1,0 +1,131 @@
+"""The methods of `LedgerClient` that prepare a write for offline approval, and submit it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from copy import copy
+from decimal import Decimal
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any, Final
+
+from bitnexus.consensus.accounts import operations as terms
+from bitnexus.node.account_types import Account, DeclinedError, Posting, Transfer
+from bitnexus.node.api.problem_kinds import ProblemKind, make_problem
+from bitnexus.node.api.shapes import Receipt, ReceiptLookup
+from bitnexus.node.client.accounts import AccountCalls
+from bitnexus.node.client.errors import (
+    AccessError,
+    ClusterMismatchError,
+    MissingSignaturesError,
+    NotFoundError,
+    UsageError,
+)
+from bitnexus.node.client.http_calls import LEDGER_PATH
+from bitnexus.node.client.write_requests import operation_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.node.client.prepared import Prepared
+
+_WRITES: Final = (
+    *("record_transaction", "open_account", "update_account"),
+    *("transfer", "capture", "void", "reverse"),
+)
+
+
+class ApprovalCalls(AccountCalls):
+    """The offline approval methods of `LedgerClient`."""
+
+    async def prepare(self, write: Callable[..., object], /, *args: Any, **kwargs: Any) -> Prepared:  # noqa: ANN401 - those of `write`
+        """Build a write without sending it: `prepare(ledger.transfer, "ada", "shop", 5, "EUR")`.
+
+        `write` is any method that records one transaction. The result has the signatures of the
+        client's signers. If the cluster id is pinned, no node is contacted.
+        """
+        from bitnexus.node.client.prepared import Prepared
+
+        if (name := getattr(write, "__name__", "")) not in _WRITES:
+            raise UsageError(f"`write` must be one of the methods {', '.join(_WRITES)}")
+        cluster_id = await self._cluster_id(kwargs.get("timeout_s"))
+        drafter = copy(self)
+        drafts: list[tuple[bytes, str | None]] = []
+        drafter._drafts = drafts  # noqa: SLF001 - our own copy
+        await getattr(drafter, name)(*args, **kwargs)
+        return Prepared(cluster_id, *drafts[0])
+
+    async def submit_prepared(
+        self, prepared: Prepared, *, timeout_s: float | None = None
+    ) -> Account | Receipt | Transfer:
+        """Add the client's signatures to a prepared write and record it. Repeating this is safe.
+
+        A decline would be final for the id, so the client first checks the signatures against the
+        accounts that its token may read. The result and the other errors are those of the write.
+
+        Raises:
+            MissingSignaturesError: an account needs more signatures. Nothing was sent.
+            ClusterMismatchError: the write was prepared for another cluster. Nothing was sent.
+        """
+        if prepared.cluster_id != (own := await self._cluster_id(timeout_s)):
+            detail = f"the request was prepared for cluster {prepared.cluster_id}, not for {own}"
+            raise ClusterMismatchError(make_problem(ProblemKind.CLUSTER_MISMATCH, detail))
+        operation = operation_of(prepared.raw)
+        signed = {*prepared.signers, *(key.hex() for key in self._signers)}
+        for account in await self._approving_accounts(operation):
+            missing = account.threshold - len(signed.intersection(account.keys))
+            # The keys of a recorded request may have changed since, even by that request.
+            if missing > 0 and not await self._is_recorded(prepared.id):
+                others = [key for key in account.keys if key not in signed]
+                raise MissingSignaturesError(account.account, missing, others)
+        if isinstance(operation.terms, terms.Movement):
+            return await self._decide(prepared.raw, prepared.key, Transfer, timeout_s)
+        if isinstance(operation.terms, terms.Open | terms.Update):
+            return await self._decide(prepared.raw, prepared.key, Account, timeout_s)
+        return await self._decide(prepared.raw, prepared.key, Receipt, timeout_s)
+
+    async def _approving_accounts(self, operation: terms.Operation) -> list[Account]:
+        """Return the readable accounts whose keys, if they have any, must sign an operation."""
+        wanted, names, accounts = operation.terms, [], []
+        if isinstance(wanted, terms.Transfer):
+            names = terms.debited_accounts(wanted.postings)
+        elif isinstance(wanted, terms.Update):
+            names = [operation.user_id]
+        elif isinstance(wanted, terms.Reverse):
+            with suppress(AccessError, NotFoundError):
+                postings = (await self.get_transfer(wanted.original)).postings
+                names = _credited(postings)
+        for name in names:
+            with suppress(AccessError, NotFoundError):
+                accounts.append(await self.account(name))
+        if isinstance(wanted, terms.Update):
+            return [account for account in accounts if _needs_approval(wanted, account)]
+        return accounts
+
+    async def _is_recorded(self, transaction_id: str) -> bool:
+        path = f"{LEDGER_PATH}receipts/{transaction_id}"
+        try:
+            return (await self._get(path, ReceiptLookup, {}, is_timed=True)).status == "committed"
+        except DeclinedError:
+            return True
+
+
+def _credited(postings: list[Posting]) -> list[str]:
+    """Return the accounts that a transfer credits after netting."""
+    sums: dict[str, Fraction] = {}
+    for one in postings:
+        sums[one.account] = sums.get(one.account, 0) + Fraction(one.amount)
+    return [account for account, amount in sums.items() if amount > 0]
+
+
+def _needs_approval(update: terms.Update, account: Account) -> bool:
+    """Return True if an update lowers the account's floor or changes its keys."""
+    is_lower = (
+        update.sets_floor
+        and account.floor is not None
+        and (update.floor is None or Decimal(update.floor) < account.floor)
+    )
+    new = update.signers
+    current = account.threshold, account.keys
+    return is_lower or (
+        new is not None and (new.threshold, [key.hex() for key in new.keys]) != current
+    )
