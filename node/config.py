@@ -45,6 +45,7 @@ _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,253}")
 _S3_URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/[\w!*'()=+.-]+)*)/?", re.ASCII)
 _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 _MAX_BACKUP_INTERVAL_S: Final = 7 * 86_400
+_MAX_WITNESS_INTERVAL_S: Final = 86_400
 _WRONG_TYPE: Final = re.compile(r"^(?P<detail>.*) - at `\$\.(?P<key>[^`]+)`$", re.DOTALL)
 _WRONG_FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`$")
 
@@ -108,6 +109,12 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """The directory or `s3://BUCKET/PREFIX` for continuous backups. None disables them."""
     backup_interval_s: int = 60
     """The time between two backup runs."""
+    witnesses: tuple[str, ...] = ()
+    """The witnesses that cosign this node's heads, each as `VKEY URL`. Checked at startup."""
+    witness_interval_s: int = 5
+    """The minimum time between two heads that this node submits to its witnesses."""
+    witness_key_file: Path | None = None
+    """A key that all nodes share and sign submitted heads with, for witnesses that take one key."""
     max_chain_format: int = MAX_CHAIN_FORMAT
     """The newest chain format that this node accepts. A lower value prevents a format switch."""
     read_replica: bool = False
@@ -152,7 +159,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         msgspec.structs.force_setattr(self, "data_dir", directory)
         msgspec.structs.force_setattr(self, "genesis_file", directory / self.genesis_file)
         msgspec.structs.force_setattr(self, "identity_file", directory / self.identity_file)
-        for key in ("access_file", "tls_certificate", "tls_key"):
+        for key in ("access_file", "tls_certificate", "tls_key", "witness_key_file"):
             if (path := getattr(self, key)) is not None:
                 msgspec.structs.force_setattr(self, key, directory / path)
         _check(self)
@@ -316,6 +323,8 @@ def _check(config: NodeConfig) -> None:
     if config.postgres_dsn is not None and not config.postgres_dsn.strip():
         raise _refusal("postgres_dsn", "is empty: omit the key to disable checkpoints")
     _check_backups(config)
+    if not 1 <= config.witness_interval_s <= _MAX_WITNESS_INTERVAL_S:
+        raise _refusal("witness_interval_s", f"must be 1 to {_MAX_WITNESS_INTERVAL_S}")
     _check_limits(config)
     _check_chain(config)
     if config.map_bytes < _MIB:

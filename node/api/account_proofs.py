@@ -25,6 +25,7 @@ from bitnexus.node.api.reads import (
     read_size,
     slot,
 )
+from bitnexus.node.api.witnessed import choose_head
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.make import StatementQuery
 from bitnexus.node.proofs.shapes import period_of
@@ -60,7 +61,7 @@ async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
     account, scope = request.query.text("account"), request.client.users
     if account is not None:
         _require_account(request, "query.account", account)
-    receipt, raw, size = await find_provable(api, request)
+    receipt, raw, head = await find_provable(api, request)
     if raw is None:
         detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
@@ -73,8 +74,8 @@ async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
         detail = f"{account!r:.300} is not an account of this operation"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
-        proof = await api.node.proving.decision(receipt, size, account, scope=scope)
-    return await proof_reply(api, request, proof)
+        proof = await api.node.proving.decision(receipt, head.size, account, scope=scope)
+    return await proof_reply(api, request, proof, head)
 
 
 async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
@@ -92,18 +93,21 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     limit = min(limit, 2) if balance_only else limit  # the last entry, and the next entry
     await barrier(api.node, query)
     size = await read_size(api, request, "size", began_s=began_s)
-    wanted = StatementQuery(name, size, from_us, to_us, balance_only, request.client.users)
+    head = await choose_head(api, request, size, least_size=size, began_s=began_s)
+    wanted = StatementQuery(name, head.size, from_us, to_us, balance_only, request.client.users)
     async with slot(api.pages, request, query.integer("timeout_ms")):
         places = await _places(api.node, wanted, after, limit + 1)
         if not places and after is not None:
             raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", "is beyond `size`")
         if not places:
-            detail = f"account {name!r:.300} does not exist as of block {size - 1}"
+            detail = f"account {name!r:.300} does not exist as of block {head.size - 1}"
             raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
         page, last = await api.node.proving.statement(
             wanted, places[:limit], has_more=len(places) > limit
         )
-    return await proof_reply(api, request, replace(page, next=last and encode_cursor(last, name)))
+    return await proof_reply(
+        api, request, replace(page, next=last and encode_cursor(last, name)), head
+    )
 
 
 def _require_account(request: ApiRequest, path: str, account: str) -> None:

@@ -54,6 +54,7 @@ class ProblemKind(StrEnum):
     UNAVAILABLE = "unavailable", 503, "Node unavailable"
     NO_LEADER = "no-leader", 503, "The cluster has no leader"
     NO_MAJORITY = "no-majority", 503, "Too few voters signed"
+    NOT_WITNESSED = "not-witnessed", 503, "Too few witnesses cosigned"
     NOT_LEADER = "not-leader", 307, "This node is not the leader"
     CROSS_ORIGIN = "cross-origin", 403, "Cross-origin request not allowed"
     UNKNOWN_MEMBER = "unknown-member", 404, "Member not found"

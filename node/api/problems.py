@@ -29,7 +29,7 @@ from bitnexus.node.outcomes import (
     RefusalReason,
     UnknownChangeError,
 )
-from bitnexus.node.proofs.errors import NoMajorityError
+from bitnexus.node.proofs.errors import NoMajorityError, NotWitnessedError
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
@@ -134,8 +134,10 @@ def error_problem(error: Handled) -> Problem:  # noqa: PLR0911 - one case per er
         case NoLeaderError():
             detail = f"{error}; retry, or read with consistency=local"
             return retryable_problem(ProblemKind.NO_LEADER, detail)
-        case NoMajorityError():
-            return retryable_problem(ProblemKind.NO_MAJORITY, str(error))
+        case NoMajorityError() | NotWitnessedError():
+            is_witness = isinstance(error, NotWitnessedError)
+            kind = ProblemKind.NOT_WITNESSED if is_witness else ProblemKind.NO_MAJORITY
+            return retryable_problem(kind, str(error))
         case BehindError():
             return retryable_problem(ProblemKind.UNAVAILABLE, f"{error}; try another node")
         case UnknownChangeError():

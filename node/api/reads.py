@@ -48,6 +48,7 @@ from bitnexus.node.api.serializers import (
 from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
 from bitnexus.node.api.totals import Totals
+from bitnexus.node.api.witnessed import WITNESS_PARAMETERS, choose_head
 from bitnexus.node.input.references import id_of_reference
 from bitnexus.node.input.user_names import spelling_fault
 from bitnexus.node.input.uuid7 import uuid_text
@@ -67,6 +68,7 @@ if TYPE_CHECKING:
     from bitnexus.node.outcomes import Receipt, ReceiptStatus
     from bitnexus.node.proofs.shapes import AnyProof
     from bitnexus.node.runtime.node import Node
+    from bitnexus.node.witness.submitter import WitnessedHead
 
 MAX_PAGE_ROWS: Final = 1000
 MAX_PAGE_BYTES: Final = 4 << 20
@@ -162,8 +164,13 @@ _SIGNED_BY: Final = ChoiceParam(
     ("node", "majority"),
     "`majority` adds the signature of every voter that responds, and fails without a majority",
 )
-HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _SIGNED_BY, TIMEOUT)
-PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _SIGNED_BY, *READ_PARAMETERS)
+HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _SIGNED_BY, *WITNESS_PARAMETERS, TIMEOUT)
+PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (
+    _SIZE,
+    _SIGNED_BY,
+    *WITNESS_PARAMETERS,
+    *READ_PARAMETERS,
+)
 CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     IntParam("from", 1, _MAX_SIZE, None, "The older chain size, in blocks", is_required=True),
     IntParam("to", 1, _MAX_SIZE, None, f"The newer chain size, in blocks. {_HOW}"),
@@ -564,17 +571,19 @@ def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
 
 async def read_head(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a signed head for the requested number of blocks."""
-    size = await read_size(api, request, "size", began_s=time.monotonic())
+    began_s = time.monotonic()
+    size = await read_size(api, request, "size", began_s=began_s)
+    head = await choose_head(api, request, size, least_size=size, began_s=began_s)
     if (timeout_s := _cosigning_timeout(request)) is None:
-        note = await api.node.proving.head(size)
+        note = await api.node.proving.head(head.size)
     else:
-        note = await api.node.cosigning.note(size, timeout_s=timeout_s)
-    return Reply(_OK, note.encode(), HEAD_TYPE.encode("ascii"))
+        note = await api.node.cosigning.note(head.size, timeout_s=timeout_s)
+    return Reply(_OK, head.added_to(note).encode(), HEAD_TYPE.encode("ascii"))
 
 
 async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the inclusion proof of a committed record without a condition."""
-    receipt, decision, size = await find_provable(api, request)
+    receipt, decision, head = await find_provable(api, request)
     if decision is not None:
         detail = (
             "the id belongs to an account operation or a conditional record. "
@@ -582,15 +591,17 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
         )
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
-        proof = await api.node.proving.transaction(receipt, size)
-    return await proof_reply(api, request, proof)
+        proof = await api.node.proving.transaction(receipt, head.size)
+    return await proof_reply(api, request, proof, head)
 
 
-async def proof_reply(api: ApiContext, request: ApiRequest, proof: AnyProof) -> Reply:
-    """Respond with a proof, after adding the signatures that `signed_by` requests."""
+async def proof_reply(
+    api: ApiContext, request: ApiRequest, proof: AnyProof, head: WitnessedHead
+) -> Reply:
+    """Respond with a proof, after adding the requested signatures of members and witnesses."""
     if (timeout_s := _cosigning_timeout(request)) is not None:
         proof = await api.node.cosigning.cosign(proof, timeout_s=timeout_s)
-    return json_reply(_OK, proof)
+    return json_reply(_OK, replace(proof, head=head.added_to(proof.head)))
 
 
 def _cosigning_timeout(request: ApiRequest) -> float | None:
@@ -599,8 +610,10 @@ def _cosigning_timeout(request: ApiRequest) -> float | None:
     return query.integer("timeout_ms") / 1000 if query.choice("signed_by") == "majority" else None
 
 
-async def find_provable(api: ApiContext, request: ApiRequest) -> tuple[Receipt, bytes | None, int]:
-    """Return the receipt and the decision of the id in the path, and the size of its proof."""
+async def find_provable(
+    api: ApiContext, request: ApiRequest
+) -> tuple[Receipt, bytes | None, WitnessedHead]:
+    """Return the receipt and the decision of the id in the path, and the head for its proof."""
     began_s = time.monotonic()
     identifier = read_id(request.path)
     await barrier(api.node, request.query)
@@ -618,7 +631,11 @@ async def find_provable(api: ApiContext, request: ApiRequest) -> tuple[Receipt, 
     if size <= index:
         detail = f"must be greater than {index}, the index of the transaction's block"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
-    return status.receipt, status.decision, size
+    # Clients fetch the current head as the proof of block 0, so an older head does not suffice.
+    head = await choose_head(
+        api, request, size, least_size=index + 1 if index else size, began_s=began_s
+    )
+    return status.receipt, status.decision, head
 
 
 async def read_consistency(api: ApiContext, request: ApiRequest) -> Reply:

@@ -129,6 +129,36 @@ def status(directory: DirectoryArgument, *, as_json: JsonOption = False) -> None
 
 
 @witness_app.command()
+def log_key(
+    data_dir: Annotated[Path, typer.Argument(help="The node's data directory.")] = Path(),
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the origin and the vkey that a witness needs to accept a node's heads.
+
+    The key is the node's witness_key_file if it is set, or else the node's own key.
+    """
+    from bitnexus.consensus.membership.members import genesis_block
+    from bitnexus.node.config import load_config
+    from bitnexus.node.identity import load_identity
+    from bitnexus.node.proofs.cosignatures import VerifierKey
+    from bitnexus.node.proofs.signed_head import ED25519, origin_of
+    from bitnexus.node.witness.client import shared_signer
+
+    config = load_config(data_dir)
+    origin = origin_of(genesis_block(read_genesis(config.genesis_file)).hash)
+    if (shared := shared_signer(config)) is None:
+        public_key = load_identity(config.identity_file).public_key
+    else:
+        public_key = bytes.fromhex(shared.public_key)
+    facts = {"origin": origin, "vkey": str(VerifierKey(origin, public_key, ED25519))}
+    if as_json:
+        write_json(facts)
+    else:
+        print_fields(facts.items())
+
+
+@witness_app.command()
 def verify_fork(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A witness's .fork.json file.")],
     *,
@@ -210,6 +240,6 @@ def _log_facts(witness: Witness, origin: str) -> dict[str, object]:
         "origin": origin,
         "size": 0 if latest is None else latest.head.size,
         "root": None if latest is None else latest.head.root.hex(),
-        "cosigned_at": time_text(own[0].timestamp_s * 1_000_000) if own else None,
+        "cosigned_at": time_text(own[0].timestamp_us) if own else None,
         "fork": str(fork) if fork.exists() else None,
     }

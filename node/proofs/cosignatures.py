@@ -13,7 +13,7 @@ from base64 import b64encode
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.block import SIGNATURE_BYTES
+from bitnexus.consensus.block import MAX_TIMESTAMP_US, SIGNATURE_BYTES
 from bitnexus.node.proofs.signed_head import (
     ED25519,
     KEY_ID_BYTES,
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 COSIGNATURE: Final = b"\x04"
 """The signed-note signature type for timestamped Ed25519 cosignatures."""
 MAX_NAME_CHARACTERS: Final = 255
+MAX_WITNESSES: Final = 16
+"""The limit on the witnesses of a node or of a policy."""
 
 _KINDS: Final = {ED25519: "a log", COSIGNATURE: "a witness"}
 _PUBLIC_KEY_BYTES: Final = 32
@@ -77,6 +79,11 @@ class Cosignature:
     """The witness's clock when it signed, in Unix seconds."""
     line: str
     """The signature line, with its newline."""
+
+    @property
+    def timestamp_us(self) -> int:
+        """The time in microseconds, limited to the range that can be shown as a date."""
+        return min(self.timestamp_s * 1_000_000, MAX_TIMESTAMP_US)
 
 
 def parse_vkey(text: str, kind: bytes = COSIGNATURE) -> VerifierKey:

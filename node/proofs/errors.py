@@ -21,3 +21,7 @@ class PolicyError(ProofError):
 
 class NoMajorityError(LedgerError):
     """Too few voters signed a head in time. The message names each missing voter and the cause."""
+
+
+class NotWitnessedError(LedgerError):
+    """Too few witnesses cosigned a head in time. The message names each cause."""

@@ -90,6 +90,8 @@ from bitnexus.node.runtime.status import (
     scrub_metrics,
 )
 from bitnexus.node.startup_repair.at_start import index_repaired, open_repaired
+from bitnexus.node.witness.client import shared_signer, witnesses_of
+from bitnexus.node.witness.submitter import WitnessSubmitter
 from bitnexus.storage.errors import BlockNotFoundError
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.index.store import IndexStore
@@ -155,6 +157,7 @@ class Node(AccountMethods):
         async with self._life, AsyncExitStack() as opened:
             opened.enter_context(DirectoryLock(self.config.data_dir / LOCK_FILE))
             self._bootstrap = load_bootstrap(self.config)
+            self._witnesses, self._log_key = witnesses_of(self.config), shared_signer(self.config)
             await self._open_stores(opened)
             await self._join(opened)
             self._opened = opened.pop_all()
@@ -519,7 +522,13 @@ class Node(AccountMethods):
         found = alarms_of(self._replica, self._repairs, self._indexer, self._checkpointer)
         access = (self.credentials_alarm, self._watch.access_alarm)
         backup = None if self._backup is None else self._backup.alarm
-        own = (*self._stalls.alarms, self._disk_space.alarm, *access, backup)
+        own = (
+            *self._stalls.alarms,
+            self._disk_space.alarm,
+            *access,
+            backup,
+            *self.witnessing.alarms,
+        )
         single = tuple(alarm for alarm in own if alarm is not None)
         unusable = self._transport.unusable.values()
         return (*found, *unusable, *self._readers.alarms, *single, *self._alarm_monitor.alarms)
@@ -564,6 +573,7 @@ class Node(AccountMethods):
         numbers |= scrub_metrics(self._indexer.scrubbed, self._repairs.rows_repaired)
         numbers |= members_metrics(self._watch) | self._alarm_monitor.metrics
         numbers |= {} if self._backup is None else self._backup.metrics
+        numbers |= self.witnessing.metrics
         return numbers | checkpoint_metrics(self._checkpointer) | own
 
     @property
@@ -681,6 +691,8 @@ class Node(AccountMethods):
         self._start_copies(opened)
         self._run_task(opened, self._approvals.run())
         self._run_task(opened, self.cosigning.run())
+        if config.witnesses:
+            self._run_task(opened, self.witnessing.run(self._random))
         self._alarm_monitor = AlarmMonitor(
             self._raft,
             certificate=config.tls_certificate,
@@ -730,6 +742,13 @@ class Node(AccountMethods):
             cluster_id=self.cluster_id,
             signing_key=self._bootstrap.identity.signing_key,
             on_damage=self._repairs.fault,
+        )
+        self.witnessing = WitnessSubmitter(
+            self._witnesses,
+            self.proving,
+            applied_size=lambda: self.applied_index + 1,
+            interval_s=self.config.witness_interval_s,
+            shared_key=self._log_key,
         )
 
     def _open_signing(self) -> None:

@@ -9,9 +9,10 @@ import pytest
 
 from bitnexus.node.http.server import HttpServer
 from bitnexus.node.identity import load_identity
+from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.zmq_port.server import ClientPort
-from tests.node.real_nodes import cluster_folders
+from tests.node.real_nodes import cluster_folders, free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
@@ -39,7 +40,8 @@ async def test_every_metric_is_described_once(tmp_path):
     (config,) = cluster_folders(tmp_path, 1)
     nowhere = f"host={tmp_path} dbname=none"
     copies = {"postgres_dsn": nowhere, "backup_repository": str(tmp_path / "repository")}
-    text = await metrics_of(msgspec.structs.replace(config, **copies))
+    witness = f"{VerifierKey('w', bytes(32))} http://127.0.0.1:{free_ports(1)[0]}"
+    text = await metrics_of(msgspec.structs.replace(config, witnesses=(witness,), **copies))
 
     shown = re.findall(r"(?m)^# TYPE (\S+)", text)
 

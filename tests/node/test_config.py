@@ -40,6 +40,9 @@ election_timeout_max_ms = 61
 postgres_dsn = "host=/run/postgresql dbname=ledger"
 backup_repository = "backups"
 backup_interval_s = 5
+witnesses = ["KEY URL"]
+witness_interval_s = 7
+witness_key_file = "/keys/log.pem"
 queue_transactions = 1
 queue_bytes = 65_536
 queue_wait_ms = 250
@@ -107,6 +110,9 @@ def test_every_key_is_read(tmp_path):
         postgres_dsn="host=/run/postgresql dbname=ledger",
         backup_repository=str(tmp_path / "backups"),
         backup_interval_s=5,
+        witnesses=("KEY URL",),
+        witness_interval_s=7,
+        witness_key_file=Path("/keys/log.pem"),
         queue_transactions=1,
         queue_bytes=65_536,
         queue_wait_ms=250,
@@ -208,6 +214,7 @@ def test_a_relative_folder_becomes_absolute(tmp_path, monkeypatch):
         (GOOD + "election_timeout_max_ms = 300", "election_timeout_max_ms", "must be above"),
         (GOOD + "election_timeout_max_ms = 600001", "election_timeout_max_ms", "at most 600000"),
         (GOOD + 'backup_repository = "gs://bucket"', "backup_repository", "must be a directory"),
+        (GOOD + "witness_interval_s = 0", "witness_interval_s", "must be 1 to"),
         (GOOD + "backup_interval_s = 0", "backup_interval_s", "must be 1 to"),
         (GOOD + 'postgres_dsn = " "', "postgres_dsn", "is empty"),
         (GOOD + "queue_transactions = 0", "queue_transactions", "at least 1"),

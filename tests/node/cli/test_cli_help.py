@@ -105,6 +105,7 @@ def test_all_the_commands_are_there():
         ("head", "verify"),
         ("witness", "init"),
         ("witness", "run"),
+        ("witness", "log-key"),
         ("witness", "status"),
         ("witness", "verify-fork"),
         ("backup",),
