@@ -3,7 +3,7 @@
 import { html, useState } from "./vendor/preact.js";
 import { addressOf } from "./router.js";
 import { BalanceChart } from "./balance_chart.js";
-import { Day, ErrorNote, Freshness, PageLink, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
+import { Day, ErrorNote, Freshness, Keys, PageLink, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { LiveList } from "./live_list.js";
 import { Money, isEqual, negate, signOf, sumOf } from "./money.js";
@@ -24,7 +24,7 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
   return html`
     <div class="heading"><div class="headline">${title}${account.closed && html`<span class="tag">closed</span>`}</div>
       <p class="take-away"><a class="button" href=${addressOf("account-statement", name)}>Statement</a>
-        ${access.may.includes("transfer") && !account.closed && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</p></div>
+        ${access.may.includes("transfer") && !account.closed && account.threshold === 0 && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</p></div>
     <${Freshness} data=${account} />
     <section class="card summary" aria-label="Balance">
       <div class="figure"><h2>Balance</h2><b><${Money} amount=${balance} currency=${currency} /></b>
@@ -34,6 +34,10 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
       <${BalanceChart} account=${account} />
     </section>
     ${isVerifying && html`<${BalanceProof} account=${account} cluster=${clusterState.cluster} />`}
+    ${account.threshold > 0 && html`<section class="card" aria-label="Keys"><h2>Keys</h2>
+      <p>A debit, a lower floor or a change of keys must be signed by ${account.keys.length === 1 ? "this key" : html`<b>${account.threshold} of these ${account.keys.length} keys</b>`}.
+        The explorer cannot sign, so use the command line or a program.</p>
+      <div><${Keys} keys=${account.keys} /></div></section>`}
     ${signOf(held) > 0 && html`<${Holds} account=${account} />`}
     <${Entries} name=${name} version=${version} after=${filters.after} />`;
 }

@@ -9,6 +9,7 @@ import { fetchFresh } from "./history.js";
 import { Money } from "./money.js";
 import { Decline } from "./transfer.js";
 import { transferAddress } from "./transfers.js";
+import { count } from "./format.js";
 
 const TIMEOUT_MS = 20_000;
 const SUGGESTIONS = 20;
@@ -31,7 +32,7 @@ export function OpenAccountView({ access }) {
   };
   return html`
     <${Form} title="Open an account" action="Open account" access=${access} form=${form} send=${send}
-      lead="Separate the parts of a name with colons to group accounts. The name and the currency cannot be changed later.">
+      lead="Separate the parts of a name with colons to group accounts. The name and the currency cannot be changed later. To require signatures for its debits, open the account on the command line.">
       ${field("account", "Name", { required: true, class: "wide", placeholder: "customers:acme" })}
       ${field("currency", "Currency", { required: true, placeholder: "EUR" })}
       ${field("decimals", "Decimals (optional for ISO 4217 currencies)", { inputmode: "numeric", pattern: "[0-9]{1,2}" })}
@@ -59,9 +60,11 @@ export function NewTransferView({ filters, access }) {
     });
     return transferAddress(id);
   };
+  const refusal = source?.threshold > 0 && html`<bdi>${source.account}</bdi> requires ${count(source.threshold, "signature")} for a debit, and this form cannot sign.
+    Use <code>bitnexus transfer --sign KEYFILE</code> on the command line.`;
   const options = (id, accounts) => html`<datalist id=${id}>${accounts.map(({ account }) => html`<option value=${account} />`)}</datalist>`;
   return html`
-    <${Form} title="New transfer" action="Transfer" access=${access} form=${form} send=${send}
+    <${Form} title="New transfer" action="Transfer" access=${access} form=${form} send=${send} refusal=${refusal}
       lead="A transfer is recorded only once, even if you send this form twice.">
       <div>${field("from", "From", { required: true, list: "sources" })}
         <small class="hint">${source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
@@ -91,8 +94,8 @@ function useSuggestions(text) {
   return useQuery(`suggestions ${prefix}`, () => fetchFresh("api/v1/ledger/accounts", { prefix, limit: SUGGESTIONS })).data?.accounts ?? [];
 }
 
-/** A form whose `send` records the draft and returns the address of the result. */
-function Form({ title, lead, action, access, form: { draft, change, discard }, send, children }) {
+/** A form whose `send` records the draft and returns the address of the result. A `refusal` explains why it cannot be sent. */
+function Form({ title, lead, action, access, form: { draft, change, discard }, send, refusal, children }) {
   const [run, isBusy, failure] = useAction(async () => {
     try {
       const address = await send();
@@ -119,10 +122,11 @@ function Form({ title, lead, action, access, form: { draft, change, discard }, s
   return html`
     <${Title}>${title}<//><p class="lead">${lead}</p>
     <form class="card record narrow" onSubmit=${submit}>${children}
+      ${refusal && html`<div class="wide note warn" role="status"><${StatusIcon} tone="warn" /><div>${refusal}</div></div>`}
       ${problem && html`<div class="wide"><${Failure} problem=${problem} isFinal=${isFinal} /></div>`}
       <p class="wide take-away">${isFinal
         ? html`<button key="renew" type="button" onClick=${renew}>Start a new attempt</button>`
-        : html`<button key="send" class="main" disabled=${isBusy}>${problem && isOutcomeUnknown(problem) ? "Send again" : action}</button>`}</p>
+        : html`<button key="send" class="main" disabled=${isBusy || Boolean(refusal)}>${problem && isOutcomeUnknown(problem) ? "Send again" : action}</button>`}</p>
     </form>`;
 }
 

@@ -137,6 +137,9 @@ async function copyText(text) {
 export const Code = ({ text, what, isWhole = false }) => html`
   <span class="code-line"><code title=${text}>${isWhole ? text : `${text.slice(0, SHORT_HASH)}…`}</code><${Copy} text=${text} what=${what} /></span>`;
 
+/** Public keys, each on its own line. */
+export const Keys = ({ keys }) => keys.map((key) => html`<p key=${key}><${Code} text=${key} what="the key" isWhole /></p>`);
+
 /** A description list of `[name, value]` rows. Rows without a value are omitted. */
 export const Facts = ({ rows }) => html`
   <dl class="facts">${rows.filter(([, value]) => value !== null && value !== undefined).map(([name, value]) => html`

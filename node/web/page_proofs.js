@@ -15,11 +15,12 @@ const comparison = (ok, compared, summary) => ({
 
 export function RecordProof({ transaction, cluster }) {
   const { id } = transaction;
-  // A record with a condition is proved as a decision.
+  // A record with a condition or a signature is proved as a decision.
   const read = () => fetchFreshText(proofPath(id)).catch((error) => (error.status === 404 ? fetchFreshText(`${proofPath(id)}/decision`) : Promise.reject(error)));
   const compare = ({ transaction: plain, decision }) => {
     const proved = plain ?? (decision?.outcome === "recorded" ? { id: decision.id, payload: null, ...decision.operation } : {});
-    return comparison(textOf(proved) === textOf(transaction), "user, kind and payload", "this transaction is in the ledger, as shown above");
+    const ok = textOf(proved) === textOf(transaction) && isSameList(decision?.signed_by ?? [], transaction.signers ?? [], Object.is);
+    return comparison(ok, "user, kind, payload and signers", "this transaction is in the ledger, as shown above");
   };
   return html`<${ProofCheck} noun="transaction" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
 }
@@ -30,14 +31,15 @@ export function TransferProof({ transfer, cluster }) {
   const compare = ({ decision }) => {
     const { operation, state } = decision ?? {};
     const isSame = Boolean(operation) && decision.id === id && decision.outcome === recordedAs && decision.reason === transfer.reason
-      && ["memo", "reference", "original"].every((name) => (operation[name] ?? null) === transfer[name]);
+      && ["memo", "reference", "original"].every((name) => (operation[name] ?? null) === transfer[name])
+      && isSameList(decision.signed_by, transfer.signers, Object.is);
     const summary = `this request was recorded as ${recordedAs}. The proof does not cover later changes of its status`;
     if (!isSame || operation.postings || postings.length === 0) {
-      return comparison(isSame && isSameList(operation.postings ?? [], postings, isSamePosting), "outcome, postings, memo and reference", summary);
+      return comparison(isSame && isSameList(operation.postings ?? [], postings, isSamePosting), "outcome, postings, signers, memo and reference", summary);
     }
     // The request for a capture or a reversal has no postings, and a proof discloses the result of only one account.
     const ok = state !== null && postings.some((posting) => isSamePosting(posting, state));
-    return comparison(ok, `outcome, memo, reference and the posting to ${state?.account}`, summary);
+    return comparison(ok, `outcome, signers, memo, reference and the posting to ${state?.account}`, summary);
   };
   const read = () => fetchFreshText(`${proofPath(id)}/decision`);
   return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
@@ -49,8 +51,9 @@ export function BalanceProof({ account, cluster }) {
   const read = () => fetchFreshText(`${accountPath(name)}/proof`, { balance_only: true, size: index + 1 });
   const compare = ({ statement }) => {
     const isCurrent = statement?.to === null && statement.closing !== null;
-    const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor"].every((one) => statement.closing[one] === account[one]);
-    return comparison(ok, "balance, held amount, floor and version", `the balance was ${showAmount(account.balance, "")} ${currency} as of block ${number(index)}`);
+    const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor", "threshold"].every((one) => statement.closing[one] === account[one])
+      && isSameList(statement.closing.keys, account.keys, Object.is);
+    return comparison(ok, "balance, held amount, floor, keys and version", `the balance was ${showAmount(account.balance, "")} ${currency} as of block ${number(index)}`);
   };
   return html`<${ProofCheck} noun="balance" file="balance-${fileName(name)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
 }

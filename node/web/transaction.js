@@ -5,7 +5,7 @@ import { fetchJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
 import { amountOf } from "./money.js";
-import { QueryResult, BlockLink, Code, Facts, Freshness, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
+import { QueryResult, BlockLink, Code, Facts, Freshness, Keys, Timestamp, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { RecordProof } from "./page_proofs.js";
 import { TransferView, transferPath } from "./transfer.js";
 import { day, label, number } from "./format.js";
@@ -36,6 +36,7 @@ const Recorded = ({ transaction, receipt, clusterState }) => html`
     <${Facts} rows=${[
       ["User", html`<${UserLink} user=${transaction.user_id} />`],
       ["Kind", html`<bdi>${transaction.kind}</bdi>`],
+      ["Signed by", transaction.signers && html`<${Keys} keys=${transaction.signers} />`],
       ["Recorded", html`<${Timestamp} at=${receipt.timestamp} />`],
       ["Block", html`<${BlockLink} index=${receipt.index} />, transaction ${number(receipt.position + 1)}`],
       ["Id", html`<${Code} text=${transaction.id} what="the id" isWhole />`],

@@ -2,7 +2,7 @@
 
 import { html } from "./vendor/preact.js";
 import { addressOf } from "./router.js";
-import { AccountLink, BlockLink, Code, Day, Facts, Freshness, QueryResult, StatusIcon, Timestamp, Title, useLiveQuery } from "./components.js";
+import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Keys, QueryResult, StatusIcon, Timestamp, Title, useLiveQuery } from "./components.js";
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
 import { Money, negate, signOf } from "./money.js";
@@ -48,9 +48,11 @@ function Outcome({ transfer }) {
 /** The reason and the facts of a declined transfer, or of the problem that reports a decline. */
 export const Decline = ({ decline }) => html`
   <p><b>Declined: ${declineText(decline).toLowerCase()}.</b> No money moved.</p>
+  ${decline.reason === "signature_required" && html`<p>The request did not have enough signatures of the account's keys.
+    Signatures cannot be added to it, so send a new request with <code>bitnexus transfer --sign KEYFILE</code> or from a program.</p>`}
   ${decline.account && html`<p>${decline.available
     ? html`<${AccountLink} account=${decline.account} /> had <${Money} amount=${decline.available} /> available.`
-    : html`Account: <bdi>${decline.account}</bdi>`}</p>`}`;
+    : html`Account: ${decline.reason === "signature_required" ? html`<${AccountLink} account=${decline.account} />` : html`<bdi>${decline.account}</bdi>`}`}</p>`}`;
 
 const Postings = ({ postings }) => html`
   <table class="postings">
@@ -67,6 +69,7 @@ const Details = ({ transfer }) => html`<${Facts} rows=${[
   ["Memo", transfer.memo && html`<span class="text" dir="auto">${transfer.memo}</span>`],
   ["Reference", transfer.reference && html`<a href=${addressOf("transfers", null, { reference: transfer.reference })}><bdi>${transfer.reference}</bdi></a>`],
   [transfer.kind === "reverse" ? "Reversal of" : "Hold", transfer.original && html`<a class="code" href=${transferAddress(transfer.original)}>${transfer.original}</a>`],
+  ["Signed by", transfer.signers.length > 0 ? html`<${Keys} keys=${transfer.signers} />` : null],
   ["Booking date", html`<${Day} date=${transfer.date} />`],
   ["Recorded", html`<${Timestamp} at=${transfer.timestamp} show=${zonedMoment} />, in block <${BlockLink} index=${transfer.index} />`],
   ["Id", html`<${Code} text=${transfer.id} what="the id" isWhole />`],

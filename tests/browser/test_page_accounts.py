@@ -6,11 +6,16 @@ import re
 import subprocess
 import sys
 import threading
+from uuid import UUID
 
 import pytest
 from playwright.sync_api import expect
 
+from bitnexus.consensus.block import transaction_id
+from bitnexus.node.input.operations import simple_postings, transfer_operation
+from tests.browser.proof_cases import encode
 from tests.node.books_stage import served_books
+from tests.storage.bank import ANN, BEN, EVE, signed
 
 pytestmark = pytest.mark.cluster
 
@@ -144,6 +149,45 @@ def test_balance_is_charted_by_booking_date_and_verified(page, books):
     falsify(page, f"**/accounts/{ada}?*", lambda body: body.update(balance="13.00"))
     page.get_by_role("button", name="Verify balance").click()
     expect(page.get_by_text("The proof is invalid")).to_be_visible()
+
+
+def test_signers_and_keys_are_shown_and_verified(page, books):
+    node, (_, ada, _) = books.node, books.run(books.open())
+    books.run(node.open_account("vault", currency="EUR", floor=None, keys=[ANN, BEN], threshold=2))
+
+    def record(raw, *keys):
+        books.run(node.submit([signed(node.cluster_id, raw, *keys)], timeout_s=30))
+        return UUID(bytes=transaction_id(raw))
+
+    postings = simple_postings("vault", ada, "5", "EUR")
+    declined = record(transfer_operation(postings, key="one"), ANN)
+    paid = record(transfer_operation(postings, key="both"), ANN, BEN)
+    note = record(encode({"n": 1}), BEN)
+    visit(page, books, f"transfer/{declined}")
+    expect(page.get_by_text("did not have enough signatures")).to_be_visible()
+    page.locator(".note").get_by_role("link", name="vault").click()
+    expect(page.get_by_role("region", name="Keys")).to_contain_text("2 of these 2 keys")
+    page.get_by_role("button", name="Verify balance").click()
+    verify(page)
+    expect(page.get_by_text("The proof is valid")).to_be_visible()
+    for address, button, pattern, field in (
+        (f"transfer/{paid}", "Verify proof", "**/transfers/*", "signers"),
+        (f"transaction/{note}", "Verify proof", "**/transactions-by-id/*", "signers"),
+        ("account/vault", "Verify balance", "**/accounts/vault?*", "keys"),
+    ):
+        visit(page, books, address)
+        page.reload()
+        expect(page.get_by_text(BEN)).to_be_visible()
+        page.get_by_role("button", name=button).click()
+        expect(page.get_by_text("The proof is valid")).to_be_visible()
+        falsify(page, pattern, lambda body, field=field: body.update({field: [ANN, EVE]}))
+        page.get_by_role("button", name=button).click()
+        expect(page.get_by_text("The proof is invalid")).to_be_visible()
+    visit(page, books, "new-transfer?from=vault&currency=EUR")
+    expect(page.get_by_text("vault requires 2 signatures for a debit")).to_be_visible()
+    expect(page.get_by_role("button", name="Transfer", exact=True)).to_be_disabled()
+    page.get_by_label("From", exact=True).fill(ada)
+    expect(page.get_by_role("button", name="Transfer", exact=True)).to_be_enabled()
 
 
 def test_forms_record_once_and_work_with_the_keyboard(page, books):
