@@ -191,6 +191,10 @@ def verify(
     ],
     *,
     allow: AllowOption = None,
+    signed_by: Annotated[
+        list[str] | None,
+        typer.Option(metavar="KEY", help="Require this client's signature. Can be repeated."),
+    ] = None,
     trust: TrustOptions,
     as_json: JsonOption = False,
 ) -> None:
@@ -212,19 +216,24 @@ def verify(
         is_whole = len(raw) <= MAX_PROOF_BYTES
         raw = decode_text(raw).encode() if is_whole else raw
     stated = format_of(raw)
+    keys = _required_keys(signed_by or [], is_statement=stated == STATEMENT_FORMAT)
     try:
         if stated == STATEMENT_FORMAT:
             with naming(file), BytesIO(raw) if is_whole else file.open("rb") as pages:
                 statement = verify_statement(pages, cluster_id=known, policy=policy)
             report_statement(statement, is_known=is_known, as_json=as_json)
         elif stated == DECISION_FORMAT:
-            decision = verify_decision(raw, cluster_id=known, policy=policy, allow=OUTCOMES)
+            decision = verify_decision(
+                raw, cluster_id=known, policy=policy, allow=OUTCOMES, signed_by=keys
+            )
             report_decision(decision, is_known=is_known, as_json=as_json)
             require_outcome(decision, allowed)
-        elif as_json:
-            write_json(dict(_facts(verify_proof(raw, cluster_id=known, policy=policy))))
         else:
-            _show(verify_proof(raw, cluster_id=known, policy=policy), is_known=is_known)
+            record = verify_proof(raw, cluster_id=known, policy=policy, signed_by=keys)
+            if as_json:
+                write_json(dict(_facts(record)))
+            else:
+                _show(record, is_known=is_known)
     except ProofError as error:
         what = (
             "does not satisfy the policy"
@@ -255,6 +264,19 @@ def checker(
         write_json({"file": str(file), "bytes": len(page), "sha256": digest})
     else:
         print_fields([("file", str(file)), ("sha256", digest)])
+
+
+def _required_keys(given: list[str], *, is_statement: bool) -> list[bytes]:
+    """Convert the values of `--signed-by`. Raises CommandError."""
+    from bitnexus.node.input.identifiers import to_hash
+
+    if given and is_statement:
+        detail = "--signed-by applies to the proof of one request, not to a statement or a balance"
+        raise CommandError(detail, ExitCode.USAGE)
+    try:
+        return list(map(to_hash, given))
+    except ValueError as error:
+        raise CommandError(f"--signed-by {error}", ExitCode.USAGE) from None
 
 
 def _is_id(text: str) -> bool:

@@ -70,7 +70,12 @@ def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) ->
         **_head_fields(proved),
     }
     if as_json:
-        parts = {"facts": proved.facts, "operation": proved.operation, "state": state}
+        parts: dict[str, object] = {
+            "facts": proved.facts,
+            "operation": proved.operation,
+            "state": state,
+        }
+        parts |= {"signed_by": proved.signed_by}
         write_json({**summary, **parts, "withheld_results": proved.withheld_results, **place})
     else:
         operation = dict(proved.operation or {})
@@ -78,8 +83,9 @@ def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) ->
             operation[f"posting {number}"] = "{amount} {currency} {account}".format_map(posting)
         withheld = ["the operation"] * (proved.operation is None)
         withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
+        signed = {"signed_by": proved.signed_by}
         hidden = {"withheld": " and ".join(withheld) or None}
-        _print_rows(summary, proved.facts, operation, state or {}, hidden, place)
+        _print_rows(summary, proved.facts, operation, signed, state or {}, hidden, place)
         conclude(_CONCLUSIONS[proved.outcome], proved, is_known=is_known)
 
 
@@ -103,6 +109,8 @@ def report_statement(proved: ProvedStatement, *, is_known: bool, as_json: bool) 
         "closing_balance": f"{proved.closing_balance:f}",
         "held": proved.closing and f"{proved.closing.held:f}",
         "version": proved.closing and proved.closing.version,
+        "keys": proved.closing and proved.closing.keys,
+        "threshold": proved.closing and proved.closing.threshold,
         **_head_fields(proved),
         "attested_by": proved.attested_by and proved.attested_by.name,
     }
@@ -158,11 +166,21 @@ def print_trust(proved: Proved) -> None:
 
 def _print_rows(*groups: Mapping[str, object]) -> None:
     print_fields(
-        (name.replace("_", " "), value if isinstance(value, str) else one_line(value))
+        (name.replace("_", " "), text)
         for group in groups
         for name, value in group.items()
         if value is not None and name not in {"recoveries", "cosigners"}  # `conclude` prints these
+        for text in _row_texts(name, value)
     )
+
+
+def _row_texts(name: str, value: object) -> list[str]:
+    """Return the rows of one field. Each key has its own row, and no keys need no threshold."""
+    if name in {"keys", "signed_by"} and isinstance(value, list | tuple):
+        return list(value) or ["none"] * isinstance(value, list)  # a request that removes all keys
+    if (name, value) == ("threshold", 0):
+        return []
+    return [value if isinstance(value, str) else one_line(value)]
 
 
 def _head_fields(proved: ProvedDecision | ProvedStatement) -> dict[str, object]:
@@ -197,6 +215,7 @@ def _entry_fields(entry: ProvedEntry) -> dict[str, object]:
         "id": str(entry.id),
         "outcome": entry.outcome,
         "operation": entry.operation,
+        "signed_by": entry.signed_by,
         "state": _state_fields(entry.state),
         "index": entry.index,
         "position": entry.position,

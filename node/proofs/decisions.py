@@ -1,7 +1,8 @@
 """Verifies the proof of a decision offline: its verdict, its operation and one account's state.
 
 Anyone who holds a proof can remove disclosed parts from it, and it stays valid. The outcome is
-therefore derived only from the parts that are present, never from the absence of a part.
+therefore derived only from the parts that are present, never from the absence of a part. The
+clients' signatures on a disclosed operation are verified too, so they do not depend on any node.
 """
 
 from __future__ import annotations
@@ -15,13 +16,16 @@ import msgspec
 
 from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, UNITS_LIMIT, format_units
 from bitnexus.consensus.accounts.operations import (
-    Condition,
+    MAX_SIGNATURES,
     Expire,
     Open,
+    RecordTerms,
     Transfer,
     Update,
     Void,
+    check_keys,
     decode_operation,
+    operation_bytes,
 )
 from bitnexus.consensus.accounts.results import (
     AccountState,
@@ -31,10 +35,12 @@ from bitnexus.consensus.accounts.results import (
     decode_result,
     encode_result,
 )
+from bitnexus.consensus.accounts.signatures import verify_signatures
 from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError, check_payload
 from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
+from bitnexus.node.input.identifiers import to_hash
 from bitnexus.node.proofs.anchor import (
     ProofError,
     check_anchor,
@@ -43,6 +49,7 @@ from bitnexus.node.proofs.anchor import (
     from_hex,
     signers_of,
 )
+from bitnexus.node.proofs.errors import PolicyError
 from bitnexus.node.proofs.shapes import DecisionProof
 
 if TYPE_CHECKING:
@@ -89,6 +96,9 @@ class ProvedBalance:
     available: Decimal
     floor: Decimal | None
     closed: bool
+    keys: tuple[str, ...]
+    """The public keys in hex, of which `threshold` must sign a debit."""
+    threshold: int
 
     @classmethod
     def of(cls, state: AccountState) -> ProvedBalance:
@@ -107,6 +117,8 @@ class ProvedBalance:
             available=exact(state.available),
             floor=None if state.floor is None else exact(state.floor),
             closed=state.closed,
+            keys=tuple(key.hex() for key in state.signers.keys) if state.signers else (),
+            threshold=state.signers.threshold if state.signers else 0,
         )
 
 
@@ -126,6 +138,11 @@ class Disclosed:
         return next((one for one in self.results if isinstance(one, AccountState)), None)
 
     @property
+    def signed_by(self) -> tuple[str, ...]:
+        """The public keys in hex that signed the operation. Empty if the operation is withheld."""
+        return tuple(one.key.hex() for one in self.operation.signatures) if self.operation else ()
+
+    @property
     def outcome(self) -> Outcome:
         """What the disclosed parts prove. Only a posted transfer changes a balance."""
         if self.verdict != ACCEPTED:
@@ -133,8 +150,8 @@ class Disclosed:
         if self.operation is None:
             return "posted" if self.state is not None and self.state.amount else "undisclosed"
         terms = self.operation.terms
-        if isinstance(terms, Open | Update | Condition):
-            return "recorded" if isinstance(terms, Condition) else "applied"
+        if isinstance(terms, Open | Update | RecordTerms):
+            return "recorded" if isinstance(terms, RecordTerms) else "applied"
         if isinstance(terms, Void | Expire):
             return "voided" if isinstance(terms, Void) else "expired"
         return "held" if isinstance(terms, Transfer) and terms.hold_s is not None else "posted"
@@ -149,8 +166,10 @@ class Disclosed:
         if isinstance(terms, Transfer):
             fields["postings"] = [msgspec.structs.asdict(one) for one in terms.postings]
             fields["if_version"] = dict(terms.if_version) or None
+        elif isinstance(terms, Open | Update) and (signers := fields.pop("signers")):
+            fields |= {"keys": [key.hex() for key in signers.keys], "threshold": signers.threshold}
         payload = msgspec.msgpack.decode(operation.payload)
-        if isinstance(terms, Condition):
+        if isinstance(terms, RecordTerms):
             fields |= {"user_id": operation.user_id, "kind": operation.kind, "payload": payload}
         else:
             is_account = isinstance(terms, Open | Update)
@@ -177,10 +196,12 @@ class ProvedDecision:
     """The disclosed facts behind a decline: `account`, `available` and `last`."""
     operation: dict[str, Any] | None
     """The operation's `type` and terms, such as `postings`, or None if it is withheld."""
+    signed_by: tuple[str, ...]
+    """The public keys in hex whose signatures on the disclosed operation were verified."""
     state: ProvedBalance | None
     withheld_results: int
     record: bytes | None
-    """An accepted conditional record, encoded as a plain record."""
+    """An accepted conditional or signed record, encoded as a plain record."""
     index: int
     position: int
     block_hash: bytes
@@ -200,10 +221,11 @@ def verify_decision(
     cluster_id: HashLike | None = None,
     allow: Collection[Outcome] = (),
     policy: Policy | None = None,
+    signed_by: Collection[HashLike] = (),
 ) -> ProvedDecision:
-    """Verify the proof of a transfer, an account operation or a conditional record.
+    """Verify the proof of a transfer, an account operation or a conditional or signed record.
 
-    `cluster_id` and `policy` work as in `verify_proof`.
+    `cluster_id`, `policy` and `signed_by` work as in `verify_proof`.
 
     Raises:
         ProofError: the proof is invalid.
@@ -220,6 +242,7 @@ def verify_decision(
     if proof.verdict != disclosed.verdict:
         raise ProofError("verdict", f"does not match the decision's verdict, {disclosed.verdict}")
     outcome, operation, state = disclosed.outcome, disclosed.operation, disclosed.state
+    require_signers(signed_by, disclosed.signed_by, is_withheld=operation is None)
     if outcome not in FINAL_OUTCOMES and outcome not in allow:
         raise OutcomeError(outcome)
     is_record = operation is not None and outcome == "recorded"
@@ -231,6 +254,7 @@ def verify_decision(
         reason=disclosed.verdict if outcome == "declined" else None,
         facts=_facts_of(disclosed),
         operation=disclosed.describe_operation(),
+        signed_by=disclosed.signed_by,
         state=None if state is None else ProvedBalance.of(state),
         withheld_results=disclosed.withheld_results,
         record=Decision(operation, None, []).record if operation and is_record else None,
@@ -247,8 +271,25 @@ def verify_decision(
     )
 
 
+def require_signers(
+    required: Collection[HashLike], found: Collection[str], *, is_withheld: bool = False
+) -> None:
+    """Raise PolicyError unless each required key signed, and ValueError for a malformed key."""
+    try:
+        keys = list(map(to_hash, [required] if isinstance(required, str | bytes) else required))
+    except ValueError as error:
+        raise ValueError(f"a key in signed_by {error}") from None
+    for key in keys:
+        if key.hex() not in found:
+            cause = "the proof withholds the operation" if is_withheld else "the key did not sign"
+            raise PolicyError("signed_by", f"a signature of {key.hex()} is required, but {cause}")
+
+
 def check_disclosure(field: str, given: Disclosure, block: Block) -> Disclosed:
-    """Check that a leaf is in the block and commits to each disclosed part. Raises ProofError."""
+    """Check that a leaf is in a verified block and commits to each disclosed part.
+
+    Raises ProofError, also for an invalid signature on the operation.
+    """
     leaf = from_hex(f"{field}.leaf", given.leaf)
     check_leaf(f"{field}.path", leaf, given.position, given.path, block)
     where = f"{field}.leaf"
@@ -258,9 +299,13 @@ def check_disclosure(field: str, given: Disclosure, block: Block) -> Disclosed:
             raise ProofError(where, "is not the leaf of a decision")
         where, operation = f"{field}.operation", None
         if given.operation is not None:
-            operation = _read_operation(_part(where, given.operation, stored.parts[:1]))
+            raw = _part(where, given.operation, stored.parts[:1])[SALT_BYTES:]
+            operation = _read_operation(raw)
             if operation.id != stored.id:
                 raise ProofError(where, "has another id than the decision")
+            if operation.signatures:
+                check_keys("signatures", [one.key for one in operation.signatures], MAX_SIGNATURES)
+                verify_signatures(block.header.cluster_id, raw)
         where, hashes = f"{field}.results", stored.parts[1:]
         results = [_read_result(_part(where, text, hashes)) for text in given.results]
     except InvalidTransactionError as error:
@@ -277,10 +322,10 @@ def _part(field: str, text: str, hashes: Collection[bytes]) -> bytes:
     return part
 
 
-def _read_operation(part: bytes) -> Operation:
-    operation = decode_operation(part[SALT_BYTES:])
+def _read_operation(raw: bytes) -> Operation:
+    operation = decode_operation(raw)
     check_payload(bytes(operation.payload))
-    if ENCODER.encode(operation) != part[SALT_BYTES:]:
+    if operation_bytes(operation) != raw:
         raise InvalidTransactionError("operation", "is not in its canonical encoding")
     return operation
 

@@ -51,6 +51,8 @@ class ProvedEntry:
     id: UUID
     outcome: Outcome
     operation: dict[str, Any] | None
+    signed_by: tuple[str, ...]
+    """The public keys in hex whose signatures on the disclosed operation were verified."""
     state: ProvedBalance
     index: int
     position: int
@@ -195,6 +197,7 @@ class StatementVerifier:
             id=UUID(bytes=disclosed.id),
             outcome=disclosed.outcome,
             operation=disclosed.describe_operation(),
+            signed_by=disclosed.signed_by,
             state=ProvedBalance.of(state),
             index=block.index,
             position=given.position,

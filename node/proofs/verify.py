@@ -22,11 +22,11 @@ from bitnexus.node.proofs.anchor import (
     read_path,
     signers_of,
 )
-from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
+from bitnexus.node.proofs.decisions import OUTCOMES, require_signers, verify_decision
 from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT, Consistency, Proof
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from bitnexus.consensus.block import Transaction
     from bitnexus.consensus.membership.members import Member
@@ -78,10 +78,16 @@ class ProvedTransaction:
     recoveries: tuple[Recovery, ...] = ()
     cosigners: tuple[Member, ...] = ()
     """The members whose signatures satisfy the policy. Empty without a policy."""
+    signed_by: tuple[str, ...] = ()
+    """The clients' public keys in hex whose signatures on the record were verified."""
 
 
 def verify_proof(
-    raw: bytes | str, *, cluster_id: HashLike | None = None, policy: Policy | None = None
+    raw: bytes | str,
+    *,
+    cluster_id: HashLike | None = None,
+    policy: Policy | None = None,
+    signed_by: Collection[HashLike] = (),
 ) -> ProvedTransaction:
     """Verify the proof of an accepted record. Raises ProofError for the first invalid part.
 
@@ -89,10 +95,15 @@ def verify_proof(
     only that the proof is self-consistent, so the caller must then compare the result's
     `cluster_id` with a trusted id. A `policy` contains the cluster id, and PolicyError is raised
     unless enough members signed the head. Without a policy, one current or former member suffices.
+    PolicyError is also raised unless each client's public key in `signed_by` signed the request.
     """
     stated = format_of(raw)
     if stated == DECISION_FORMAT:
-        return record_of(verify_decision(raw, cluster_id=cluster_id, allow=OUTCOMES, policy=policy))
+        return record_of(
+            verify_decision(
+                raw, cluster_id=cluster_id, allow=OUTCOMES, policy=policy, signed_by=signed_by
+            )
+        )
     if stated == STATEMENT_FORMAT:
         raise ProofError("format", "this is a statement proof. Use `verify_statement`")
     proof = decode_proof(raw, Proof)
@@ -106,6 +117,7 @@ def verify_proof(
     if proof.id != str(UUID(bytes=transaction.id)):
         raise ProofError("id", "does not match the transaction's id")
     check_leaf("transaction_path", content, proof.position, proof.transaction_path, block)
+    require_signers(signed_by, ())
     return ProvedTransaction(
         document=raw.encode() if isinstance(raw, str) else raw,
         cluster_id=anchor.cluster_id,
@@ -125,7 +137,7 @@ def verify_proof(
 
 
 def record_of(proved: ProvedDecision) -> ProvedTransaction:
-    """Convert the proof of an accepted conditional record. Raises ProofError for any other."""
+    """Convert the proof of a conditional or signed record. Raises ProofError for any other."""
     if proved.record is None:
         detail = f"this proves a decision with the outcome {proved.outcome!r}, not a record"
         raise ProofError("format", f"{detail}. Use `verify_decision` or `decision_proof`")
@@ -144,6 +156,7 @@ def record_of(proved: ProvedDecision) -> ProvedTransaction:
         members=proved.members,
         recoveries=proved.recoveries,
         cosigners=proved.cosigners,
+        signed_by=proved.signed_by,
     )
 
 

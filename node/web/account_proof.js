@@ -6,14 +6,17 @@
 import { checkProof, parseHead, showTime, ANCHOR, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED } from "./proof.js";
 import { asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, readProof, readShape } from "./proof.js";
 import { describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, list, namesOf, readBlock } from "./proof.js";
-import { toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner } from "./proof.js";
+import { isSigned, join, sha256, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner } from "./proof.js";
 
 const DECISION_FORMAT = "bitnexus-decision/1";
 const STATEMENT_FORMAT = "bitnexus-statement/1";
 const SALT_BYTES = 16;
+const SIGNATURE_TAG = encode("bitnexus-transaction/1\n");
+const MAX_SIGNATURES = 32;
+const RECORDS = ["condition", "record"];
 const VERDICTS = `accepted insufficient_funds unknown_account account_exists account_closed account_not_empty currency_mismatch
   too_many_decimals overflow condition_failed unknown_transfer not_held hold_expired exceeds_hold not_divisible already_reversed
-  not_reversible`.split(/\s+/);
+  not_reversible signature_required`.split(/\s+/);
 const FINAL_OUTCOMES = ["posted", "recorded", "applied"];
 const SUMMARIES = {
   posted: "The proof is valid: this transfer was posted",
@@ -36,11 +39,12 @@ export async function checkFile(proof, clusterId, options) {
 }
 
 /**
- * Verify the proof of a transfer, an account operation or a conditional record (`/ledger/proofs/{id}/decision`).
+ * Verify the proof of a transfer, an account operation or a conditional or signed record (`/ledger/proofs/{id}/decision`).
  *
  * Resolves to `{ ok, steps, summary, decision, block, head }`. Only `decision.outcome === "posted"` is a payment. For an
  * authentic decline, hold, void, expiry or withheld operation, `decision` is set but `ok` is false, unless `allow` lists
- * the outcome. For an invalid proof, only `ok` and `steps` are set.
+ * the outcome. For an invalid proof, only `ok` and `steps` are set. `decision.signed_by` lists the clients' keys whose
+ * signatures were verified.
  */
 export async function checkDecision(given, clusterId, { allow = [], policy } = {}) {
   return inSteps(async (step) => {
@@ -52,7 +56,9 @@ export async function checkDecision(given, clusterId, { allow = [], policy } = {
       const read = await readDisclosure("decision", proof.decision, block);
       if (proof.id !== read.id) fail("id", `The decision's id, ${read.id}, differs from the id stated in the proof.`);
       if (proof.verdict !== read.verdict) fail("verdict", `The decision's verdict, ${read.verdict}, differs from the verdict stated in the proof.`);
-      return [`Its verdict is ${read.verdict}.`, describeDecision(read)];
+      const signed = signedBy(read).length;
+      const signatures = signed === 1 ? " The client's signature is valid." : ` The ${signed} signatures of clients are valid.`;
+      return [`Its verdict is ${read.verdict}.${signed ? signatures : ""}`, describeDecision(read)];
     });
     return {
       ok: [...FINAL_OUTCOMES, ...allow].includes(decision.outcome),
@@ -198,7 +204,7 @@ class Statement {
 
 // Decisions
 
-/** Check that a leaf is in the block and commits to each disclosed part, and decode the parts. */
+/** Check that a leaf is in the block and commits to each disclosed part, decode the parts, and verify the signatures. */
 async function readDisclosure(field, given, block) {
   if (!(await isIncluded(await leafOf(given.leaf), given.position, block.count, given.path, block.root))) {
     fail(`${field}.path`, "A decision does not match the block's transactions root. It was modified or is not in that block.");
@@ -212,6 +218,7 @@ async function readDisclosure(field, given, block) {
   if (given.operation !== null) {
     operation = decodeOperation(where, await open(where, given.operation, hashes.slice(0, 1)));
     if (operation.id !== id) fail(where, "The operation has another id than its decision.");
+    await checkSignatures(where, operation, block.clusterId);
   }
   where = `${field}.results`;
   const results = [];
@@ -221,12 +228,24 @@ async function readDisclosure(field, given, block) {
   return { id, verdict, operation, state, facts, withheld: hashes.length - 1 - results.length };
 }
 
+async function checkSignatures(field, { signatures, content }, clusterId) {
+  if (signatures.length === 0) return;
+  const isOrdered = signatures.every(({ key }, at) => at === 0 || toHex(signatures[at - 1].key) < toHex(key));
+  if (!isOrdered || signatures.length > MAX_SIGNATURES) fail(field, `An operation must have at most ${MAX_SIGNATURES} signatures, with each key once and in order.`);
+  const message = join([SIGNATURE_TAG, clusterId, await sha256(...content)]);
+  for (const { key, signature } of signatures) {
+    if (!(await isSigned(key, message, signature))) fail(field, `The signature of key ${toHex(key)} is not valid for this request in this cluster.`);
+  }
+}
+
+const signedBy = ({ operation }) => operation?.signatures.map(({ key }) => toHex(key)) ?? [];
+
 /** Return what the disclosed parts prove. A part can be removed from a proof, so its absence proves nothing. */
 function outcomeOf({ verdict, operation, state }) {
   if (verdict !== "accepted") return "declined";
   if (operation === null) return state?.amount ? "posted" : "undisclosed";
   const { type, hold_s: hold = null } = operation.terms;
-  const outcomes = { open: "applied", update: "applied", condition: "recorded", void: "voided", expire: "expired" };
+  const outcomes = { open: "applied", update: "applied", condition: "recorded", record: "recorded", void: "voided", expire: "expired" };
   return outcomes[type] ?? (hold === null ? "posted" : "held");
 }
 
@@ -235,6 +254,7 @@ function describeDecision(read) {
   const operation = describeOperation(read.operation);
   const shown = operation && new Map(operation);
   if (shown?.has("postings")) shown.set("postings", read.operation.terms.postings.map((one) => `${one.account}: ${one.amount} ${one.currency}`).join("\n"));
+  if (shown?.has("keys")) shown.set("keys", shown.get("keys").join("\n") || "none");
   return {
     id,
     outcome: outcomeOf(read),
@@ -243,6 +263,7 @@ function describeDecision(read) {
     operation: toPlain(operation),
     operation_json: toJson(operation),
     fields: shown && toFields(shown),
+    signed_by: signedBy(read),
     state: read.state && describeState(read.state),
     withheld_results: withheld,
   };
@@ -252,6 +273,7 @@ const describeEntry = (entry) => ({
   id: entry.id,
   outcome: outcomeOf(entry),
   operation: toPlain(describeOperation(entry.operation)),
+  signed_by: signedBy(entry),
   state: describeState(entry.state),
   index: Number(entry.index),
   position: Number(entry.position),
@@ -262,20 +284,20 @@ const describeEntry = (entry) => ({
 function describeOperation(operation) {
   if (operation === null) return null;
   const { user, kind, payload, terms } = operation;
-  const fields = { ...terms };
+  const fields = { ...terms, signers: null, ...(terms.signers && { keys: terms.signers.keys.map(toHex), threshold: terms.signers.threshold }) };
   if (terms.type === "transfer") {
     fields.postings = terms.postings.map((one) => new Map(Object.entries(one)));
     fields.if_version = terms.if_version.length > 0 ? new Map(terms.if_version.map(({ account, version }) => [account, version])) : null;
   }
-  if (terms.type === "condition") Object.assign(fields, { user_id: user, kind, payload });
+  if (RECORDS.includes(terms.type)) Object.assign(fields, { user_id: user, kind, payload });
   else Object.assign(fields, { account: ["open", "update"].includes(terms.type) ? user : null, metadata: payload });
   return new Map(Object.entries(fields).filter(([, value]) => value !== null));
 }
 
-function describeState({ name, currency, decimals, version, amount, balance, held, floor, closed }) {
+function describeState({ name, currency, decimals, version, amount, balance, held, floor, closed, signers }) {
   const exact = (units) => (units === null ? null : formatUnits(units, decimals));
   const amounts = { amount: exact(amount), balance: exact(balance), held: exact(held), available: exact(balance - held), floor: exact(floor) };
-  return { account: name, currency, version: Number(version), ...amounts, closed };
+  return { account: name, currency, version: Number(version), ...amounts, closed, keys: signers?.keys.map(toHex) ?? [], threshold: Number(signers?.threshold ?? 0) };
 }
 
 function formatUnits(units, decimals) {
@@ -296,18 +318,28 @@ function decode(field, raw, parse) {
   return value ?? reader.stop();
 }
 
+/** Decode an operation. `content` holds the pieces of its encoding without signatures, which its clients sign. */
 function decodeOperation(field, raw) {
   const reader = new Reader(field, raw);
   reader.begin(6);
-  const operation = OPERATION([FIELDS, FIELDS, FIELDS, 1, FIELDS, FIELDS].map((depth) => reader.value(depth)));
+  const starts = [];
+  const operation = OPERATION([FIELDS, FIELDS, FIELDS, 1, FIELDS, FIELDS].map((depth) => {
+    starts.push(reader.at);
+    return reader.value(depth);
+  }));
   reader.end();
-  return operation ?? reader.stop();
+  const [termsAt, signaturesAt] = starts.slice(-2);
+  const content = (operation ?? reader.stop()).terms.type === "record"
+    ? [Uint8Array.of(0x94), raw.subarray(1, termsAt)] // an array of four: the plain record
+    : [raw.subarray(0, signaturesAt), Uint8Array.of(0x90)]; // an empty array of signatures
+  return { ...operation, content };
 }
 
 const when = (test) => (value) => (test(value) ? value : undefined);
 const orNull = (parse) => (value, place) => (value === null ? null : parse(value, place));
 const asBytes = when((value) => value instanceof Uint8Array);
 const asId = (value) => (asBytes(value)?.length === 16 ? toUuid(value) : undefined);
+const asBytesOf = (length) => when((value) => asBytes(value)?.length === length);
 const asInteger = when((value) => typeof value === "bigint");
 const asBoolean = when((value) => typeof value === "boolean");
 const asUnits = (value) => (/^(0|-?[1-9][0-9]{0,37})$/.test(asText(value)) ? BigInt(value) : undefined);
@@ -321,15 +353,24 @@ const asFields = (shape) => (value) => {
   return fields.some(([, one]) => one === undefined) ? undefined : Object.fromEntries(fields);
 };
 
-/** Parse an array whose first element, a tag of the JavaScript type `tagType`, selects one of `shapes`. */
-const asTagged = (tagType, shapes) => (value) =>
-  typeof value?.[0] === tagType && Object.hasOwn(shapes, value[0]) ? asFields({ type: String, ...shapes[value[0]] })(value) : undefined;
+/**
+ * Parse an array whose first element, a tag of the JavaScript type `tagType`, selects one of `shapes`.
+ *
+ * The array may end with the fields that `optional` has for its tag, unless all of them are null.
+ */
+const asTagged = (tagType, shapes, optional) => (value) => {
+  if (!Array.isArray(value) || typeof value[0] !== tagType || !Object.hasOwn(shapes, value[0])) return undefined;
+  const shape = { type: String, ...shapes[value[0]] };
+  const hasOptional = value.slice(Object.keys(shape).length).some((one) => one !== null);
+  return asFields({ ...shape, ...(hasOptional && optional[value[0]]) })(value);
+};
 
 const LEAF = asFields({
   id: asId,
   verdict: when((value) => VERDICTS.includes(value)),
   hashes: (value) => (value?.length > 0 ? asList(asBytes)(value) : undefined),
 });
+const SIGNERS = orNull(asFields({ threshold: asInteger, keys: asList(asBytesOf(32)) }));
 const BOOKING = { date: orNull(asText), memo: orNull(asText), reference: orNull(asText) };
 const FOLLOW_UP = { ...BOOKING, original: asId };
 const OPERATION = asFields({
@@ -351,8 +392,9 @@ const OPERATION = asFields({
     expire: FOLLOW_UP,
     reverse: FOLLOW_UP,
     condition: { last: orNull(asId) },
-  }),
-  signatures: asFields({}),
+    record: {},
+  }, { open: { signers: SIGNERS }, update: { signers: SIGNERS } }),
+  signatures: asList(asFields({ key: asBytesOf(32), signature: asBytesOf(64) })),
 });
 const RESULT = asTagged("bigint", {
   1: {
@@ -365,7 +407,7 @@ const RESULT = asTagged("bigint", {
     deadline_us: orNull(asInteger),
   },
   3: { account: orNull(asText), available: orNull(asText), last: orNull(asId) },
-});
+}, { 1: { signers: SIGNERS, initial_signers: SIGNERS } });
 
 const DISCLOSURE = { position: asUnsigned, path: asList(asHash), leaf: asHex, operation: orNull(asHex), results: asList(asHex) };
 const DECISION = {

@@ -954,4 +954,4 @@ function toFields(payload) {
 }
 
 // The public functions are checkProof, checkHead, parseHead and showTime. The other names serve account_proof.js.
-export { checkProof, checkHead, parseHead, showTime, ANCHOR, POLICY_STEP, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isoOf, leafOf, list, namesOf, readBlock, readProof, readShape, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };
+export { checkProof, checkHead, parseHead, showTime, ANCHOR, POLICY_STEP, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isSigned, isoOf, join, leafOf, list, namesOf, readBlock, readProof, readShape, sha256, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };

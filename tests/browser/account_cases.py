@@ -12,7 +12,13 @@ from bitnexus.node.api.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.proof_cases import VECTORS, Chain, changed_cases
 from tests.node.proofs.bank import Bank, lines, time_of
-from tests.node.proofs.tampering import BANK, edited, tampered_decisions, tampered_statements
+from tests.node.proofs.tampering import (
+    BANK,
+    SIGNED,
+    edited,
+    tampered_decisions,
+    tampered_statements,
+)
 
 GOLDEN = json.loads((VECTORS / "accounts.json").read_text(encoding="utf-8"))
 SHARED = ("('members'", "('block',", "('blocks', 0, 'hi", "('format'")
@@ -27,6 +33,11 @@ def account_cases():
         proof = BANK.decision(name, "ada")
         cases[f"decision {name}"] = json.dumps(proof)
         cases[f"withheld {name}"] = json.dumps(edited(proof, "decision.operation", None))
+    for name in SIGNED.ids:
+        cases[f"signed {name}"] = json.dumps(SIGNED.decision(name, "vault"))
+    cases |= {
+        f"signed entries of {name}": lines(SIGNED.statement(name)) for name in ("ada", "vault")
+    }
     for start, end in [(None, None), (4, 5), (6, None), (None, 1), (8, 20)]:
         period = {"from_us": start and time_of(start), "to_us": end and time_of(end)}
         pages = BANK.statement("ada", limit=5, scope={"ada"}, **period)
@@ -47,6 +58,12 @@ def sealed_cases():
     changes = [("0.0", bytes(16)), ("0.1", "a\0"), ("0.3", b"bin"), ("0.3", "\0"), ("0.5", [1])]
     changes += [("0.4.0", "gift"), ("0.4.2", 1), ("0.4.5", 0), ("0.4", operation[4][:-1])]
     changes += [("1.5", "+1"), ("1.5", "-0"), ("1.5", "1" + "0" * 38), ("1.5", 1), ("1.0", 4)]
+    keys, opening = [1, [bytes(32)]], ["open", "EUR", 2, None]
+    ends = [[None], [keys], [[1, [b"short"]]], [["1", []]], [None, None], [None, keys], [keys] * 3]
+    changes += [
+        (path, start + end) for end in ends for path, start in [("0.4", opening), ("1", state)]
+    ]
+    changes += [("0.4", ["record"]), ("0.4", ["record", keys]), ("0.4", "record")]
     for path, value in changes:
         parts = edited([operation, state], path, value)
         salted = [bytes(16) + msgspec.msgpack.encode(part) for part in parts]
@@ -74,14 +91,18 @@ def python_verdict(text):
 
 def javascript_verdict(result):
     if "decision" in result:
-        shown = {name: result["decision"][name] for name in ("outcome", "reason", "facts", "state")}
+        names = ("outcome", "reason", "facts", "signed_by", "state")
+        shown = {name: result["decision"][name] for name in names}
         operation = json.loads(result["decision"]["operation_json"])
         return shown | {"ok": result["ok"], "operation": operation}
     if not result["ok"]:
         return {"field": result["steps"][-1]["field"]}
     statement = result["statement"]
     names = ("account", "opening_balance", "closing_balance", "through", "attested_by")
-    entries = [[one["outcome"], one["operation"], one["state"]] for one in statement["entries"]]
+    entries = [
+        [one["outcome"], one["operation"], one["signed_by"], one["state"]]
+        for one in statement["entries"]
+    ]
     return {name: statement[name] for name in names} | {"entries": entries}
 
 
@@ -92,7 +113,11 @@ def _decision(text):
     except OutcomeError:
         ok = False
     shown = {name: getattr(proved, name) for name in ("outcome", "reason", "facts", "operation")}
-    return shown | {"ok": ok, "state": proved.state and _state(proved.state)}
+    return shown | {
+        "ok": ok,
+        "signed_by": list(proved.signed_by),
+        "state": proved.state and _state(proved.state),
+    }
 
 
 def _statement(text):
@@ -103,10 +128,13 @@ def _statement(text):
         "closing_balance": str(proved.closing_balance),
         "through": time_text(proved.through_us),
         "attested_by": proved.attested_by and proved.attested_by.name,
-        "entries": [[one.outcome, one.operation, _state(one.state)] for one in proved.entries],
+        "entries": [
+            [one.outcome, one.operation, list(one.signed_by), _state(one.state)]
+            for one in proved.entries
+        ],
     }
 
 
 def _state(state):
-    fields = asdict(state).items()
+    fields = (asdict(state) | {"keys": list(state.keys)}).items()
     return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}

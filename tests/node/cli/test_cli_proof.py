@@ -15,8 +15,9 @@ from bitnexus.node.proofs.signed_head import parse_head
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import START_US, FakeNode
 from tests.node.proofs.bank import lines
-from tests.node.proofs.tampering import BANK, tampered_statements
+from tests.node.proofs.tampering import BANK, SIGNED, tampered_statements
 from tests.node.proofs.test_proofs import raw_of
+from tests.storage.bank import ANN, BEN, EVE
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
 
@@ -196,6 +197,28 @@ def test_only_a_payment_verifies_without_an_opt_in(tmp_path, name, outcome, code
     assert (0, shown.stdout) == (allowed.code, allowed.stdout)
     assert (code == 0) == ("The proof is valid" in shown.stdout) != ("NOT A PAY" in shown.stdout)
     assert ExitCode.USAGE == run("proof", "verify", file, "--allow", "all").code
+
+
+def test_verify_reports_and_requires_signers(tmp_path, kept):
+    file = tmp_path / "signed.json"
+    file.write_text(json.dumps(SIGNED.decision("payment", "vault")))
+    shown = run("proof", "verify", file, "--signed-by", ANN, "--signed-by", BEN)
+    rows = [" ".join(line.split()) for line in shown.stdout.splitlines()]
+    assert 0 == shown.code
+    assert {f"signed by {ANN}", f"signed by {BEN}", f"keys {ANN}", "threshold 2"} <= set(rows)
+    document = run("proof", "verify", file, "--json").document
+    assert [BEN, ANN] == document["signed_by"] == document["state"]["keys"]
+    for proof in (file, kept):
+        missing = run("proof", "verify", proof, "--signed-by", EVE)
+        assert (ExitCode.VERIFY_FAILED, "", True) == (
+            missing.code,
+            missing.stdout,
+            EVE in missing.error,
+        )
+    assert ExitCode.USAGE == run("proof", "verify", file, "--signed-by", "ann").code
+    file.write_text(lines(SIGNED.statement("vault")))
+    assert [BEN, ANN] == run("proof", "verify", file, "--json").document["entries"][1]["signed_by"]
+    assert ExitCode.USAGE == run("proof", "verify", file, "--signed-by", ANN).code
 
 
 def test_verify_reports_what_is_withheld(tmp_path):

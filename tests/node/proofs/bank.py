@@ -7,6 +7,7 @@ import asyncio
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from hashlib import shake_256
 from itertools import count
 from random import Random
@@ -32,6 +33,7 @@ from bitnexus.node.proofs.make import ProofBuilder, StatementQuery
 from bitnexus.storage.index.recent import Place
 from tests.browser.proof_cases import KEYS, START_US, Chain, encode
 from tests.node.fake_chain import FakeChain
+from tests.storage.bank import ANN, BEN, EVE, signed
 
 SECOND_US = 1_000_000
 
@@ -179,6 +181,29 @@ def example_bank():
         update=update_operation("shop", floor="-5", key="k"),
         record=conditional(2, None),
         stale=conditional(3, None),
+    )
+    return bank
+
+
+def signed_bank():
+    """Signed requests of every shape. The vault needs ANN and BEN until its keys are removed."""
+    bank = Bank()
+    sign = partial(signed, bank.cluster_id)
+    bank.decide(
+        vault=open_operation(
+            "vault", currency="EUR", floor=None, keys=[ANN, BEN], threshold=2, key="k"
+        ),
+        ada=sign(open_operation("ada", currency="EUR", key="k"), EVE),
+    )
+    bank.decide(
+        payment=sign(pay("payment", "vault", "ada", "10", metadata={"rate": 1.0}), ANN, BEN),
+        decline=sign(pay("decline", "vault", "ada", "10"), ANN),
+        record=sign(encode({"n": 1}), EVE),
+        conditional=sign(conditional(2, None), ANN),
+    )
+    bank.decide(
+        adding=update_operation("ada", keys=[EVE], key="k"),
+        removal=sign(update_operation("vault", keys=[], key="k"), ANN, BEN),
     )
     return bank
 

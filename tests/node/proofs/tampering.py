@@ -4,14 +4,18 @@ import copy
 import json
 
 from msgspec.structs import replace
+from nacl.signing import SigningKey
 
+from bitnexus.consensus.accounts.operations import Signature, decode_operation
 from bitnexus.consensus.accounts.results import decode_decision, encode_result
+from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.proofs.signed_head import sign_note
-from tests.browser.proof_cases import KEYS
-from tests.node.proofs.bank import Bank, example_bank, lines, pay, time_of
+from tests.browser.proof_cases import KEYS, encode
+from tests.node.proofs.bank import Bank, example_bank, lines, pay, signed_bank, time_of
+from tests.storage.bank import ANN, BEN, signed
 
-BANK = example_bank()
+BANK, SIGNED = example_bank(), signed_bank()
 PERIOD = {"from_us": time_of(4), "to_us": time_of(5)}
 
 
@@ -67,7 +71,54 @@ def tampered_decisions():
         "note as the head": (paid, "head", BANK.statement("ada")[0]["newest"], "head"),
         "head of a stranger": (paid, "head", lambda note: resigned(note, by="node3"), "head"),
     }
-    return {name: (json.dumps(edited(*row[:3])), row[3]) for name, row in table.items()}
+    forged = {
+        name: (json.dumps(bank.decision("forged")), "decision.operation")
+        for name, bank in FORGED.items()
+    }
+    return {name: (json.dumps(edited(*row[:3])), row[3]) for name, row in table.items()} | forged
+
+
+def forged_signatures():
+    """Yield chains in which malicious members accepted a request with invalid signatures."""
+    cluster_id, request = BANK.cluster_id, pay("forged", "ada", "vault", "1")
+    message = signed_bytes(cluster_id, request)
+    ben, ann = signatures_of(signed(cluster_id, request, ANN, BEN))
+    crowd = sorted(
+        (SigningKey(bytes([n]) * 32) for n in range(33)), key=lambda k: bytes(k.verify_key)
+    )
+    neutral = b"\x01" + bytes(31)
+    order = 2**252 + 27742317777372353535851937790883648493
+    shifted = (int.from_bytes(ann.signature[32:], "little") + order).to_bytes(32, "little")
+    record = signed(cluster_id, encode({"n": 1}), ANN)
+    table = {
+        "signature for another cluster": (request, signatures_of(signed(bytes(32), request, ANN))),
+        "signature for another amount": (pay("forged", "ada", "vault", "9"), [ann]),
+        "signature of another key": (request, [ben, replace(ben, key=ann.key)]),
+        "repeated signature": (request, [ann, ann]),
+        "unsorted signatures": (request, [ann, ben]),
+        "33 signatures": (
+            request,
+            [Signature(bytes(k.verify_key), k.sign(message).signature) for k in crowd],
+        ),
+        "short signature": (request, [replace(ann, signature=ann.signature[:63])]),
+        "unreduced signature": (request, [replace(ann, signature=ann.signature[:32] + shifted)]),
+        "key of small order": (request, [Signature(neutral, neutral + bytes(32))]),
+        "signature for another record": (
+            signed(cluster_id, encode({"n": 2}), ANN),
+            signatures_of(record),
+        ),
+    }
+    for name, (raw, signatures) in table.items():
+        operation = replace(decode_operation(raw), signatures=tuple(signatures))
+        bank = Bank()
+        bank.ids["forged"] = operation.id
+        parts = [ENCODER.encode(operation), encode_result(ADA)]
+        bank.seal([ENCODER.encode((operation.id, "accepted", [bytes(16) + one for one in parts]))])
+        yield name, bank
+
+
+ADA = decode_decision(BANK.blocks[2].transactions[1]).accounts[0]
+FORGED = dict(forged_signatures())
 
 
 def resigned(note, old="", new="", *, by="node2"):
@@ -145,6 +196,10 @@ def tampered_statements():
         "dropped middle page": (lines(pages[::2]), first),
         "dropped last page": (lines(pages[:-1]), "newest"),
         "page after the end": (lines(whole * 2), first),
+        "forged signature": (
+            lines(FORGED["signature for another amount"].statement("ada")),
+            f"{first}.operation",
+        ),
         "truncated file": (lines(pages)[:-50], "$"),
         "money from nowhere": (lines(forged_bank(balance=10_001)), "blocks[1].entries[0]"),
         "changed currency": (lines(forged_bank(currency="USD")), "blocks[1].entries[0]"),

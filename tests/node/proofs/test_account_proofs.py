@@ -7,11 +7,25 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from bitnexus import OutcomeError, ProofError, verify_decision, verify_proof, verify_statement
+from bitnexus import (
+    OutcomeError,
+    PolicyError,
+    ProofError,
+    verify_decision,
+    verify_proof,
+    verify_statement,
+)
 from bitnexus.node.proofs import make
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.node.proofs.bank import lines, run, time_of, vectors
-from tests.node.proofs.tampering import BANK, edited, tampered_decisions, tampered_statements
+from tests.node.proofs.tampering import (
+    BANK,
+    SIGNED,
+    edited,
+    tampered_decisions,
+    tampered_statements,
+)
+from tests.storage.bank import ANN, BEN, EVE
 
 DECISIONS, STATEMENTS = tampered_decisions(), tampered_statements()
 
@@ -72,6 +86,35 @@ def test_payment_is_not_a_record():
 def test_conditional_record_is_proved_as_a_record():
     proved = verify_proof(json.dumps(BANK.decision("record")), cluster_id=BANK.cluster_id)
     assert ("order-17", "shipped") == (proved.transaction.user_id, proved.transaction.kind)
+
+
+def test_signers_and_keys_are_reported():
+    paid = decision(SIGNED.decision("payment", "vault"))
+    assert ((BEN, ANN), (BEN, ANN), 2) == (paid.signed_by, paid.state.keys, paid.state.threshold)
+    declined = decision(SIGNED.decision("decline", "vault"))
+    assert ("signature_required", (ANN,)) == (declined.reason, declined.signed_by)
+    for name, key in [("record", EVE), ("conditional", ANN)]:
+        assert (key,) == verify_proof(json.dumps(SIGNED.decision(name)), signed_by=[key]).signed_by
+    assert [((), [BEN, ANN], 2), ((BEN, ANN), None, 2), ((BEN, ANN), [], 0)] == [
+        (one.signed_by, one.operation.get("keys"), one.state.threshold)
+        for one in verify_statement(lines(SIGNED.statement("vault"))).entries
+    ]
+
+
+def test_a_required_signer_must_have_signed_the_disclosed_operation():
+    paid = SIGNED.decision("payment", "vault")
+    for keys in ([ANN.upper(), bytes.fromhex(BEN)], ANN):
+        assert "posted" == verify_decision(json.dumps(paid), signed_by=keys).outcome
+    with pytest.raises(PolicyError, match=f"{EVE} is required, but the key did not sign"):
+        verify_decision(json.dumps(paid), signed_by=[ANN, EVE])
+    with pytest.raises(PolicyError, match="withholds the operation"):
+        verify_decision(json.dumps(edited(paid, "decision.operation", None)), signed_by=[ANN])
+    with pytest.raises(ValueError, match="a key in signed_by"):
+        verify_decision(json.dumps(paid), signed_by="")
+    plain = run(BANK.builder().transaction(BANK.receipt("plain"), len(BANK.blocks)))
+    for text in (msgspec.json.encode(plain), json.dumps(SIGNED.decision("record"))):
+        with pytest.raises(PolicyError, match="did not sign"):
+            verify_proof(text, signed_by=[ANN])
 
 
 def test_plain_record_in_a_mixed_block_keeps_its_format():
