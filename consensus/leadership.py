@@ -394,8 +394,9 @@ class Leadership:
 
     @property
     def awaits_followers(self) -> bool:
-        """True if all blocks have been sent and no read or leadership transfer is pending."""
-        if self._read_round is not None or self._waiting or self.transfer is not None:
+        """True if all blocks have been sent, no read can advance, and no transfer is pending."""
+        can_read = self._is_read_confirmed() if self._read_round else bool(self._waiting)
+        if can_read or self.transfer is not None:
             return False
         return not any(map(self._due, self.followers.values()))
 
@@ -519,13 +520,16 @@ class Leadership:
         self._waiting.clear()
         return True
 
+    def _is_read_confirmed(self) -> bool:
+        """Return True if a majority has responded to the read round in flight."""
+        reads = self._read_round
+        return reads is not None and self._is_majority(
+            self._log.roster.latest, lambda follower: follower.echoed_round >= reads.round
+        )
+
     def _confirm_reads(self) -> list[Outgoing]:
         reads = self._read_round
-        if reads is None:
-            return []
-        if not self._is_majority(
-            self._log.roster.latest, lambda follower: follower.echoed_round >= reads.round
-        ):
+        if reads is None or not self._is_read_confirmed():
             return []
         self._read_round = None
         replies = []

@@ -50,5 +50,5 @@ def format_units(units: int, decimals: int) -> str:
     """Format units with exactly `decimals` decimals: 1990 with 2 decimals is "19.90"."""
     if not decimals:
         return str(units)
-    digits = str(abs(units)).rjust(decimals + 1, "0")
-    return f"{'-' if units < 0 else ''}{digits[:-decimals]}.{digits[-decimals:]}"
+    digits = str(units).zfill(decimals + 1 + (units < 0))
+    return f"{digits[:-decimals]}.{digits[-decimals:]}"

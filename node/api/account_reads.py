@@ -145,13 +145,14 @@ def cached_account_reply(node: Node, name: str) -> Reply | None:
     # This is `account_view` without Decimals, which would only be converted back to text.
     text: Callable[[int, int], Any] = format_units
     decimals, floor = state.decimals, state.floor
+    balance = text(state.balance, decimals)
     account = Account(
         account=state.name,
         currency=state.currency,
         decimals=decimals,
-        balance=text(state.balance, decimals),
+        balance=balance,
         held=text(state.held, decimals),
-        available=text(state.available, decimals),
+        available=text(state.available, decimals) if state.held else balance,
         floor=None if floor is None else text(floor, decimals),
         closed=state.closed,
         version=state.version,

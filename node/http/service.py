@@ -109,6 +109,7 @@ class RequestContext(msgspec.Struct, frozen=True):
     """True if the request has an `Idempotency-Key` header."""
     cors: bytes
     """The encoded CORS header fields for the response."""
+    names_other_cluster: bool
 
 
 class RequestHead(msgspec.Struct, frozen=True):
@@ -290,9 +291,8 @@ class Service:
             host_error = self._authentication.host_rejection(fields, line)
         if host_error is not None:
             return host_error
-        for named in fields.values(_CLUSTER_ID):
-            if named.lower() != self.api.node.cluster_id.hex().encode("ascii"):
-                return _OTHER_CLUSTER
+        if sender.names_other_cluster:
+            return _OTHER_CLUSTER
         if route is None:
             return call.rejection
         client = sender.client
@@ -314,9 +314,12 @@ class Service:
         name = None if client in {ANYBODY, UNKNOWN_CLIENT} else client.name
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
         rejection = self._authentication.host_rejection(fields)
-        return RequestContext(
-            fields, client, rejection, name, has_key, self._cors.response_fields(fields)
+        names_other_cluster = any(
+            named.lower() != self.api.node.cluster_id.hex().encode("ascii")
+            for named in fields.values(_CLUSTER_ID)
         )
+        cors = self._cors.response_fields(fields)
+        return RequestContext(fields, client, rejection, name, has_key, cors, names_other_cluster)
 
     def _make_request(self, connection: Requester, head: RequestHead, body: bytes) -> ApiRequest:
         """Build the request object for a handler."""

@@ -56,6 +56,11 @@ class ReadBarriers:
         return bool(self._waiting)
 
     @property
+    def is_asking(self) -> bool:
+        """True if a request is in flight. New reads then wait for its result or its timeout."""
+        return bool(self._asked)
+
+    @property
     def due_us(self) -> int:
         """The time at which an unanswered request is repeated."""
         return self._asked_us + self._timeout_us if self._asked else NEVER_US
@@ -73,10 +78,11 @@ class ReadBarriers:
         else:
             self.confirm(read.token, read.read_index)
 
-    def forget(self, number: int) -> None:
-        """Cancel a read. Does nothing if the read has completed."""
-        for stage in (self._waiting, self._asked, self._behind):
-            stage.pop(number, None)
+    def forget(self, number: int) -> bool:
+        """Cancel a read, unless it has completed. Return True if its request is in flight."""
+        self._waiting.pop(number, None)
+        self._behind.pop(number, None)
+        return self._asked.pop(number, None) is not None
 
     def confirmed_index(self, number: int) -> int | None:
         """Return the index that a confirmed read is waiting for, or None if it is unconfirmed."""

@@ -390,9 +390,14 @@ class Replica:
         """
         return self._barriers.add(on_applied)
 
-    def forget_read(self, number: int) -> None:
-        """Cancel a read."""
-        self._barriers.forget(number)
+    @property
+    def has_read_in_flight(self) -> bool:
+        """True if a new read must wait for the confirmation of an earlier read."""
+        return self._barriers.is_asking
+
+    def forget_read(self, number: int) -> bool:
+        """Cancel a read. Return True if other reads may have been waiting for it."""
+        return self._barriers.forget(number)
 
     def confirmed_index(self, read_number: int) -> int | None:
         """Return the index that a confirmed read is waiting for, or None if it is unconfirmed."""

@@ -170,12 +170,14 @@ class MemberLoop:
 
     def read(self, on_applied: Callable[[int], None]) -> int | None:
         """Start a linearizable read; see `Replica.read`. Returns None if the member is stopped."""
+        if self._driver.is_running and self._replica.has_read_in_flight:
+            return self._replica.read(on_applied)  # the end of the earlier read causes a pump
         return self._run(lambda: self._replica.read(on_applied))
 
     def forget_read(self, number: int) -> None:
         """Cancel a read. This may unblock the reads that are queued behind it."""
-        self._replica.forget_read(number)
-        self._driver.wake()
+        if self._replica.forget_read(number):
+            self._driver.wake()
 
     def receive(self, source: MemberId, raw: bytes) -> None:
         """Process a peer's message, or drop and count it if it cannot be decoded.

@@ -285,6 +285,20 @@ async def test_an_answer_that_changes_nothing_waits_for_the_timer(awaits_others)
         assert pumps + 1 == replica.pumps
 
 
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_in_flight", [True, False])
+async def test_a_read_causes_a_pump_only_if_a_request_can_start(is_in_flight):
+    replica = Leading()
+    replica.has_read_in_flight = is_in_flight
+    replica.read, replica.forget_read = lambda _on_applied: 7, lambda _number: is_in_flight
+    async with running(replica) as loop:
+        assert 7 == loop.read(print)
+        assert loop._driver._pump_scheduled is not is_in_flight
+        await asyncio.sleep(0)
+        loop.forget_read(7)
+        assert loop._driver._pump_scheduled is is_in_flight
+
+
 LEADER = bytes(32)
 APPEND = encode_message(Append(1, 0, 0, bytes(32), 0, ()))
 HEARTBEAT = encode_message(Heartbeat(1, 0, 1, 0))
