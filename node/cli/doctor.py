@@ -187,7 +187,7 @@ def _compiled_part() -> CheckResult:
     if compiled.LIBRARY is not None:
         return CheckResult("compiled", Severity.WELL, "the C extension is installed")
     text = (
-        "the C extension is missing or outdated, so blocks are hashed and checked more slowly. "
+        "the C extension is missing or outdated, so blocks and transfers take more CPU time. "
         "Install a C compiler and the Python headers, then rebuild and reinstall bitnexus-ledger"
     )
     return CheckResult("compiled", Severity.ADVICE, text)
