@@ -87,6 +87,7 @@ def run(
 
     from bitnexus.node.config import LOCK_FILE, join_address, split_address
     from bitnexus.node.files.folder_lock import DirectoryLock
+    from bitnexus.node.files.staged import sync_directory
     from bitnexus.node.http import listener
     from bitnexus.node.log import configure_log
     from bitnexus.node.witness.witness import Witness
@@ -101,6 +102,7 @@ def run(
     except listener.ListenError as error:
         raise CommandError(str(error), ExitCode.PORT_IN_USE) from error
     with bound, naming(directory, code=ExitCode.DISK_FAILED), DirectoryLock(directory / LOCK_FILE):
+        sync_directory(directory)  # a killed process may have left its last rename unsynced
         configure_log()
         url = f"http://{join_address(host, bound.getsockname()[1])}"
         uvloop.run(_serve(Witness(directory), bound, url, as_json=as_json))

@@ -63,7 +63,8 @@ class WitnessClient:
         response = Message()
         parser = httptools.HttpResponseParser(response)
         try:
-            writer.write(head.encode() + body)
+            if not writer.is_closing():  # uvloop raises RuntimeError after a reset
+                writer.write(head.encode() + body)
             await response.read(reader, parser)
         finally:
             writer.transport.abort()

@@ -52,7 +52,10 @@ class WitnessServer:
         try:
             with suppress(OSError):  # the client disconnected or timed out
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                    writer.write(_encode(await self._respond(reader)))
+                    response = await self._respond(reader)
+                    if writer.is_closing():  # uvloop raises RuntimeError for a write after a reset
+                        return
+                    writer.write(_encode(response))
                     writer.write_eof()
                     # Closing with unread input would reset the connection and lose the response.
                     while await reader.read(1 << 16):

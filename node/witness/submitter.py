@@ -23,7 +23,7 @@ from bitnexus.node.proofs.cosignatures import verify_cosignatures
 from bitnexus.node.proofs.errors import NotWitnessedError
 from bitnexus.node.proofs.signed_head import HeadError, key_id, parse_head, signature_line
 from bitnexus.node.witness.client import WitnessError
-from bitnexus.node.witness.protocol import SIZE_LINE, encode_submission
+from bitnexus.node.witness.protocol import MAX_SIGNATURES, SIZE_LINE, encode_submission
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -234,7 +234,8 @@ class WitnessSubmitter:
         text = parse_head(await self._proving.head(size)).text
         try:
             signed = parse_head(f"{text}\n{lines}")
-            found = verify_cosignatures(signed, [one.client.key]) if signed.text == text else ()
+            is_plain = signed.text == text and len(signed.signatures) <= MAX_SIGNATURES
+            found = verify_cosignatures(signed, [one.client.key]) if is_plain else ()
         except HeadError as error:
             raise WitnessError(f"its response is invalid: {error}", is_refusal=True) from error
         if not found:

@@ -1,10 +1,12 @@
 """A node's submissions to witnesses, in virtual time, and its HTTP client."""
 
 import asyncio
+import socket
 from random import Random
 from types import SimpleNamespace
 
 import pytest
+import uvloop
 from nacl.signing import SigningKey
 
 from bitnexus.consensus.merkle import consistency_proof, leaf_hash, root_of_leaves
@@ -132,7 +134,9 @@ async def test_unavailable_witness_is_retried_with_backoff_and_raises_a_late_ala
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("case", ["forged", "stranger", "empty", "two notes", "403", "409"])
+@pytest.mark.parametrize(
+    "case", ["forged", "stranger", "empty", "two notes", "flood", "403", "409"]
+)
 async def test_refusal_or_invalid_response_raises_the_alarm_and_is_not_served(link, case):
     member = Member(link)
     text = Head(ORIGIN, 3, root_of_leaves(TRUE[:3])).text
@@ -142,6 +146,7 @@ async def test_refusal_or_invalid_response_raises_the_alarm_and_is_not_served(li
         "stranger": (200, cosign(text, name="first", key=KEY, timestamp_s=1)),
         "empty": (200, ""),
         "two notes": (200, "x\n\n" + cosign(f"{text}\nx\n", **own)),
+        "flood": (200, cosign(text, **own) * 101),
         "403": (403, "unknown key"),
         "409": (409, "many\n"),
     }[case]
@@ -240,3 +245,19 @@ async def test_client_reads_only_a_complete_response_of_limited_size(tmp_path, m
                 await client.add_checkpoint(b"body")
         for writer in writers:
             writer.close()
+
+
+def test_connection_that_is_reset_at_once_is_a_witness_error_under_uvloop(tmp_path, monkeypatch):
+    connect = asyncio.open_connection
+
+    async def reset_connection(*arguments, **options):
+        reader, writer = await connect(*arguments, **options)
+        writer.transport.abort()
+        await writer.wait_closed()
+        return reader, writer
+
+    monkeypatch.setattr(asyncio, "open_connection", reset_connection)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        (client,) = clients(tmp_path, f"{VKEY} http://127.0.0.1:{listener.getsockname()[1]}")
+        with pytest.raises(WitnessError, match="closed before"):
+            uvloop.run(client.add_checkpoint(b"body"))
