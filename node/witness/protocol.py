@@ -28,7 +28,7 @@ SIZE_TYPE: Final = "text/x.tlog.size"
 SIZE_LINE: Final = re.compile(r"(0|[1-9][0-9]{0,18})\n")
 MAX_PROOF_HASHES: Final = 63
 MAX_SIGNATURES: Final = 100
-"""The limit on the signature lines of a request or response, which bounds the work of verifying them."""
+"""The limit on the signature lines of a message, which bounds the work of verifying them."""
 FORK_FORMAT: Final = "bitnexus-fork/1"
 MAX_FORK_BYTES: Final = 16 * MAX_NOTE_BYTES
 

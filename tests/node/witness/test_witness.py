@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
@@ -60,6 +61,18 @@ def test_head_signed_by_any_listed_key_is_cosigned_and_saved(witness, directory)
     cosigned = parse_head(note(9, key=SECOND) + response.text)
     assert 1 == len(verify_cosignatures(cosigned, [witness.key]))
     assert cosigned == Witness(directory).latest[ORIGIN]
+
+
+def test_file_and_its_rename_are_synced_before_the_response(witness, directory, monkeypatch):
+    (file,) = directory.glob("*.checkpoint")
+    synced = []
+
+    def fsync(descriptor):
+        synced.append((os.fstat(descriptor).st_ino, parse_head(file.read_text()).head.size))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    assert 200 == witness.add_checkpoint(request(5, 9)).status
+    assert [(file.stat().st_ino, 5), (directory.stat().st_ino, 9)] == synced
 
 
 BAD_SIGNATURE = signature_line(ORIGIN, parse_head(note(8, key=SECOND)).signatures[0][1]).encode()
