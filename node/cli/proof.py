@@ -340,7 +340,7 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
     rows = [
         (name.replace("_", " "), one_line(value) if name == "payload" else str(value))
         for name, value in _facts(proved)
-        if name not in {"recoveries", "cosigners"}
+        if name not in {"recoveries", "cosigners", "witnesses"}
     ]
     print_fields(rows)
     conclude(

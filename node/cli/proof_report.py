@@ -151,10 +151,13 @@ def conclude(sentence: str, proved: Proved, *, is_known: bool) -> None:
 
 
 def print_trust(proved: Proved) -> None:
-    """Print the members whose signatures satisfy the policy, and every forced recovery."""
+    """Print the members and witnesses that satisfy the policy, and every forced recovery."""
     if proved.cosigners:
         names = ", ".join(member.name for member in proved.cosigners)
         print_line(f"The head satisfies the policy. It is signed by {names}.")
+    for each in proved.witnesses:
+        time = _time_text(each.timestamp_us)
+        print_line(f"The witness {each.witness.name} cosigned the head at {time}.")
     for one in proved.recoveries:
         means = " with the recovery key" if one.with_recovery_key else ""
         print_line(
@@ -169,7 +172,8 @@ def _print_rows(*groups: Mapping[str, object]) -> None:
         (name.replace("_", " "), text)
         for group in groups
         for name, value in group.items()
-        if value is not None and name not in {"recoveries", "cosigners"}  # `conclude` prints these
+        if value is not None
+        and name not in {"recoveries", "cosigners", "witnesses"}  # `conclude` prints these
         for text in _row_texts(name, value)
     )
 
@@ -194,9 +198,17 @@ def _head_fields(proved: ProvedDecision | ProvedStatement) -> dict[str, object]:
 
 
 def trust_fields(proved: Proved) -> dict[str, object]:
-    """Return the fields `cosigners` and `recoveries`, each only if it is not empty."""
+    """Return the fields `cosigners`, `witnesses` and `recoveries`, each only if it is not empty."""
     cosigners = [{"name": one.name, "key": one.public_key.hex()} for one in proved.cosigners]
-    fields = {"cosigners": cosigners, "recoveries": [asdict(one) for one in proved.recoveries]}
+    witnesses = [
+        {"vkey": str(one.witness), "timestamp": _time_text(one.timestamp_us)}
+        for one in proved.witnesses
+    ]
+    fields = {
+        "cosigners": cosigners,
+        "witnesses": witnesses,
+        "recoveries": [asdict(one) for one in proved.recoveries],
+    }
     return {name: value for name, value in fields.items() if value}
 
 

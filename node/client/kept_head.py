@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.anchor import Recovery
+    from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.signed_head import Head
 
@@ -41,6 +42,8 @@ class ProvedHead:
     members: Mapping[bytes, Member]
     """All current and former members, by public key."""
     cosigners: tuple[Member, ...] = ()
+    witnesses: tuple[Cosignature, ...] = ()
+    """The cosignatures of the policy's witnesses."""
     recoveries: tuple[Recovery, ...] = ()
 
     @property
@@ -72,6 +75,7 @@ async def latest_head(
         cluster_id=proved.cluster_id,
         members=proved.members,
         cosigners=proved.cosigners,
+        witnesses=proved.witnesses,
         recoveries=proved.recoveries,
     )
 

@@ -139,6 +139,8 @@ class ProofCalls(HttpCalls):
                 lines += [response.content.replace(b"\n", b""), b"\n"]
                 if page.next is None:
                     return verifier.finish(b"".join(lines))
+                for name in ("witnesses", "witness_ids"):  # only the first page needs cosignatures
+                    parameters.pop(name, None)
                 parameters |= _given(after=page.next, size=page.size, consistency="local")
                 response = await self._fetch(path, parameters, is_timed=True)
         except ProofError as error:
@@ -158,7 +160,10 @@ def policy_parameters(policy: Policy | None) -> dict[str, str]:
 
     if not isinstance(policy, Policy | None):
         raise UsageError(f"`policy` must be a Policy, not {policy!r:.80}")
-    return {} if policy is None else {"signed_by": "majority"}
+    if policy is None:
+        return {}
+    ids = ",".join(one.id.hex() for one in policy.witnesses) or None
+    return _given(signed_by="majority", witnesses=policy.witness_threshold, witness_ids=ids)
 
 
 def _given(**parameters: object) -> dict[str, str]:

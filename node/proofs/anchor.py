@@ -31,6 +31,8 @@ from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.identifiers import HashLike, to_hash
+from bitnexus.node.proofs.cosignatures import verify_cosignatures
+from bitnexus.node.proofs.errors import PolicyError
 from bitnexus.node.proofs.errors import ProofError as ProofError  # noqa: PLC0414 - exported here
 from bitnexus.node.proofs.quorum import quorum_of
 from bitnexus.node.proofs.signed_head import HeadError, approval_text, origin_of, parse_head
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.quorum import Quorum
     from bitnexus.node.proofs.shapes import AnyProof, SealedHeader
@@ -75,6 +78,8 @@ class Anchor:
     """The members whose signatures the policy counts, or None without a policy."""
     cosigners: tuple[Member, ...] = ()
     """The members of the quorum that signed the head."""
+    witnesses: tuple[Cosignature, ...] = ()
+    """The cosignatures of the policy's witnesses."""
 
     @property
     def recoveries(self) -> tuple[Recovery, ...]:
@@ -120,7 +125,11 @@ def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
 
 
 def check_anchor(
-    proof: AnyProof, cluster_id: HashLike | None, policy: Policy | None = None
+    proof: AnyProof,
+    cluster_id: HashLike | None,
+    policy: Policy | None = None,
+    *,
+    needs_witnesses: bool = True,
 ) -> Anchor:
     """Check a proof's cluster id, head, members and policy. Call `signer_of` for the head too."""
     named = from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
@@ -141,7 +150,9 @@ def check_anchor(
     keys = _signed_by("head", signed, known)
     signers = ((index, keys | found) for index, found in _approvals(proof, named, known))
     quorum = quorum_of(policy, roster, known, signers)
-    return Anchor(named, signed, roster, quorum, quorum.require("head", keys))
+    cosigners = quorum.require("head", keys)
+    witnesses = _require_witnesses(signed, policy) if needs_witnesses else ()
+    return Anchor(named, signed, roster, quorum, cosigners, witnesses)
 
 
 def check_leaf(field: str, leaf: bytes, position: int, path: Sequence[str], block: Block) -> None:
@@ -194,6 +205,20 @@ def _signed_by(field: str, signed: SignedHead, keys: Collection[bytes]) -> set[b
         return set(signed.signed_by(keys))
     except HeadError as error:
         raise ProofError(field, str(error)) from None
+
+
+def _require_witnesses(signed: SignedHead, policy: Policy) -> tuple[Cosignature, ...]:
+    """Return the cosignatures of the policy's witnesses. Raises PolicyError if too few signed."""
+    try:
+        found = verify_cosignatures(signed, policy.witnesses)
+    except HeadError as error:
+        raise ProofError("head", str(error)) from None
+    if len(found) < (required := policy.witness_threshold or 0):
+        present = {one.witness for one in found}
+        missing = ", ".join(one.name for one in policy.witnesses if one not in present)
+        count = f"{len(found)} of the {required} required witness cosignatures"
+        raise PolicyError("head", f"has {count} (missing: {missing})")
+    return found
 
 
 def _approvals(

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
+    from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import Disclosure
     from bitnexus.node.proofs.signed_head import Head
@@ -213,6 +214,8 @@ class ProvedDecision:
     recoveries: tuple[Recovery, ...]
     cosigners: tuple[Member, ...]
     """The members whose signatures satisfy the policy. Empty without a policy."""
+    witnesses: tuple[Cosignature, ...]
+    """The cosignatures of the policy's witnesses."""
 
 
 def verify_decision(
@@ -268,6 +271,7 @@ def verify_decision(
         members=signers_of(anchor.roster),
         recoveries=anchor.recoveries,
         cosigners=anchor.cosigners,
+        witnesses=anchor.witnesses,
     )
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.node.input.identifiers import to_hash
+from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -22,6 +23,8 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
     keys: tuple[str, ...] = ()
     threshold: int | None = None
     accepted_recoveries: tuple[str, ...] = ()
+    witnesses: tuple[str, ...] = ()
+    witness_threshold: int | None = None
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -32,6 +35,9 @@ class Policy:
     the previous voters has signed. With `keys`, the policy instead requires `threshold` of exactly
     these members (by default, a majority of them). A forced recovery fails either policy unless
     `accepted_recoveries` contains the hash of its block.
+
+    With `witnesses`, the head also needs the cosignatures of `witness_threshold` of these vkeys (by
+    default, a majority of them).
     """
 
     cluster_id: bytes
@@ -39,6 +45,8 @@ class Policy:
     threshold: int | None
     """The number of `keys` that must sign, or None if no keys are pinned."""
     accepted_recoveries: frozenset[bytes]
+    witnesses: tuple[VerifierKey, ...]
+    witness_threshold: int | None
 
     def __init__(
         self,
@@ -47,20 +55,22 @@ class Policy:
         keys: Iterable[HashLike] = (),
         threshold: int | None = None,
         accepted_recoveries: Iterable[HashLike] = (),
+        witnesses: Iterable[str | VerifierKey] = (),
+        witness_threshold: int | None = None,
     ) -> None:
         """Take the id, the keys and the hashes as hex or bytes. Raises ValueError."""
         pinned = _hashes("keys", keys)
-        if threshold is None:
-            threshold = majority_of(len(pinned)) if pinned else None
-        elif type(threshold) is not int or not 1 <= threshold <= len(pinned):
-            detail = f"must be from 1 to the number of distinct keys ({len(pinned)})"
-            raise ValueError(f"threshold {detail}, not {threshold!r:.80}")
+        threshold = _threshold("threshold", threshold, len(pinned))
+        outside = _witnesses(witnesses)
+        required = _threshold("witness_threshold", witness_threshold, len(outside))
         (cluster,) = _hashes("cluster_id", [cluster_id])
         accepted = _hashes("accepted_recoveries", accepted_recoveries)
         object.__setattr__(self, "cluster_id", cluster)
         object.__setattr__(self, "keys", pinned)
         object.__setattr__(self, "threshold", threshold)
         object.__setattr__(self, "accepted_recoveries", accepted)
+        object.__setattr__(self, "witnesses", outside)
+        object.__setattr__(self, "witness_threshold", required)
 
     @classmethod
     def from_json(cls, text: str | bytes) -> Policy:
@@ -84,3 +94,27 @@ def _hashes(name: str, values: Iterable[HashLike]) -> frozenset[bytes]:
         return frozenset(map(to_hash, values))
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from None
+
+
+def _threshold(name: str, given: int | None, count: int) -> int | None:
+    """Return how many of `count` keys must sign, or None without keys. Raises ValueError."""
+    if given is None:
+        return majority_of(count) if count else None
+    if type(given) is not int or not 1 <= given <= count:
+        detail = f"must be from 1 to the number of distinct keys ({count})"
+        raise ValueError(f"{name} {detail}, not {given!r:.80}")
+    return given
+
+
+def _witnesses(vkeys: Iterable[str | VerifierKey]) -> tuple[VerifierKey, ...]:
+    if isinstance(vkeys, str):
+        raise ValueError("witnesses: expected a list of vkeys")  # noqa: TRY004 - like the other arguments
+    keys = []
+    for text in map(str, vkeys):
+        try:
+            keys.append(parse_vkey(text))
+        except ValueError as error:
+            raise ValueError(f"witnesses: {text!r:.400} {error}") from None
+    if not len(keys) == len({key.public_key for key in keys}) <= MAX_WITNESSES:
+        raise ValueError(f"witnesses: list at most {MAX_WITNESSES}, and each key only once")
+    return tuple(keys)

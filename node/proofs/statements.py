@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Anchor, Recovery
+    from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.decisions import Outcome
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import Disclosure
@@ -87,6 +88,8 @@ class ProvedStatement:
     recoveries: tuple[Recovery, ...]
     cosigners: tuple[Member, ...] = ()
     """The members whose signatures satisfy the policy. The closing note must satisfy it too."""
+    witnesses: tuple[Cosignature, ...] = ()
+    """The cosignatures of the policy's witnesses."""
 
 
 def verify_statement(
@@ -110,6 +113,7 @@ class StatementVerifier:
 
     def __init__(self, cluster_id: HashLike | None, policy: Policy | None = None) -> None:
         self._policy = policy
+        self._witnesses: tuple[Cosignature, ...] = ()
         self._cluster_id = cluster_id
         self._last: tuple[StatementPage, Anchor, Member] | None = None
         self._previous: tuple[AccountState, ProvedEntry] | None = None
@@ -122,7 +126,11 @@ class StatementVerifier:
     def add(self, raw: bytes) -> StatementPage:
         """Verify the next page, and return it. Raises ProofError."""
         page = decode_proof(raw, StatementPage)
-        anchor = check_anchor(page, self._cluster_id, self._policy)
+        # All pages have the same head, but only the first page's node may have its cosignatures.
+        anchor = check_anchor(
+            page, self._cluster_id, self._policy, needs_witnesses=self._last is None
+        )
+        self._witnesses = self._witnesses or anchor.witnesses
         signer = anchor.signer_of("head", anchor.signed)
         if self._last is not None:
             for name in _SHARED_FIELDS:
@@ -170,6 +178,7 @@ class StatementVerifier:
             signer=signer,
             recoveries=anchor.recoveries,
             cosigners=anchor.cosigners,
+            witnesses=self._witnesses,
             attested_by=self._attested_by,
         )
 

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
+    from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.decisions import ProvedDecision
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import MembersBlock, ProofFormat
@@ -80,6 +81,8 @@ class ProvedTransaction:
     """The members whose signatures satisfy the policy. Empty without a policy."""
     signed_by: tuple[str, ...] = ()
     """The clients' public keys in hex whose signatures on the record were verified."""
+    witnesses: tuple[Cosignature, ...] = ()
+    """The cosignatures of the policy's witnesses."""
 
 
 def verify_proof(
@@ -133,6 +136,7 @@ def verify_proof(
         members=signers_of(anchor.roster),
         recoveries=anchor.recoveries,
         cosigners=anchor.cosigners,
+        witnesses=anchor.witnesses,
     )
 
 
@@ -157,6 +161,7 @@ def record_of(proved: ProvedDecision) -> ProvedTransaction:
         recoveries=proved.recoveries,
         cosigners=proved.cosigners,
         signed_by=proved.signed_by,
+        witnesses=proved.witnesses,
     )
 
 
