@@ -67,7 +67,7 @@ export function NewTransferView({ filters, access }) {
     <${Form} title="New transfer" action="Transfer" access=${access} form=${form} send=${send} refusal=${refusal}
       lead="A transfer is recorded only once, even if you send this form twice.">
       <div>${field("from", "From", { required: true, list: "sources" })}
-        <small class="hint">${source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
+        <small class="hint">${refusal ? "Requires signatures" : source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
       ${field("to", "To", { required: true, list: "targets" })}
       ${field("amount", "Amount", { required: true, inputmode: "decimal", placeholder: "19.99", ...amountFormat(source) })}
       ${field("currency", "Currency", { required: true, placeholder: "EUR" })}
