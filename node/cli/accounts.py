@@ -19,12 +19,14 @@ from bitnexus.node.cli.output import (
     print_fields,
     print_line,
     print_lines,
+    print_note,
     print_result,
     print_table,
     write_json,
 )
 from bitnexus.node.cli.proof import TrustOptions, keep_file
 from bitnexus.node.cli.proof_report import report_statement
+from bitnexus.node.cli.write_options import WriteOptions
 from bitnexus.node.reports.groups import groups_of
 
 if TYPE_CHECKING:
@@ -43,6 +45,15 @@ ProofOption = Annotated[
     typer.Option(
         "--proof", metavar="FILE", help="Verify the result, and save its proof to a new file."
     ),
+]
+KeysOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="HEX,HEX|none", help="The public keys that can sign a debit. May be repeated."
+    ),
+]
+ThresholdOption = Annotated[
+    int | None, typer.Option(metavar="N", help="How many of --keys must sign. (default: 1)")
 ]
 ByOption = Annotated[
     Literal["date", "time"] | None,
@@ -117,27 +128,20 @@ def open_account(
         int | None,
         typer.Option(metavar="N", help="The number of decimals. (default: that of ISO 4217)"),
     ] = None,
+    keys: KeysOption = None,
+    threshold: ThresholdOption = None,
     ids: IdOptions,
-    nodes: ClientOptions,
+    nodes: WriteOptions,
 ) -> None:
     """Open an account. Opening it again with the same definition changes nothing."""
-    found = nodes.call(
-        lambda ledger: ledger.open_account(
-            account,
-            currency=currency,
-            floor=_floor_of(floor),
-            decimals=decimals,
-            transaction_id=ids.id,
-            key=ids.key,
-        )
-    )
-    _print_change(found, nodes)
+    terms = {"currency": currency, "floor": _floor_of(floor), "decimals": decimals}
+    _change("open_account", account, ids, nodes, keys=_keys_of(keys), threshold=threshold, **terms)
 
 
 @account_app.command("show", cls=NamesCommand)
 @with_options()
 def show_account(account: AccountArgument, *, past: PastOptions, nodes: ClientOptions) -> None:
-    """Show an account's balance, held amount, floor and version."""
+    """Show an account's balance, held amount, floor, version and keys."""
     found = nodes.call(lambda ledger: past.account(ledger, account))
     if nodes.as_json:
         write_json(found)
@@ -153,6 +157,8 @@ def show_account(account: AccountArgument, *, past: PastOptions, nodes: ClientOp
             ("available", f"{found.available:f}"),
             ("floor", _floor_text(found.floor)),
             ("version", str(found.version)),
+            *[("signatures", _keys_text(found))] * bool(found.keys),
+            *(("key", key) for key in found.keys),
         ]
     )
 
@@ -189,31 +195,33 @@ def list_accounts(
 def update_account(
     account: AccountArgument,
     *,
-    floor: Annotated[str, typer.Option(metavar="AMOUNT|none", help=_FLOOR_HELP)],
+    floor: Annotated[str | None, typer.Option(metavar="AMOUNT|none", help=_FLOOR_HELP)] = None,
+    keys: KeysOption = None,
+    threshold: ThresholdOption = None,
     ids: IdOptions,
-    nodes: ClientOptions,
+    nodes: WriteOptions,
 ) -> None:
-    """Change an account's floor."""
-    found = nodes.call(
-        lambda ledger: ledger.update_account(
-            account, floor=_floor_of(floor), transaction_id=ids.id, key=ids.key
-        )
+    """Change an account's floor, or replace all of its keys and its threshold."""
+    if (floor, threshold) == (None, None) and not keys:
+        raise CommandError("specify --floor, --keys or both", ExitCode.USAGE)
+    terms = {} if floor is None else {"floor": _floor_of(floor)}
+    _change(
+        "update_account", account, ids, nodes, keys=_keys_of(keys), threshold=threshold, **terms
     )
-    _print_change(found, nodes)
 
 
 @account_app.command("close", cls=NamesCommand)
 @with_options(timeout=30.0)
-def close_account(account: AccountArgument, *, ids: IdOptions, nodes: ClientOptions) -> None:
+def close_account(account: AccountArgument, *, ids: IdOptions, nodes: WriteOptions) -> None:
     """Close an account. Its balance and its held amount must be zero."""
-    _set_closed(account, ids, nodes, closed=True)
+    _change("update_account", account, ids, nodes, closed=True)
 
 
 @account_app.command("reopen", cls=NamesCommand)
 @with_options(timeout=30.0)
-def reopen_account(account: AccountArgument, *, ids: IdOptions, nodes: ClientOptions) -> None:
+def reopen_account(account: AccountArgument, *, ids: IdOptions, nodes: WriteOptions) -> None:
     """Reopen a closed account."""
-    _set_closed(account, ids, nodes, closed=False)
+    _change("update_account", account, ids, nodes, closed=False)
 
 
 @with_options()
@@ -240,6 +248,8 @@ def balance(
         return
     found = nodes.call(lambda ledger: past.account(ledger, account))
     print_result(found, _balance_text(found), as_json=nodes.as_json)
+    if found.keys and not nodes.as_json:
+        print_note(f"{_keys_text(found)}, which `bitnexus account show` lists")
 
 
 @with_options(timeout=30.0)
@@ -290,18 +300,27 @@ def save_proof(proved: ProvedStatement, file: Path, *, as_json: bool) -> None:
         print_line(f"Saved to {file}. `bitnexus proof verify` checks that file offline.")
 
 
-def _set_closed(account: str, ids: IdOptions, nodes: ClientOptions, *, closed: bool) -> None:
-    found = nodes.call(
-        lambda ledger: ledger.update_account(
-            account, closed=closed, transaction_id=ids.id, key=ids.key
-        )
-    )
-    _print_change(found, nodes)
+def _change(
+    method: str, account: str, ids: IdOptions, nodes: WriteOptions, **terms: object
+) -> None:
+    print_change(nodes.write(method, account, transaction_id=ids.id, key=ids.key, **terms), nodes)
 
 
-def _print_change(account: Account, nodes: ClientOptions) -> None:
+def print_change(account: Account, nodes: ClientOptions) -> None:
+    """Print an account that was opened or changed."""
     text = f"balance {_balance_text(account)}, floor {_floor_text(account.floor)}"
+    text += f", {_keys_text(account)}" * bool(account.keys)
     print_result(account, f"{account.account} is {_status(account)}: {text}", as_json=nodes.as_json)
+
+
+def _keys_text(account: Account) -> str:
+    return f"debits need {account.threshold} of {counted(len(account.keys), 'key')}"
+
+
+def _keys_of(given: list[str] | None) -> list[str] | None:
+    if not given:
+        return None
+    return [] if given == ["none"] else [key.strip() for text in given for key in text.split(",")]
 
 
 def _account_row(one: Account) -> tuple[str, ...]:

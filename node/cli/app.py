@@ -38,6 +38,7 @@ from bitnexus.node.cli.repository import (
     UntilOption,
     VerifiedRepositoryOption,
 )
+from bitnexus.node.cli.signing import key_app, prepared_app
 from bitnexus.node.cli.statement import statement, totals, users
 from bitnexus.node.cli.token import client_key_app, token_app
 from bitnexus.node.cli.transfers import capture, reverse, transfer, void
@@ -97,6 +98,8 @@ for account_command in (transfer, capture, void, reverse, balance, statement, tr
     app.command(rich_help_panel=_ACCOUNTS, cls=NamesCommand)(account_command)
 app.command(rich_help_panel=_ACCOUNTS)(journal)
 app.command("import", rich_help_panel=_ACCOUNTS)(import_file)
+app.add_typer(key_app, name="key", rich_help_panel=_ACCOUNTS)
+app.add_typer(prepared_app, name="prepared", rich_help_panel=_ACCOUNTS)
 for ledger_command in (submit, transaction, transactions, totals, users, receipt):
     app.command(rich_help_panel=_LEDGER)(ledger_command)
 app.command(rich_help_panel=_LEDGER, cls=IndexCommand)(block)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from typer._click.globals import get_current_context
 
@@ -24,12 +24,12 @@ Value = TypeVar("Value")
 _QUERY_PARAMETER: Final = re.compile(r"query\.(\w+)(: .*)")
 
 
-def open_client(urls: Sequence[str], *, timeout_s: float) -> LedgerClient:
+def open_client(urls: Sequence[str], *, timeout_s: float, **arguments: Any) -> LedgerClient:  # noqa: ANN401 - those of LedgerClient
     """Create a client for these nodes, with the key and token from the environment."""
     has_ports = any(url.startswith(PORT_SCHEME) for url in urls)
     key = client_key() if has_ports else None
     try:
-        return LedgerClient(urls, timeout_s=timeout_s, client_key=key)
+        return LedgerClient(urls, timeout_s=timeout_s, client_key=key, **arguments)
     except ValueError as error:
         raise CommandError(str(error), ExitCode.USAGE) from error
 
@@ -40,6 +40,7 @@ def call(
     *,
     timeout_s: float,
     as_json: bool = False,
+    **arguments: Any,  # noqa: ANN401 - those of LedgerClient
 ) -> Value:
     """Run `work` with a client for these nodes, and convert client errors to CommandError.
 
@@ -47,7 +48,7 @@ def call(
     """
 
     async def run() -> Value:
-        async with open_client(urls, timeout_s=timeout_s) as ledger:
+        async with open_client(urls, timeout_s=timeout_s, **arguments) as ledger:
             return await work(ledger)
 
     try:

@@ -109,7 +109,7 @@ _KINDS: Final = {
     ExitCode.POSTGRES: "CheckpointError",
     ExitCode.UNREACHABLE: "UnavailableError",
     ExitCode.REFUSED: "ExportError InvalidContentError InvalidTransactionError "
-    "RecoveryRefusedError RejectedError",
+    "MissingSignaturesError RecoveryRefusedError RejectedError",
     ExitCode.NOT_FOUND: "NoClientError NotFoundError NotInRepositoryError",
     ExitCode.UNKNOWN_FATE: "UnknownChangeFateError UnknownOutcomeError",
     ExitCode.VERIFY_FAILED: "BackupError DamagedRepositoryError NotProvedError",
@@ -166,6 +166,8 @@ def _known_code(error: BaseException) -> ExitCode | None:
 def error_text(error: BaseException) -> str:
     """Return the error message, with a hint for errors that have a known remedy."""
     text = _MESSAGES.get(type(error).__name__, "{0}").format(error)
+    if getattr(error, "reason", None) == "signature_required":
+        text += ". Pass --sign KEYFILE for each key, or collect signatures with --prepare FILE"
     if _NOT_TRUSTED in text:
         text += "; set SSL_CERT_FILE to the CA certificate to trust"
     return text

@@ -7,8 +7,9 @@ from typing import Annotated
 
 import typer
 
-from bitnexus.node.cli.node_options import ClientOptions, with_options
+from bitnexus.node.cli.node_options import with_options
 from bitnexus.node.cli.submit_options import TransfersRequest
+from bitnexus.node.cli.write_options import SigningOptions
 
 
 @with_options(timeout=30.0)
@@ -16,7 +17,7 @@ def import_file(
     file: Annotated[Path, typer.Argument(help="A CSV or TSV file, or a workbook.")],
     *,
     request: TransfersRequest,
-    nodes: ClientOptions,
+    nodes: SigningOptions,
 ) -> None:
     """Import a list of transfers, or the bank statement of an account, in file order.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import replace
 from decimal import Decimal
-from functools import reduce
+from functools import partial, reduce
 from typing import TYPE_CHECKING, BinaryIO, Final
 from uuid import UUID
 
@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.node.account_types import Account, Transfer
-    from bitnexus.node.cli.node_options import ClientOptions
     from bitnexus.node.cli.submit_options import TransfersRequest
+    from bitnexus.node.cli.write_options import SigningOptions
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.imports.entries import Entry
     from bitnexus.node.imports.lookups import Rights
@@ -56,14 +56,14 @@ if TYPE_CHECKING:
     from bitnexus.node.input.account_requests import NewTransfer
 
 _BATCH_BYTES: Final = 256 << 10
-"""Staged rows of this size fit into an ordered batch of 1 MiB."""
+"""Staged rows of this size fit into an ordered batch of 1 MiB. Signed batches are smaller."""
 _NO_CURRENCY: Final = "UNKNOWN"
 """Stands in for a row's currency until the accounts are read."""
 _SHOWN_ACCOUNTS: Final = 10
 _DECLINED: Final = Match(None)
 
 
-def import_transfers(nodes: ClientOptions, file: Path, request: TransfersRequest) -> None:
+def import_transfers(nodes: SigningOptions, file: Path, request: TransfersRequest) -> None:
     """Record the rows of a table as transfers and print the results, or preview them."""
     options = _options(request)
     if request.retry_declined and not request.again:
@@ -81,7 +81,7 @@ def import_transfers(nodes: ClientOptions, file: Path, request: TransfersRequest
             if not rows.declined:
                 rows.refuse_if_recorded()
             try:
-                nodes.call(rows.record)
+                nodes.call(partial(rows.record, signatures=len(nodes.key_files or ())))
             except CommandError as error:
                 detail = f"{error}; {rows.summary}; run the command again to resume"
                 raise CommandError(detail, error.exit_code) from error
@@ -159,7 +159,7 @@ class TransferImport(TableImport):
         for name in self._missing if self._wanted.dry_run else ():
             self._report.note(f"would open {name} in {self._currencies[name]}")
 
-    async def record(self, ledger: LedgerClient) -> None:
+    async def record(self, ledger: LedgerClient, *, signatures: int) -> None:
         """Open the missing accounts, and record the new rows, one ordered batch at a time."""
         for name in self._missing:
             currency = self._currencies[name]
@@ -177,7 +177,7 @@ class TransferImport(TableImport):
         self.summary.known = len(self.matches.known.keys() - self.declined.keys())
         self.summary.skipped = len(self.staging.skipped)
         with progress_bar("import", total=self.new_count) as move:
-            for batch in batches(self._new_entries(), _BATCH_BYTES):
+            for batch in batches(self._new_entries(), _BATCH_BYTES // (1 + signatures)):
                 transfers = await ledger.transfers(map(self._document, batch))
                 for entry, transfer in zip(batch, transfers, strict=True):
                     self._show_known(known, entry.line)

@@ -35,6 +35,7 @@ from bitnexus.node.cli.output import (
     write_json,
 )
 from bitnexus.node.cli.submit_options import ImportRequest, file_option
+from bitnexus.node.cli.write_options import WriteOptions
 
 if TYPE_CHECKING:
     from bitnexus.node.account_types import Transfer
@@ -105,7 +106,7 @@ def submit(
         ),
     ] = None,
     request: ImportRequest,
-    nodes: ClientOptions,
+    nodes: WriteOptions,
 ) -> None:
     """Record one transaction or import a file, and show the result.
 
@@ -114,9 +115,11 @@ def submit(
     """
     node_urls(nodes.node, may_be_ports=True)  # report an invalid URL first
     if file is not None:
-        if (payload, transaction_id, key, if_last) != (None,) * 4:
-            detail = "--file cannot be combined with --if-last, --key, --payload or --id"
+        if (payload, transaction_id, key, if_last, nodes.prepare) != (None,) * 5:
+            detail = "--file cannot be combined with --if-last, --key, --prepare, --payload or --id"
             raise CommandError(detail, ExitCode.USAGE)
+        if nodes.key_files:
+            raise CommandError("--file cannot be combined with --sign", ExitCode.USAGE)
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)
@@ -127,7 +130,11 @@ def submit(
         raise CommandError("import options require --file", ExitCode.USAGE)
     record = {"user_id": user, "kind": kind, "key": key, **_ids(transaction_id, if_last)}
     record["payload"] = read_json_option(payload, "--payload")
-    receipt = nodes.call(lambda ledger: ledger.record_transaction(**record), may_be_ports=True)
+    print_receipt(nodes.write("record_transaction", **record), nodes)
+
+
+def print_receipt(receipt: Receipt, nodes: ClientOptions) -> None:
+    """Print the receipt of a new record."""
     text = f"recorded {receipt.id}  {_place_text(receipt)}  {receipt.timestamp}"
     print_result(receipt, text, as_json=nodes.as_json)
 
@@ -247,6 +254,7 @@ def transaction(
             ("payload", one_line(item.payload)),
             ("place", _place_text(item)),
             ("time", item.timestamp),
+            *(("signed by", key) for key in item.signers),
         ]
     )
 

@@ -200,6 +200,11 @@ class ClientOptions:
         """The nodes' HTTP URLs. Raises CommandError if one is invalid."""
         return node_urls(self.node)
 
+    @property
+    def client_arguments(self) -> dict[str, Any]:
+        """Further arguments for `LedgerClient`. Raises CommandError."""
+        return {}
+
     def call(
         self, work: Callable[[LedgerClient], Awaitable[Value]], *, may_be_ports: bool = False
     ) -> Value:
@@ -207,7 +212,9 @@ class ClientOptions:
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.node.cli.calls import call
 
-        return call(urls, work, timeout_s=self.timeout, as_json=self.as_json)
+        return call(
+            urls, work, timeout_s=self.timeout, as_json=self.as_json, **self.client_arguments
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

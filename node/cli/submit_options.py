@@ -25,7 +25,9 @@ class FileRequest:
     amount: Annotated[str | None, _column(help="The amount. Money out is negative.")] = None
     debit: Annotated[str | None, _column(help="Money out, instead of --amount.")] = None
     credit: Annotated[str | None, _column(help="Money in, instead of --amount.")] = None
-    sign: Annotated[str | None, _column(help="Whether the amount is a debit or a credit.")] = None
+    sign: Annotated[
+        str | None, _column("--sign-column", help="Whether the amount is a debit or a credit.")
+    ] = None
     currency: Annotated[str | None, _column(help="The currency, or =CODE for all rows.")] = None
     date: Annotated[str | None, _column(help="The booking date.")] = None
     memo: Annotated[str | None, _column(help="The description.")] = None
@@ -68,7 +70,7 @@ class FileRequest:
         _of_table(help="How to treat unsigned amounts. Use debit for credit card charges."),
     ] = None
     debit_values: Annotated[
-        str | None, _of_table(metavar="A,B", help="The --sign values that mark a debit.")
+        str | None, _of_table(metavar="A,B", help="The --sign-column values that mark a debit.")
     ] = None
     unsettled: Annotated[
         Literal["skip", "record"] | None, _of_table(help="What to do with pending or failed rows.")

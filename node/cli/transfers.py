@@ -13,6 +13,7 @@ from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.ledger import parse_id, read_json_option, status_text
 from bitnexus.node.cli.node_options import ClientOptions, with_options
 from bitnexus.node.cli.output import one_line, print_fields, print_line, print_table, write_json
+from bitnexus.node.cli.write_options import WriteOptions
 
 if TYPE_CHECKING:
     from bitnexus.node.account_types import Transfer
@@ -93,7 +94,7 @@ def transfer(
         ),
     ] = None,
     booking: BookingOptions,
-    nodes: ClientOptions,
+    nodes: WriteOptions,
 ) -> None:
     """Move money between accounts, or show a transfer by its ID or by --reference.
 
@@ -104,18 +105,16 @@ def transfer(
     given = {name for name, value in arguments.items() if value is not None}
     if postings and not words:
         lines = list(map(_posting, postings))
-        _print(nodes.call(lambda ledger: ledger.transfer(postings=lines, **arguments)), nodes)
+        print_transfer(nodes.write("transfer", postings=lines, **arguments), nodes)
     elif postings:
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif len(words) == len(_SIMPLE_FORM):
-        source, target, amount, currency = words
-        found = nodes.call(
-            lambda ledger: ledger.transfer(source, target, amount, currency, **arguments)
-        )
-        _print(found, nodes)
+        print_transfer(nodes.write("transfer", *words, **arguments), nodes)
+    elif nodes.key_files or nodes.prepare:
+        raise CommandError(_USAGE, ExitCode.USAGE)
     elif len(words) == 1 and not given:
         wanted = parse_id(words[0], "ID")
-        _print(nodes.call(lambda ledger: ledger.get_transfer(wanted)), nodes)
+        print_transfer(nodes.call(lambda ledger: ledger.get_transfer(wanted)), nodes)
     elif not words and given == {"reference"}:
         _print_referenced(arguments["reference"], nodes)
     else:
@@ -133,18 +132,18 @@ def capture(
         ),
     ] = None,
     booking: BookingOptions,
-    nodes: ClientOptions,
+    nodes: WriteOptions,
 ) -> None:
     """Post the money that a hold has reserved."""
     original, arguments = parse_id(hold, "ID"), booking.arguments()
-    _print(nodes.call(lambda ledger: ledger.capture(original, amount=amount, **arguments)), nodes)
+    print_transfer(nodes.write("capture", original, amount=amount, **arguments), nodes)
 
 
 @with_options(timeout=30.0)
-def void(hold: HoldArgument, *, booking: BookingOptions, nodes: ClientOptions) -> None:
+def void(hold: HoldArgument, *, booking: BookingOptions, nodes: WriteOptions) -> None:
     """Release the money that a hold has reserved."""
     original, arguments = parse_id(hold, "ID"), booking.arguments()
-    _print(nodes.call(lambda ledger: ledger.void(original, **arguments)), nodes)
+    print_transfer(nodes.write("void", original, **arguments), nodes)
 
 
 @with_options(timeout=30.0)
@@ -152,11 +151,11 @@ def reverse(
     transfer_id: Annotated[str, typer.Argument(metavar="ID", help="A posted transfer's id.")],
     *,
     booking: BookingOptions,
-    nodes: ClientOptions,
+    nodes: WriteOptions,
 ) -> None:
     """Undo a posted transfer by recording its opposite postings."""
     original, arguments = parse_id(transfer_id, "ID"), booking.arguments()
-    _print(nodes.call(lambda ledger: ledger.reverse(original, **arguments)), nodes)
+    print_transfer(nodes.write("reverse", original, **arguments), nodes)
 
 
 def _posting(text: str) -> tuple[str, str, str]:
@@ -189,7 +188,7 @@ def _print_referenced(reference: str, nodes: ClientOptions) -> None:
         async for found in ledger.find_transfers(reference):
             if count and not nodes.as_json:
                 print_line("")
-            _print(found, nodes)
+            print_transfer(found, nodes)
             count += 1
         return count
 
@@ -197,7 +196,8 @@ def _print_referenced(reference: str, nodes: ClientOptions) -> None:
         raise CommandError(f"no transfer has the reference {reference!r}", ExitCode.NOT_FOUND)
 
 
-def _print(found: Transfer, nodes: ClientOptions) -> None:
+def print_transfer(found: Transfer, nodes: ClientOptions) -> None:
+    """Print a transfer with its signers and postings."""
     if nodes.as_json:
         write_json(found)
         return
@@ -215,7 +215,8 @@ def _print(found: Transfer, nodes: ClientOptions) -> None:
         "reference": found.reference,
         "metadata": None if found.metadata is None else one_line(found.metadata),
     }
-    print_fields((name, value) for name, value in fields.items() if value is not None)
+    shown = [(name, value) for name, value in fields.items() if value is not None]
+    print_fields([*shown, *(("signed by", key) for key in found.signers)])
     rows = [
         (p.account, f"{p.amount:f}", p.currency, "" if p.balance is None else f"{p.balance:f}")
         for p in found.postings

@@ -152,7 +152,7 @@ class Columns:
     def _find_sign(self) -> None:
         if "amount" not in self.roles:
             if "sign" in self.roles:
-                raise TableError("--sign requires --amount COLUMN")
+                raise TableError("--sign-column requires --amount COLUMN")
             return
         self._assign("sign", self._named("sign"))
         candidates = []
@@ -203,13 +203,13 @@ class Columns:
         if not candidates or role in self.roles or getattr(self._options, role) is not None:
             return
         choices = [
-            f"`--{role} {shlex.quote(self.names[at].removeprefix('column '))}`"
+            f"`{self._options.flag(role)} {shlex.quote(self.names[at].removeprefix('column '))}`"
             + "".join(f" (such as {cell.strip()!r})" for cell in self._cells(at)[:1])
             for at in list(dict.fromkeys(candidates))[:_SHOWN_COLUMNS]
         ]
         self._questions.append(
             f"The {role} column is unclear. Pass {', '.join(choices)} "
-            f"or `--{role} {NO_COLUMN}`.{advice}"
+            f"or `{self._options.flag(role)} {NO_COLUMN}`.{advice}"
         )
 
     def _named(self, role: str) -> list[int]:

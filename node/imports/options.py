@@ -33,7 +33,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     amount: str | None = None
     debit: str | None = None
     credit: str | None = None
-    sign: str | None = None
+    sign: str | None = msgspec.field(default=None, name="sign_column")
     currency: str | None = None
     date: str | None = None
     memo: str | None = None

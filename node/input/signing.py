@@ -67,7 +67,7 @@ class FileSigner:
     def create(cls, file: str | os.PathLike[str]) -> Self:
         """Generate a key in a new file with mode 0600. Raises OSError, such as FileExistsError."""
         with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-            stream.write(_PEM_FORM % b2a_base64(_PKCS8_START + os.urandom(_SEED_BYTES)))
+            stream.write(new_key_file())
             stream.flush()
             os.fsync(stream.fileno())
         return cls(file)
@@ -75,6 +75,11 @@ class FileSigner:
     def sign(self, message: bytes, /) -> bytes:
         """Return the Ed25519 signature of a message."""
         return self._key.sign(message).signature
+
+
+def new_key_file() -> bytes:
+    """Generate a key, and return the content of its file."""
+    return _PEM_FORM % b2a_base64(_PKCS8_START + os.urandom(_SEED_BYTES))
 
 
 def keyed_signers(given: SignerLike) -> KeyedSigners:

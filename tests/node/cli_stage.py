@@ -48,9 +48,9 @@ class Result:
         return line.removeprefix("error: ")
 
 
-def run(*arguments, env=None):
+def run(*arguments, env=None, stdin=None):
     """Run `bitnexus` with these arguments in this process."""
-    result = CliRunner().invoke(app, [str(argument) for argument in arguments], env=env)
+    result = CliRunner().invoke(app, [str(argument) for argument in arguments], stdin, env=env)
     if result.exception is not None and not isinstance(result.exception, SystemExit):
         raise result.exception
     return Result(result.exit_code, result.stdout, result.stderr)

@@ -113,6 +113,23 @@ def test_gevent_timeout_cancels_a_call_and_the_program_can_run_its_own_loop(url)
     assert "50 own loop\n" == run(GEVENT, url)
 
 
+GEVENT_SIGNER = """
+from gevent import monkey
+monkey.patch_all()
+import sys, time, types
+from bitnexus import FileSigner, Ledger
+
+key = FileSigner.create(sys.argv[2])
+slow = types.SimpleNamespace(public_key=key.public_key, sign=lambda m: time.sleep(0) or key.sign(m))
+ledger = Ledger(sys.argv[1], signer=slow)
+print([key.public_key] == ledger.prepare(ledger.transfer, "ada", "shop", 1, "EUR").signers)
+"""
+
+
+def test_a_signer_runs_under_gevent_and_the_program_exits(url, tmp_path):
+    assert "True\n" == run(GEVENT_SIGNER, url, tmp_path / "key.pem")
+
+
 WITHOUT_UNIX = """
 import asyncio, concurrent.futures.thread, logging, os, random, sys, zmq
 for name in "fork register_at_fork getuid geteuid statvfs O_DIRECTORY O_NOFOLLOW fchmod".split():

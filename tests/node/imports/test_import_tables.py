@@ -173,7 +173,7 @@ QUESTIONS = {
     "gross or net": ("Date,Gross,Net\n2026-03-01,10.00,9.41\n", ["--amount Net"], "9.41"),
     "repeated name": ("Amount,Amount\n1.00,2.00\n", ["--amount 'Amount (2)'"], "2.00"),
     "unnamed currency": ("Amount,Unit\n1.00,SEK\n", ["--currency Unit"], "1.00 SEK"),
-    "unnamed sign": ("Amount,Way\n1.00,debit\n2.00,credit\n", ["--sign Way"], "-1.00, 2.00"),
+    "unnamed sign": ("Amount,Way\n1.00,debit\n2.00,credit\n", ["--sign-column Way"], "-1.00, 2.00"),
     "credit card": ("Text,Amount\na,18.89\nb,10.00 CR\n", ["--unsigned debit"], "-18.89, 10.00"),
     "reversed debit": ("Debit,Credit\n9.00,\n-2.00,\n", ["--unsigned debit"], "-9.00, 2.00"),
     "pending": ("Amount,State\n1.00,done\n2.00,PENDING\n", ["--unsettled skip"], "1.00"),
@@ -269,7 +269,7 @@ def test_currency_column_that_starts_empty_is_read(payloads):
 
 def test_sign_values_can_be_listed(payloads):
     text = "Amount,Type\n5,Sale\n6,Fee\n"
-    assert "5, -6" == money(payloads(text, "--sign", "Type", "--debit-values", "fee,payout"))
+    assert "5, -6" == money(payloads(text, "--sign-column", "Type", "--debit-values", "fee,payout"))
 
 
 def test_shared_symbol_and_unrelated_balance_produce_warnings(dry_run, payloads):
