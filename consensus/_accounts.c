@@ -28,7 +28,7 @@ int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count
  * function in the library change. */
 int ledger_interface_version(void)
 {
-    return 2;
+    return 3;
 }
 
 /* Reading */
@@ -786,6 +786,22 @@ static void write_uuid(Writer *writer, Text id)
     WRITE(writer, text);
 }
 
+static void write_signers(Writer *writer, const Transfer *transfer)
+{
+    WRITE(writer, "[");
+    for (size_t i = 0; i < transfer->key_count; i++) {
+        char text[2 * KEY];
+        for (size_t at = 0; at < KEY; at++) {
+            text[2 * at] = HEX[transfer->keys[i].bytes[at] >> 4];
+            text[2 * at + 1] = HEX[transfer->keys[i].bytes[at] & 15];
+        }
+        write_raw(writer, i ? ",\"" : "\"", i ? 2 : 1);
+        write_raw(writer, text, sizeof text);
+        WRITE(writer, "\"");
+    }
+    WRITE(writer, "]");
+}
+
 static int write_postings(Writer *writer, const Decision *decision)
 {
     for (size_t part = 1; part < decision->count; part++) {
@@ -816,14 +832,14 @@ static void write_to_gap(Writer *writer, const char **template)
     *template += size + 1;
 }
 
-/* Write the JSON of a verified, posted, unsigned simple transfer. See `describe_transfers`. */
+/* Write the JSON of a verified, posted simple transfer. See `describe_transfers`. */
 static int write_description(Writer *writer, Text raw, uint32_t position, const char *template,
                              Text today)
 {
     Decision decision;
     Transfer transfer;
     uint8_t buffer[NUMBER_TEXT];
-    if (!read_request(raw, 1, &decision, &transfer) || transfer.key_count)
+    if (!read_request(raw, 1, &decision, &transfer))
         return 0;
     const int has_metadata = *transfer.metadata.bytes != (uint8_t)*NIL;
     if (has_metadata) {
@@ -847,12 +863,14 @@ static int write_description(Writer *writer, Text raw, uint32_t position, const 
     write_to_gap(writer, &template);
     write_raw(writer, has_metadata ? "" : "null", has_metadata ? 1 : 4);
     write_to_gap(writer, &template);
+    write_signers(writer, &transfer);
+    write_to_gap(writer, &template);
     end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
     return 1;
 }
 
 /* Write a list with the description of each decision, or nil. Returns 0 if it does not fit.
- * `template` has seven gaps and ends with NUL. */
+ * `template` has eight gaps and ends with NUL. */
 int ledger_describe_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
                               const uint32_t *positions, const char *template, const char *today,
                               uint8_t *output, size_t *output_size)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-INTERFACE_VERSION: Final = 2
+INTERFACE_VERSION: Final = 3
 """The required `ledger_interface_version()`. A stale build may export the same function names."""
 _HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16

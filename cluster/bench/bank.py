@@ -65,30 +65,34 @@ end
 
 async def open_accounts(stage: Stage) -> None:
     """Open the stage's accounts, unless they are open. This switches the chain's format."""
-    if stage.has_accounts:
-        return
-    url, numbers = await stage.leader_url() + ACCOUNTS_PATH, iter(range(stage.accounts))
+    if not stage.has_accounts:
+        await open_each(stage, ({"account": _NAME % number} for number in range(stage.accounts)))
+        stage.has_accounts = True
+
+
+async def open_each(stage: Stage, accounts: Iterator[dict[str, object]]) -> None:
+    """Open accounts with the given fields, in EUR and with a floor."""
+    url = await stage.leader_url() + ACCOUNTS_PATH
 
     async def open_all() -> None:
-        await asyncio.gather(*(_open_each(url, numbers) for _ in range(_OPENERS)))
+        await asyncio.gather(*(_open_in_turn(url, accounts) for _ in range(_OPENERS)))
 
     await asyncio.to_thread(uvloop.run, open_all())
-    stage.has_accounts = True
 
 
-async def _open_each(url: str, numbers: Iterator[int]) -> None:
+async def _open_in_turn(url: str, accounts: Iterator[dict[str, object]]) -> None:
     server = urlsplit(url)
     reader, writer = await asyncio.open_connection(server.hostname, server.port)
     try:
-        for number in numbers:
-            body = {"account": _NAME % number, "currency": "EUR", "floor": _FLOOR}
+        for fields in accounts:
+            body = fields | {"currency": "EUR", "floor": _FLOOR}
             writer.write(make_post(url, json.dumps(body).encode()))
             data = b""
             while (found := split_response(data)) is None:
                 if not (part := await reader.read(_READ_BYTES)):
                     raise BenchError("the server closed the connection before responding")
                 data += part
-            if found[0].status != HTTPStatus.CREATED:
+            if found[0].status not in {HTTPStatus.CREATED, HTTPStatus.OK}:
                 raise BenchError(f"opening an account failed: {found[0].body[:200]!r}")
     finally:
         writer.close()

@@ -41,8 +41,10 @@ class Workload(StrEnum):
     TRANSFER_HOT = "64 clients, transfers to one account"
     TRANSFER_BATCHED = "batched transfers"
     TRANSFER_SKEWED = "batched transfers, skewed accounts"
+    TRANSFER_SIGNED = "batched signed transfers"
     MIXED = "batches, half submits and half transfers"
     TRANSFER_STALL = "stall of the event loop under batched transfers"
+    SIGNED_STALL = "stall of the event loop under batched signed transfers"
     BALANCE_64 = "64 clients, linearizable balance reads"
     BALANCE = "sequential balance reads"
     STATEMENT = "sequential statement pages"
@@ -70,6 +72,7 @@ class Workload(StrEnum):
     LMDB_3 = "durable LMDB commit, three environments at once"
     ZEROMQ = "ZeroMQ round trip"
     SHA256 = "SHA-256 of 1 MiB pieces"
+    ED25519 = "Ed25519 verification by three nodes"
     HTTP_ECHO = "HTTP echo on the same server stack"
 
 

@@ -6,6 +6,7 @@ Each limit is measured in the same run as the ledger, in a separate process (`pr
 from __future__ import annotations
 
 import asyncio
+import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bench.wrk import Wrk
 
 ECHO_CLIENTS: Final = 64
+_VERIFYING_NODES: Final = 3
 _PROBE: Final = "bitnexus.cluster.bench.probe"
 _ECHO: Final = "bitnexus.cluster.bench.echo"
 _ENVIRONMENTS: Final = {Workload.LMDB_1: 1, Workload.LMDB_3: 3}
@@ -36,6 +38,7 @@ _BOUNDS: Final[Mapping[tuple[Workload, Measure], tuple[Workload, ...]]] = {
     # commit while the other members commit too.
     (Workload.SEQUENTIAL, Measure.P50_MS): (Workload.HTTP_ECHO, Workload.ZEROMQ, Workload.LMDB_3),
     (Workload.VERIFY, Measure.MB_PER_S): (Workload.SHA256,),
+    (Workload.TRANSFER_SIGNED, Measure.PER_S): (Workload.ED25519,),
     (Workload.CHECKPOINT, Measure.PER_S): (Workload.BARE_COPY,),
     # Concurrent clients are bounded by the HTTP throughput of one process.
     **{
@@ -87,6 +90,9 @@ async def measure_limits(directory: Path, plan: Plan, recorder: Recorder, wrk: W
         scale = HASHED_BYTES / 1_000_000
         trials = [{Measure.MB_PER_S: scale * one[Measure.PER_S]} for one in speeds]
         recorder.add_median(MACHINE, workload, trials, "one core")
+    for workload in recorder.wanted(plan, (Workload.ED25519,)):
+        trials = [await _probe_ed25519(plan) for _ in range(plan.rounds)]
+        recorder.add_median(MACHINE, workload, trials, "libsodium, up to three cores")
     for workload in recorder.wanted(plan, (Workload.HTTP_ECHO,)):
         await _measure_echo(plan, recorder, workload, wrk)
 
@@ -114,6 +120,13 @@ async def _probe_lmdb(directory: Path, plan: Plan, environments: int) -> Trial:
     return {
         measure: sum(trial[measure] for trial in trials) / environments for measure in trials[0]
     }
+
+
+async def _probe_ed25519(plan: Plan) -> Trial:
+    """Return the rate of signed transactions if three nodes did nothing but verify them."""
+    cores = min(os.cpu_count() or 1, _VERIFYING_NODES)
+    trials = await asyncio.gather(*(_probe(plan, "ed25519") for _ in range(cores)))
+    return {Measure.PER_S: sum(trial[Measure.PER_S] for trial in trials) / _VERIFYING_NODES}
 
 
 def _fresh(directory: Path, name: str) -> str:

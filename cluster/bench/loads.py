@@ -25,6 +25,7 @@ from bitnexus.cluster.bench.connection import Connection, make_post
 from bitnexus.cluster.bench.figures import BenchError, Measure, Workload
 from bitnexus.cluster.bench.plan import LEDGER
 from bitnexus.cluster.bench.processes import cpu_s
+from bitnexus.cluster.bench.signed_transfers import SignedTransfers
 from bitnexus.cluster.bench.stage import (
     BATCH,
     SUBMIT_PATH,
@@ -55,6 +56,7 @@ BATCHES_IN_FLIGHT: Final = 8
 STALLS: Final = {
     Workload.BATCHED: Workload.STALL,
     Workload.TRANSFER_BATCHED: Workload.TRANSFER_STALL,
+    Workload.TRANSFER_SIGNED: Workload.SIGNED_STALL,
 }
 """The stall that is measured during each of these workloads."""
 _UNTIL_INDEXED: Final = "until they are indexed"
@@ -331,6 +333,7 @@ _OF_ONE: Final = (Measure.P50_MS, Measure.P99_MS, Measure.CPU_MS_PER_1000)
 """The measures for a single client. Throughput is omitted because latency determines it."""
 _NO_CPU: Final = (Measure.PER_S, Measure.P50_MS, Measure.P99_MS)
 _BATCHES: Final = f"{BATCHES_IN_FLIGHT} callers on 1 connections, {BATCH:,} at a time"
+_SIGNED: Final = SignedTransfers()
 LOADS: Final = {
     Workload.SEQUENTIAL: Load(_sequential(lambda stage: stage.leader_url()), measures=_OF_ONE),
     Workload.TRANSFER_SEQUENTIAL: Load(
@@ -385,6 +388,7 @@ LOADS: Final = {
     Workload.TRANSFER_SKEWED: _batches(
         partial(bank.transfer_requests, is_skewed=True), bank.open_accounts
     ),
+    Workload.TRANSFER_SIGNED: _batches(_SIGNED.requests, _SIGNED.prepare),
     Workload.MIXED: _batches(_mixed_batches, bank.open_accounts),
     Workload.BALANCE: _reads(""),
     Workload.STATEMENT: _reads(

@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Final
 
 import lmdb
 import zmq
+from nacl.bindings import crypto_sign_open
+from nacl.signing import SigningKey
 
 from bitnexus.cluster.bench.processes import end_with_standard_input, print_json
 from bitnexus.cluster.bench.timings import Timings, repeat
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 RECORD_BYTES: Final = 4_096
 HASHED_BYTES: Final = 1 << 20
 MESSAGE_BYTES: Final = 256
+_SIGNED_BYTES: Final = 87
 _FILE_BYTES: Final = 64 << 20
 _MAP_BYTES: Final = 1 << 30
 _RECORDS: Final = _FILE_BYTES // RECORD_BYTES
@@ -71,6 +74,13 @@ def probe_lmdb(seconds: float, directory: Path) -> Timings:
 def probe_sha256(seconds: float) -> Timings:
     data = os.urandom(HASHED_BYTES)
     return _repeat(lambda _number: hashlib.sha256(data).digest(), seconds)
+
+
+def probe_ed25519(seconds: float) -> Timings:
+    """Time verifying the signature of a message as long as the signed bytes of a transaction."""
+    key = SigningKey.generate()
+    signed, public_key = bytes(key.sign(os.urandom(_SIGNED_BYTES))), bytes(key.verify_key)
+    return _repeat(lambda _number: crypto_sign_open(signed, public_key), seconds)
 
 
 def probe_zeromq(seconds: float, endpoint: str, server_key: str) -> Timings:
@@ -118,6 +128,8 @@ def main() -> None:
             print_json(probe_lmdb(float(seconds), Path(directory)))
         case ["sha256", seconds]:
             print_json(probe_sha256(float(seconds)))
+        case ["ed25519", seconds]:
+            print_json(probe_ed25519(float(seconds)))
         case ["zeromq", seconds, endpoint, server_key]:
             print_json(probe_zeromq(float(seconds), endpoint, server_key))
         case ["zeromq-server"]:

@@ -23,7 +23,7 @@ FEW: Final = 4
 GAP: Final = b"\0"
 """Marks a missing value in a template. JSON never contains this byte."""
 
-_GAPS: Final = 7
+_GAPS: Final = 8
 _MIN_RUN: Final = 16
 _MAX_SKIPPED: Final = 64
 _LIST_BYTES: Final = 16
@@ -105,11 +105,11 @@ def accept_transfers(
 def describe_transfers(
     decisions: Sequence[bytes], positions: Iterable[int], template: bytes, today: str
 ) -> list[bytes | tuple[object, bytes] | None]:
-    """Return the JSON of each posted, unsigned simple transfer among verified decisions, or None.
+    """Return the JSON of each posted simple transfer among verified decisions, or None.
 
-    `template` has a `GAP` for each of the id, postings, position, date, memo, reference and
-    metadata, in this order. `today` is the default date. A transfer with metadata yields the
-    metadata and the JSON, in which the last gap remains.
+    `template` has a `GAP` for each of the id, postings, position, date, memo, reference, metadata
+    and signers, in this order. `today` is the default date. A transfer with metadata yields the
+    metadata and the JSON, in which the gap for the metadata remains.
     """
     assert template.count(GAP) == _GAPS, "the library relies on the number of gaps"
     inputs = packed(decisions)

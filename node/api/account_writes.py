@@ -95,8 +95,7 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     await _refuse_while_full(api)
     async with api.bodies.to_read(api.node, len(request.body), request.source):
         await api.fair.take(request.source)
-        is_plain = request.client.users is None and not _may_be_signed(request.body)
-        simple = read_simple_batch(request.body) if is_plain else None
+        simple = read_simple_batch(request.body) if request.client.users is None else None
         batch = [] if simple else await read_batch(request.body)
     raws = simple or [one.raw for one in batch]
     api.bodies.note_read(len(request.body), len(raws))

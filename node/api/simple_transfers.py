@@ -41,7 +41,8 @@ _JSON_ENCODER: Final = msgspec.json.Encoder()
 _FAILURES: Final = (*DECODE_ERRORS, ValueError, OverflowError)
 
 _PLACEHOLDERS: Final[dict[str, Any]] = dict.fromkeys(
-    ("id", "postings", "position", "date", "memo", "reference", "metadata"), msgspec.Raw(GAP)
+    ("id", "postings", "position", "date", "memo", "reference", "metadata", "signers"),
+    msgspec.Raw(GAP),
 )
 """The fields of a `Transfer` that differ between the transfers of one block."""
 
@@ -130,4 +131,11 @@ def _encode(new: NewTransfer, operation_id: bytes) -> bytes:
     elif new.id is not None:
         operation_id = new.id.bytes
     terms = _KIND, new.date, new.memo, new.reference, postings, new.hold_s, new.if_version or ()
-    return ENCODER.encode((operation_id, scope, _KIND, new.metadata, terms, ()))
+    signatures: Sequence[tuple[bytes, bytes]] = ()
+    if new.signatures:
+        if new.id is None and new.key is None:
+            return b""
+        signatures = sorted(
+            [(bytes.fromhex(one.key), bytes.fromhex(one.signature)) for one in new.signatures]
+        )
+    return ENCODER.encode((operation_id, scope, _KIND, new.metadata, terms, signatures))

@@ -54,6 +54,9 @@ TRANSFERS: Final = frozenset(
         Workload.BALANCE_64,
         Workload.STALL,
         Workload.TRANSFER_STALL,
+        Workload.TRANSFER_SIGNED,
+        Workload.SIGNED_STALL,
+        Workload.ED25519,
         *COMMANDS,
     }
 )

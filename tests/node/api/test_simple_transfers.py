@@ -28,7 +28,9 @@ POSTINGS = [
     {"account": account, "amount": amount, "currency": "EUR"}
     for account, amount in (("z", "-1.50"), ("a", "+2"), ("b", "-0.5"))
 ]
+SIGNATURES = [{"key": digit * 64, "signature": digit * 128} for digit in "b1a"]
 TAKEN = [
+    SIMPLE | {"id": ID, "signatures": SIGNATURES},
     SIMPLE | {"id": ID},
     SIMPLE | {"key": "order-17", "amount": "100", "memo": None},
     SIMPLE | {"id": ID, "date": "2024-02-29", "memo": 'ü"\\', "reference": "r"},
@@ -62,6 +64,7 @@ ODD = {
     "date": ["", "2023-02-29"],
     "memo": ["", "m" * 1025],
     "metadata": [False, 2**64, "\0", "m" * 70_000, json.loads("[" * 33 + "]" * 33)],
+    "signatures": [None, [], SIGNATURES[:1], SIGNATURES * 2, [{"key": "a" * 64, "signature": ""}]],
     "unknown": [1],
 }
 
@@ -114,7 +117,7 @@ def test_both_ways_build_the_same_response(seed):
         for at, raw in enumerate(filter(is_decision, transactions))
     ]
     pairs = [pair for pair in zip(outcomes, posted_bodies(outcomes), strict=True) if pair[1]]
-    assert pairs
+    assert {b'"signers":[]' in body for _, body in pairs} == {True, False}
     for outcome, body in pairs:
         assert encode_exact(transfer_view(Recorded.of(outcome), None)) == body
 
