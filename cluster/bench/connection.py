@@ -70,8 +70,18 @@ class Connection:
         parts = urlsplit(url)
         assert parts.hostname is not None
         assert parts.port is not None
-        self._socket = socket.create_connection((parts.hostname, parts.port), timeout=timeout_s)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._address, self._timeout_s = (parts.hostname, parts.port), timeout_s
+        self._socket = self._connect()
+
+    def _connect(self) -> socket.socket:
+        connected = socket.create_connection(self._address, timeout=self._timeout_s)
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return connected
+
+    def reconnect(self) -> None:
+        """Replace the connection. A server closes it after it refuses a large, unread request."""
+        self._socket.close()
+        self._socket = self._connect()
 
     def exchange(self, request: bytes) -> Response:
         """Send a request and return its response. Raises OSError or BenchError."""

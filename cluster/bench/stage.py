@@ -240,6 +240,7 @@ def exchange_for(url: str, requests: Iterable[bytes], seconds: float = math.inf)
             response = connection.exchange(request)
             while response.status == HTTPStatus.TOO_MANY_REQUESTS:  # for example with a cold cache
                 time.sleep(_BACKOFF_S)
+                connection.reconnect()
                 response = connection.exchange(request)
             latencies_s.append(time.perf_counter() - started)
             body = response.body
