@@ -4,6 +4,7 @@ One leader seals a membership change, so a change is only a claim until a majori
 voters has signed it: either the change's approval, or the proof's head, which covers the change. A
 change lists all resulting members, so an approved change also settles the changes before it. Every
 trusted set of voters is therefore a set that the cluster really had, even if a proof omits changes.
+Any earlier trusted set may approve a change, because a proof could also omit the later changes.
 """
 
 from __future__ import annotations
@@ -74,14 +75,18 @@ def quorum_of(
     if policy.threshold is not None:
         # A pinned key counts only as a member, so a proof cannot omit how that member joined.
         return Quorum({key: known[key] for key in known if key in policy.keys}, policy.threshold)
-    trusted, failure = voters_at(roster, 0), None
+    trusted, failure = [voters_at(roster, 0)], None
     for index, keys in signers:
         voters = voters_at(roster, index)
-        is_same = voters.members.keys() == trusted.members.keys()
-        if is_same or index in recoveries or trusted.is_met(keys):
-            trusted, failure = voters, None
+        if index in recoveries:
+            trusted, failure = [voters], None
+        elif voters.members.keys() == trusted[-1].members.keys():
+            failure = None
+        elif any(earlier.is_met(keys) for earlier in reversed(trusted)):
+            trusted.append(voters)
+            failure = None
         elif failure is None:
-            failure = f"block {index} changes the voters with {trusted.shortfall(keys)}"
+            failure = f"block {index} changes the voters with {trusted[-1].shortfall(keys)}"
     if failure is not None:
         raise PolicyError("members", failure)
-    return trusted
+    return trusted[-1]

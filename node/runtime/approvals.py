@@ -109,15 +109,20 @@ class ChangeApprovals:
 
     def notes(self, size: int, head_signers: AbstractSet[MemberId]) -> dict[int, str]:
         """Return the approvals that a verifier needs in addition to a head, by block index."""
-        notes, trusted = {}, None
+        notes: dict[int, str] = {}
+        trusted: list[Quorum] = []
         for index, change in self._changes.items():
-            trusted = trusted or change.before
-            if index >= size or trusted.is_met(head_signers):
+            trusted = trusted or [change.before]
+            if index >= size or trusted[-1].is_met(head_signers):
                 break
-            if change.signatures and not change.is_recovery:
+            if change.is_recovery:
+                trusted = [change.after]
+                continue
+            if change.signatures:
                 notes[index] = note_of(change.text, change.signatures)
-            if change.is_recovery or trusted.is_met(change.signatures.keys() | head_signers):
-                trusted = change.after
+            keys = change.signatures.keys() | head_signers
+            if any(earlier.is_met(keys) for earlier in reversed(trusted)):
+                trusted.append(change.after)
         return notes
 
     async def wait_exchanged(self, timeout_s: float = EXCHANGE_S) -> None:

@@ -16,7 +16,7 @@ const comparison = (ok, compared, summary) => ({
 export function RecordProof({ transaction, cluster }) {
   const { id } = transaction;
   // A record with a condition or a signature is proved as a decision.
-  const read = () => fetchFreshText(proofPath(id)).catch((error) => (error.status === 404 ? fetchFreshText(`${proofPath(id)}/decision`) : Promise.reject(error)));
+  const read = (query) => fetchFreshText(proofPath(id), query).catch((error) => (error.status === 404 ? fetchFreshText(`${proofPath(id)}/decision`, query) : Promise.reject(error)));
   const compare = ({ transaction: plain, decision }) => {
     const proved = plain ?? (decision?.outcome === "recorded" ? { id: decision.id, payload: null, ...decision.operation } : {});
     const ok = textOf(proved) === textOf(transaction) && isSameList(decision?.signed_by ?? [], transaction.signers ?? [], Object.is);
@@ -41,14 +41,14 @@ export function TransferProof({ transfer, cluster }) {
     const ok = state !== null && postings.some((posting) => isSamePosting(posting, state));
     return comparison(ok, `outcome, signers, memo, reference and the posting to ${state?.account}`, summary);
   };
-  const read = () => fetchFreshText(`${proofPath(id)}/decision`);
+  const read = (query) => fetchFreshText(`${proofPath(id)}/decision`, query);
   return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
 }
 
 /** The proof is made for the block that the page shows, so later transfers cannot cause a mismatch. */
 export function BalanceProof({ account, cluster }) {
   const { account: name, currency, read_index: index } = account;
-  const read = () => fetchFreshText(`${accountPath(name)}/proof`, { balance_only: true, size: index + 1 });
+  const read = (query) => fetchFreshText(`${accountPath(name)}/proof`, { ...query, balance_only: true, size: index + 1 });
   const compare = ({ statement }) => {
     const isCurrent = statement?.to === null && statement.closing !== null;
     const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor", "threshold"].every((one) => statement.closing[one] === account[one])
@@ -62,11 +62,11 @@ export function BalanceProof({ account, cluster }) {
 export function StatementProof({ statement, period, cluster }) {
   const { account, rows, read_index: index } = statement;
   const range = timeRange(period);
-  const read = async () => {
+  const read = async (query) => {
     const lines = [];
     let page;
     do {
-      page = await fetchFreshText(`${accountPath(account)}/proof`, { ...range, size: index + 1, after: page && JSON.parse(page.text).next });
+      page = await fetchFreshText(`${accountPath(account)}/proof`, { ...query, ...range, size: index + 1, after: page && JSON.parse(page.text).next });
       lines.push(`${page.text.trim()}\n`);
     } while (JSON.parse(page.text).next !== null);
     return { ...page, text: lines.join("") };

@@ -318,9 +318,9 @@ async function checkPolicy(policy, proof, head, roster) {
   return [`${list(names)} signed it. The policy requires ${roster.quorum.threshold} ${required}.`, names];
 }
 
-/** Follow the voters from block 0 through each change that a majority of the trusted voters has signed. */
+/** Follow the voters from block 0 through each change that a majority of a trusted set of voters has signed. */
 async function followVoters(proof, roster, headKeys) {
-  let [trusted, failure] = [Quorum.ofVoters(roster.entries[0]), null];
+  let [trusted, failure] = [[Quorum.ofVoters(roster.entries[0])], null]; // the newest set comes first
   for (const [number, entry] of [...roster.entries.entries()].slice(1)) {
     const [field, { approval }, keys] = [`members[${number}].approval`, proof.members[number], [...headKeys]];
     if (approval !== undefined) {
@@ -329,12 +329,14 @@ async function followVoters(proof, roster, headKeys) {
       if (note.text !== expected) fail(field, `The note is not the approval of block ${entry.index}.`);
       keys.push(...(await signersOf(note, roster.allMembers.keys(), field)));
     }
-    const [voters, shortfall] = [Quorum.ofVoters(entry), trusted.shortfall(keys)];
-    const [before, after] = [trusted, voters].map(({ members }) => members.map((member) => member.public_key).sort().join());
-    if (before === after || entry.isFresh || shortfall === null) [trusted, failure] = [voters, null];
-    else failure ??= `Block ${entry.index} changes the voters with ${shortfall}.`;
+    const voters = Quorum.ofVoters(entry);
+    const [before, after] = [trusted[0], voters].map(({ members }) => members.map((member) => member.public_key).sort().join());
+    if (entry.isFresh) [trusted, failure] = [[voters], null];
+    else if (before === after) failure = null;
+    else if (trusted.some((earlier) => earlier.signers(keys).length >= earlier.threshold)) [trusted, failure] = [[voters, ...trusted], null];
+    else failure ??= `Block ${entry.index} changes the voters with ${trusted[0].shortfall(keys)}.`;
   }
-  return failure === null ? trusted : fail("members", failure);
+  return failure === null ? trusted[0] : fail("members", failure);
 }
 
 /** Return the names of the members that signed a note, which must satisfy the policy if there is one. */

@@ -14,31 +14,37 @@ const CLUSTER_ID = /^[0-9a-f]{64}$/;
 /**
  * A card that verifies the proof of a `noun`, such as "balance".
  *
- * `read` resolves like `fetchFreshText`. The displayed data came from a separate request, so `compare` receives the
+ * `read` takes extra query parameters, and resolves like `fetchFreshText`. The displayed data came from a separate request, so `compare` receives the
  * verified proof and returns `{ok, detail, summary}`. With `startsAtOnce`, a saved cluster id is used without a click.
  */
 export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = false }) {
   const known = loadClusterId();
   const [clusterId, setClusterId] = useState(known?.id ?? "");
   const [result, setResult] = useState(null);
+  const [needsMajority, setNeedsMajority] = useState(known?.needsMajority ?? false);
+  const [accepted, setAccepted] = useState(known?.accepted ?? "");
+  const recoveries = accepted.match(/[^\s,]+/g) ?? [];
+  const policy = needsMajority ? { accepted_recoveries: recoveries } : null;
+  const fetchProof = () => read(policy ? { signed_by: "majority" } : {});
+  const flags = policy ? ["--majority", ...recoveries.filter((one) => CLUSTER_ID.test(one)).map((one) => `--accept-recovery ${one}`)] : [];
   const canCheck = Boolean(globalThis.crypto?.subtle);
-  const command = `bitnexus proof verify ${file} --cluster-id ${clusterId || "CLUSTER-ID"}`;
+  const command = [`bitnexus proof verify ${file} --cluster-id ${clusterId || "CLUSTER-ID"}`, ...flags].join(" ");
 
   const [check, isBusy, problem] = useAction(async () => {
     const wanted = clusterId.trim().toLowerCase();
     if (!CLUSTER_ID.test(wanted)) throw new Error("The cluster id must be 64 hexadecimal characters");
     setResult(null);
-    const [{ checkFile }, { text, isStale }] = await Promise.all([import("./account_proof.js"), read()]);
-    const checked = await checkFile(text, wanted, { allow: ANY_OUTCOME });
+    const [{ checkFile }, { text, isStale }] = await Promise.all([import("./account_proof.js"), fetchProof()]);
+    const checked = await checkFile(text, wanted, { allow: ANY_OUTCOME, policy });
     if (!checked.ok) return setResult(checked);
-    saveClusterId(wanted);
+    saveTrust(wanted, { needsMajority, accepted });
     const { ok, detail, summary } = compare(checked);
-    return setResult({ ok, summary, isStale, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
+    return setResult({ ok, summary, isStale, recoveries: checked.head.recoveries, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
   });
   useEffect(() => {
     if (startsAtOnce && known && canCheck) check();
   }, []);
-  const [save, , saveProblem] = useAction(async () => saveFile(file, (await read()).text, "application/json"));
+  const [save, , saveProblem] = useAction(async () => saveFile(file, (await fetchProof()).text, "application/json"));
   const submit = (event) => {
     event.preventDefault();
     check();
@@ -57,6 +63,11 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
           <p class="soft">${known ? `Saved in this browser on ${moment(known.since)}.` : html`
             No cluster id yet? <button type="button" class="link" onClick=${() => setClusterId(cluster?.cluster_id ?? "")}>Use the id reported by this node</button>
             ${" "}and confirm it later. This browser will remember it.`}</p>
+          <label><input type="checkbox" checked=${needsMajority} onChange=${(event) => setNeedsMajority(event.target.checked)} />
+            ${" "}Require a majority of the voters</label>
+          ${needsMajority && html`<label for="recoveries">Accepted recoveries (block hashes, if any)</label>
+            <input id="recoveries" type="text" class="code" value=${accepted} autocomplete="off" spellcheck="false"
+              onInput=${(event) => setAccepted(event.target.value)} />`}
         </form>` : html`
         <p class="note warn"><${StatusIcon} tone="warn" /><span>The browser disables cryptography on pages served over plain HTTP from another host.
           Download the proof and verify it with the command below or with the offline checker.</span></p>`}
@@ -64,6 +75,8 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
       ${result && html`<${Steps} key=${result} result=${result}
         good="The proof is valid: ${result.summary}."
         bad="The proof is invalid. Do not rely on this ${noun} until you have verified it on another node." />`}
+      ${result?.recoveries?.map(({ index, member }) => html`<p class="note warn" key=${index}><${StatusIcon} tone="warn" /><span>Block ${index} is a forced
+        recovery, which left only ${member}. Transactions that were acknowledged before that block may be missing.</span></p>`)}
       ${result?.isStale && html`<p class="soft">No majority of the nodes is reachable, so this node made the proof from its own blocks. Newer blocks may exist.</p>`}
       <details class="fold" open=${!canCheck}><summary>Verify offline</summary>
         <p>A malicious node could also tamper with this page. Download the proof and verify it on the command line or with the
@@ -84,6 +97,8 @@ function loadClusterId() {
   }
 }
 
-function saveClusterId(id) {
-  if (loadClusterId()?.id !== id) localStorage.setItem(STORAGE_KEY, JSON.stringify({ id, since: new Date().toISOString() }));
+function saveTrust(id, options) {
+  const known = loadClusterId();
+  const since = known?.id === id ? known.since : new Date().toISOString();
+  localStorage.setItem(STORAGE_KEY, JSON.stringify({ id, since, ...options }));
 }

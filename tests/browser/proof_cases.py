@@ -45,7 +45,7 @@ VECTORS = Path(__file__).parents[1] / "vectors"
 GOLDEN = json.loads((VECTORS / "proof.json").read_text(encoding="utf-8"))["proof"]
 KEYS = {
     name: SigningKey(name.encode().ljust(32, b"."))
-    for name in ("node1", "node2", "node3", "recovery", "replacement")
+    for name in (*(f"node{number}" for number in range(1, 7)), "recovery", "replacement")
 }
 START_US = 1_766_000_000_000_000
 

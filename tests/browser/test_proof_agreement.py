@@ -12,6 +12,7 @@ import pytest
 
 from tests.browser.account_cases import account_cases, javascript_verdict, python_verdict
 from tests.browser.proof_cases import Chain, all_cases, encode, recovery_cases
+from tests.node.proofs.policy_cases import policy_cases
 from tests.node.proofs.tampering import BANK
 
 WEB = Path(__file__).parents[2] / "node" / "web"
@@ -153,3 +154,14 @@ def test_a_decline_passes_only_with_an_opt_in(check):
     results = check("checkDecision", [[*given, option] for option in options])
     assert [False, False, True] == [result["ok"] for result in results]
     assert [False] == [result["ok"] for result in check("checkProof", [given])]
+
+
+def test_policies_get_the_same_verdicts_as_in_python(check):
+    cases = policy_cases()
+    given = [[case.text, case.policy["cluster_id"], {"policy": case.policy}] for case in cases]
+    verdicts = [
+        sorted(result["head"]["cosigners"]) if result["ok"] else result["steps"][-1]["field"]
+        for result in check("checkFile", given)
+    ]
+    names = [case.name for case in cases]
+    assert {case.name: case.expected for case in cases} == dict(zip(names, verdicts, strict=True))

@@ -9,6 +9,7 @@ from bitnexus import Ledger
 from bitnexus.node.api.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
 from tests.node.proofs.bank import lines
+from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
 from tests.node.proofs.tampering import BANK, tampered_statements
 
 CHAIN = Chain().seal(encode({"amount": "1250.00", "memo": "<b>Rent</b>", "rate": 1.0, "n": 2**63}))
@@ -161,3 +162,53 @@ def test_checker_downloaded_from_a_node_verifies_its_proofs(page, cluster, tmp_p
     give(page, proved.document.decode(), proved.cluster_id.hex())
     expect(heading(page, "The proof is valid")).to_be_visible()
     expect(page.get_by_text("7.00", exact=True)).to_be_visible()
+
+
+def test_a_forced_recovery_is_shown_and_fails_the_majority_until_it_is_accepted(checker):
+    (case,) = (one for one in policy_cases() if one.name == "accepted recovery")
+    (block_hash,) = case.policy["accepted_recoveries"]
+    give(checker, case.text, case.policy["cluster_id"])
+    expect(heading(checker, "The proof is valid")).to_be_visible()
+    expect(heading(checker, "Block 1 is a forced recovery")).to_be_visible()
+    checker.get_by_label("Require a majority").check()
+    expect(heading(checker, "The proof does not satisfy the policy")).to_be_visible()
+    expect(checker.get_by_role("listitem").last).to_contain_text(block_hash)
+    checker.get_by_label("Accepted recoveries").fill(block_hash)
+    expect(heading(checker, "The proof is valid")).to_be_visible()
+    expect(heading(checker, "Block 1 is a forced recovery")).to_be_visible()
+
+
+def test_a_policy_file_supplies_the_cluster_id_and_is_validated(checker):
+    def apply(policy):
+        file = {"name": "policy.json", "mimeType": "text/plain", "buffer": policy.encode()}
+        checker.get_by_label("apply a policy file").set_input_files(file)
+
+    (case,) = (one for one in policy_cases() if one.name == "pinned: a majority by default")
+    give(checker, case.text, "")
+    for policy in INVALID_POLICIES:
+        apply(json.dumps(case.policy))
+        expect(checker.get_by_text("signed by node1, node3")).to_be_visible()
+        apply(policy)
+        expect(heading(checker, "The proof could not be verified")).to_be_visible()
+
+
+def test_a_cosigned_proof_from_the_explorer_satisfies_the_checker(page, cluster, tmp_path):
+    with Ledger([cluster.url("node1")]) as ledger:
+        receipt = ledger.record_transaction(user_id="cosigned", kind="note", payload=1)
+        cluster_id = ledger.cluster().cluster_id
+    page.goto(f"{cluster.url('node1')}/#transaction/{receipt.id}")
+    page.get_by_role("textbox", name="Cluster id").fill(cluster_id)
+    page.get_by_label("Require a majority").check()
+    page.get_by_role("button", name="Verify proof").click()
+    expect(page.get_by_text("The policy requires 2 of the 3 voters")).to_be_visible()
+    expect(page.get_by_text("The proof is valid")).to_be_visible()
+    page.get_by_text("Verify offline").click()
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Download proof").click()
+    proof = download.value.path().read_text(encoding="utf-8")
+    (tmp_path / "checker.html").write_bytes(make_checker())
+    page.goto((tmp_path / "checker.html").as_uri())
+    page.get_by_label("Require a majority").check()
+    give(page, proof, cluster_id)
+    expect(page.get_by_text("The policy requires 2 of the 3 voters")).to_be_visible()
+    expect(heading(page, "The proof is valid")).to_be_visible()

@@ -1,0 +1,77 @@
+"""Policies reject the proofs that one malicious key can make, in Python and on the command line."""
+
+import json
+
+import pytest
+
+from bitnexus import (
+    Policy,
+    PolicyError,
+    ProofError,
+    verify_decision,
+    verify_proof,
+    verify_statement,
+)
+from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
+from bitnexus.node.proofs.verify import format_of
+from tests.node.cli_stage import run
+from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
+
+CASES = {case.name: case for case in policy_cases()}
+VERIFIERS = {DECISION_FORMAT: verify_decision, STATEMENT_FORMAT: verify_statement}
+
+
+@pytest.mark.parametrize("case", CASES.values(), ids=CASES)
+def test_verdict(case):
+    verify = VERIFIERS.get(format_of(case.text), verify_proof)
+    assert () == verify(case.text, cluster_id=case.policy["cluster_id"]).cosigners
+    try:
+        proved = verify(case.text, policy=Policy(**case.policy))
+    except ProofError as error:
+        verdict = error.field
+    else:
+        verdict = sorted(member.name for member in proved.cosigners)
+    assert case.expected == verdict
+
+
+def test_the_error_names_the_missing_voters():
+    case = CASES["one key adds its own members"]
+    message = r"block 2 changes the voters with 1 of the 2 required .*\(missing: node2, node3\)"
+    with pytest.raises(PolicyError, match=message):
+        verify_proof(case.text, policy=Policy(**case.policy))
+
+
+def test_a_policy_rejects_the_majority_of_another_cluster():
+    with pytest.raises(ProofError, match="another cluster"):
+        verify_proof(CASES["two of three"].text, policy=Policy(bytes(32)))
+
+
+@pytest.mark.parametrize("text", INVALID_POLICIES)
+def test_an_invalid_policy_file_is_rejected(tmp_path, text):
+    (tmp_path / "policy").write_text(text)
+    result = run("proof", "verify", tmp_path / "proof", "--policy", tmp_path / "policy")
+    assert (ExitCode.INPUT, True) == (result.code, "is not a policy" in result.error)
+
+
+def test_the_command_accepts_a_recovery_only_by_its_hash(tmp_path):
+    case, file, policy = CASES["accepted recovery"], tmp_path / "proof", tmp_path / "policy"
+    file.write_text(case.text)
+    policy.write_text(json.dumps(case.policy))
+    (block_hash,) = case.policy["accepted_recoveries"]
+    verify, known = ("proof", "verify", file), ("--cluster-id", case.policy["cluster_id"])
+
+    rejected = run(*verify, *known, "--majority")
+    assert (ExitCode.VERIFY_FAILED, True) == (rejected.code, block_hash in rejected.error)
+    for options in ((*known, "--majority", "--accept-recovery", block_hash), ("--policy", policy)):
+        accepted = run(*verify, *options)
+        assert "satisfies the policy. It is signed by node1." in accepted.stdout
+        assert "Block 1 is a forced recovery" in accepted.stdout
+    for options in (
+        ("--majority",),
+        (*known, "--accept-recovery", block_hash),
+        (*known, "--majority", "--accept-recovery", "1"),
+        ("--majority", "--policy", policy),
+        ("--cluster-id", "00" * 32, "--policy", policy),
+    ):
+        assert ExitCode.USAGE == run(*verify, *options).code
