@@ -38,9 +38,9 @@ from bitnexus.node.zmq_port.messages import (
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "formats.md").read_text(encoding="utf-8")
 SQUEEZED = PAGE.replace(" ", "")
-ACCOUNTS, CHAIN, PROOF, TRANSACTIONS = (
+ACCOUNTS, CHAIN, PROOF, SIGNATURES, TRANSACTIONS = (
     json.loads((ROOT / "tests" / "vectors" / f"{name}.json").read_text(encoding="utf-8"))
-    for name in ("accounts", "chain", "proof", "transactions")
+    for name in ("accounts", "chain", "proof", "signatures", "transactions")
 )
 NODE_KEY = bytes.fromhex(CHAIN["genesis"]["members"][0]["public_key"])
 
@@ -80,7 +80,7 @@ def leaves():
 
 def test_every_example_is_made_by_the_product():
     cluster_id = bytes.fromhex(PROOF["proof"]["cluster_id"])
-    known = vectors_in([ACCOUNTS, CHAIN, PROOF, TRANSACTIONS]) | messages() | leaves()
+    known = vectors_in([ACCOUNTS, CHAIN, PROOF, SIGNATURES, TRANSACTIONS]) | messages() | leaves()
     known |= {parse_key(curve_public_z85(NODE_KEY).decode()).hex()}
     known |= {sha256(bytes.fromhex(PROOF["proof"]["block"]["header"])).hexdigest()}
     signer = "3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29"
@@ -128,7 +128,7 @@ def test_every_field_is_described(names):
 @pytest.mark.parametrize("kind", [*get_args(Terms), *get_args(Result)])
 def test_terms_and_results_are_shown_in_their_encoded_order(kind):
     tag = "void" if kind in {Expire, Reverse} else kind.__struct_config__.tag
-    assert f"[{json.dumps(tag)}, {', '.join(kind.__struct_fields__)}]" in PAGE
+    assert f"[{', '.join([json.dumps(tag), *kind.__struct_fields__])}]" in PAGE
 
 
 def test_every_choice_is_described():

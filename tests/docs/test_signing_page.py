@@ -1,0 +1,75 @@
+"""Runs the examples of docs/signing.md against a real cluster, and checks the signing vectors."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from nacl.signing import SigningKey
+
+from bitnexus import Prepared
+from bitnexus.consensus.accounts.signatures import content_of, signed_bytes
+from bitnexus.node.cli.errors import ExitCode
+from tests.node.books_thread import served
+from tests.node.cli_stage import run
+
+__all__ = ["served"]
+
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs/signing.md").read_text(encoding="utf-8")
+VECTORS = json.loads((ROOT / "tests/vectors/signatures.json").read_text(encoding="utf-8"))
+CODES = {"# declined": ExitCode.DECLINED, "# refused": ExitCode.REFUSED}
+
+
+@pytest.mark.parametrize("case", VECTORS["cases"], ids=lambda case: case["name"])
+def test_the_vectors(case):
+    cluster_id = VECTORS["cluster_id"]
+    file = {"format": "bitnexus-prepared/1", "cluster_id": cluster_id, "action": case["action"]}
+    prepared = Prepared.from_json(json.dumps(file | {"request": case["request"]}))
+    assert case["operation"] == prepared.raw.hex()
+    assert case["content"] == content_of(prepared.raw).hex()
+    assert case["signed_bytes"] == signed_bytes(bytes.fromhex(cluster_id), prepared.raw).hex()
+    for key, listed in zip(VECTORS["keys"], case["request"]["signatures"], strict=True):
+        signed = SigningKey(bytes.fromhex(key["seed"])).sign(bytes.fromhex(case["signed_bytes"]))
+        assert {"key": key["public_key"], "signature": signed.signature.hex()} == listed
+
+
+def run_program(*words):
+    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
+    assert 0 == done.returncode, done.stdout + done.stderr
+    return done.stdout
+
+
+def run_line(line):
+    """Run one line of a shell example, and confirm every question."""
+    line = re.sub(r"\$\((.*?)\)", lambda inner: run_line(inner[1]).strip(), line)
+    program, *words = line.partition("#")[0].split()
+    if program != "bitnexus":
+        return run_program(program, *words)
+    result = run(*words, stdin="y\n")
+    assert next((code for mark, code in CODES.items() if mark in line), 0) == result.code, result
+    return result.stdout
+
+
+@pytest.mark.cluster
+def test_the_examples(served, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    shutil.copy(ROOT / "docs/examples/sign.mjs", tmp_path)
+    with served.ledger() as ledger:
+        monkeypatch.setenv("BITNEXUS_NODES", served.url)
+        monkeypatch.setenv("BITNEXUS_TOKEN", served.tokens["admin"])
+        monkeypatch.setenv("BITNEXUS_CLUSTER_ID", ledger.cluster().cluster_id)
+        *guide, javascript = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+        for line in "".join(guide).replace("\\\n", "").splitlines():
+            run_line(line)
+        ada, bob = (run_line(f"bitnexus key show {name}.pem").strip() for name in ("ada", "bob"))
+        (python,) = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+        assert run_program(sys.executable, "-c", python).endswith(f"{sorted([ada, bob])}\n")
+        assert 35 == ledger.account("ada").balance
+        if shutil.which("node") is None:
+            pytest.skip("there is no node (Node.js) on PATH")
+        paid = json.loads([run_line(line) for line in javascript.splitlines()][-1])
+        assert ("posted", [bob]) == (paid["status"], paid["signers"])
