@@ -113,7 +113,8 @@ class Statement {
 
   /** Verify a page's head and members, and that the page belongs to the same statement as the previous page. */
   async enter(step, page, clusterId) {
-    const { head, roster } = await verifyAnchor(step, page, clusterId, this.policy);
+    const { head, roster } = await verifyAnchor(step, page, clusterId, this.policy, this.head === null);
+    head.witnesses ??= this.head?.witnesses; // Only the first page needs cosignatures, because all pages have the same head.
     this.signer = await verifySigner(step, head, roster);
     const differing = ["account", "balance_only", "from_us", "to_us"].find((name) => page[name] !== this.first[name]);
     const isSameHead = this.head === null || (head.size === this.head.size && isEqual(head.root, this.head.root));

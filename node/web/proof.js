@@ -40,7 +40,7 @@ const fail = (field, detail) => {
  * stops at the first failed step, which also names the invalid `field`. On failure, only `ok` and `steps` are set.
  *
  * `policy` has the fields of a policy file (docs/cosigning.md), and `{}` requires a majority of the voters. An invalid
- * policy is rejected with a TypeError. `head` lists the `cosigners` that satisfy the policy, and the forced `recoveries`.
+ * policy is rejected with a TypeError. `head` lists the `cosigners` and `witnesses` that satisfy the policy, and the forced `recoveries`.
  */
 async function checkProof(proof, clusterId, { policy } = {}) {
   return inSteps((step) => verifyProof(step, proof, clusterId, policy));
@@ -93,8 +93,8 @@ async function inSteps(work) {
 }
 
 /** Verify the link from the cluster id to the head and the members, which every proof format contains. */
-async function verifyAnchor(step, proof, clusterId, givenPolicy) {
-  const policy = givenPolicy ? readPolicy(givenPolicy, clusterId) : null;
+async function verifyAnchor(step, proof, clusterId, givenPolicy, needsWitnesses = true) {
+  const policy = givenPolicy ? await readPolicy(givenPolicy, clusterId) : null;
   await step("The proof matches the cluster id", () => {
     if (toHex(proof.cluster_id) !== clusterId) {
       fail("cluster_id", `The proof belongs to a different cluster, with id ${toHex(proof.cluster_id)}.`);
@@ -106,6 +106,7 @@ async function verifyAnchor(step, proof, clusterId, givenPolicy) {
   head.recoveries = roster.entries.filter(({ isFresh }) => isFresh).map(({ index, members, change, hash }) => (
     { index: Number(index), member: members[0].name, with_recovery_key: change === WITH_KEY, block_hash: hash }));
   if (policy) head.cosigners = await step(POLICY_STEP, () => checkPolicy(policy, proof, head, roster));
+  if (policy?.witnessThreshold && needsWitnesses) head.witnesses = await step(WITNESS_STEP, () => checkWitnesses(policy, head));
   return { head, roster };
 }
 
@@ -147,7 +148,7 @@ const describeBlock = (block, position) => ({
   time: isoOf(block.timestamp),
   sealer: block.sealerName,
 });
-const describeHead = ({ size, root, note, cosigners = [], recoveries = [] }) => ({ size: Number(size), root: toHex(root), note, cosigners, recoveries });
+const describeHead = ({ size, root, note, cosigners = [], witnesses = [], recoveries = [] }) => ({ size: Number(size), root: toHex(root), note, cosigners, witnesses, recoveries });
 
 // The parts of a proof
 
@@ -257,11 +258,14 @@ async function checkInclusion(field, { history_path: path }, { index, hash }, { 
 // Policies: the same rules as node/proofs/policy.py and quorum.py
 
 const POLICY_STEP = "The head satisfies the policy";
-const POLICY_FIELDS = ["cluster_id", "keys", "threshold", "accepted_recoveries"];
+const WITNESS_STEP = "Witnesses cosigned the head";
+const POLICY_STEPS = [POLICY_STEP, WITNESS_STEP];
+const POLICY_FIELDS = ["cluster_id", "keys", "threshold", "accepted_recoveries", "witnesses", "witness_threshold"];
+const MAX_WITNESSES = 16;
 const majorityOf = (count) => Math.floor(count / 2) + 1;
 
 /** Validate a policy and fill in its defaults. Throws a TypeError. */
-function readPolicy(given, clusterId) {
+async function readPolicy(given, clusterId) {
   const reject = (detail) => {
     throw new TypeError(`Invalid policy: ${detail}.`);
   };
@@ -274,11 +278,46 @@ function readPolicy(given, clusterId) {
   if (unknown !== undefined) reject(`${unknown} is not a field of a policy`);
   if (!hashes("cluster_id", [given.cluster_id ?? clusterId]).has(clusterId)) reject(`it belongs to another cluster, ${given.cluster_id}`);
   const keys = hashes("keys", given.keys);
-  const threshold = given.threshold ?? (keys.size > 0 ? majorityOf(keys.size) : null);
-  if (threshold !== null && !(Number.isInteger(threshold) && threshold >= 1 && threshold <= keys.size)) {
-    reject(`threshold must be from 1 to the number of distinct keys (${keys.size})`);
+  const thresholdOf = (name, count) => {
+    const value = given[name] ?? (count > 0 ? majorityOf(count) : null);
+    const isValid = value === null || (Number.isInteger(value) && value >= 1 && value <= count);
+    return isValid ? value : reject(`${name} must be from 1 to the number of distinct keys (${count})`);
+  };
+  const { witnesses: vkeys = [] } = given;
+  if (!Array.isArray(vkeys) || vkeys.length > MAX_WITNESSES) reject(`witnesses must be a list of at most ${MAX_WITNESSES} vkeys`);
+  const witnesses = await Promise.all(vkeys.map(async (vkey) => (await readWitness(vkey)) ?? reject(`${vkey} is not the vkey of a witness`)));
+  if (new Set(witnesses.map(({ key }) => toHex(key))).size < witnesses.length) reject("witnesses must list each key only once");
+  const accepted = hashes("accepted_recoveries", given.accepted_recoveries);
+  return { keys, threshold: thresholdOf("threshold", keys.size), accepted, witnesses, witnessThreshold: thresholdOf("witness_threshold", witnesses.length) };
+}
+
+/** Parse the vkey of an Ed25519 witness (C2SP tlog-cosignature). Return null if it is invalid. */
+async function readWitness(vkey) {
+  const [, name, id, encoded] = (typeof vkey === "string" && /^([^+\p{C}\p{Z}]{1,255})\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})$/u.exec(vkey)) || [];
+  if (name === undefined) return null;
+  const raw = Uint8Array.from(atob(encoded), (one) => one.charCodeAt(0));
+  const hash = await sha256(encode(`${name}\n`), raw);
+  return raw[0] === 4 && toHex(hash.subarray(0, 4)) === id ? { vkey, name, id, key: raw.subarray(1) } : null;
+}
+
+/** Check that enough of the policy's witnesses cosigned the head. An invalid cosignature of any of them rejects the head. */
+async function checkWitnesses({ witnesses, witnessThreshold: required }, head) {
+  const found = new Map();
+  for (const { name, keyId, signature } of head.signatures) {
+    const witness = witnesses.find((one) => one.name === name && one.id === toHex(keyId));
+    if (witness === undefined) continue;
+    const seconds = BigInt(`0x${toHex(signature.subarray(0, 8))}`);
+    const message = encode(`cosignature/v1\ntime ${seconds}\n${head.text}`);
+    if (seconds >> 63n || !(await isSigned(witness.key, message, signature.subarray(8)))) fail("head", `The cosignature of ${name} is invalid.`);
+    const micros = seconds * 1_000_000n;
+    if (!found.has(witness)) found.set(witness, { vkey: witness.vkey, timestamp: isoOf(micros < LATEST_US ? micros : LATEST_US) });
   }
-  return { keys, threshold, accepted: hashes("accepted_recoveries", given.accepted_recoveries) };
+  if (found.size < required) {
+    const missing = list(witnesses.filter((one) => !found.has(one)).map(({ name }) => name));
+    fail("head", `The head has ${found.size} of the ${required} required witness cosignatures (missing: ${missing}).`);
+  }
+  const names = [...found].map(([{ name }, { timestamp }]) => `${name} (${showTime(timestamp)})`);
+  return [`${list(names)} cosigned it. The policy requires ${required} of ${witnesses.length}.`, [...found.values()]];
 }
 
 /** The members whose signatures count, and the number that must sign. */
@@ -956,4 +995,4 @@ function toFields(payload) {
 }
 
 // The public functions are checkProof, checkHead, parseHead and showTime. The other names serve account_proof.js.
-export { checkProof, checkHead, parseHead, showTime, ANCHOR, POLICY_STEP, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isSigned, isoOf, join, leafOf, list, namesOf, readBlock, readProof, readShape, sha256, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };
+export { checkProof, checkHead, parseHead, showTime, ANCHOR, POLICY_STEPS, LATEST_US, MAX_PROOF_BYTES, Reader, SEALED, asHash, asHex, asList, asObjects, asText, asUnsigned, decodeText, describeBlock, describeHead, encode, fail, inSteps, isEqual, isIncluded, isSigned, isoOf, join, leafOf, list, namesOf, readBlock, readProof, readShape, sha256, toFields, toHex, toJson, toPlain, toUuid, verifyAnchor, verifySigner };
