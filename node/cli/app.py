@@ -89,7 +89,7 @@ def bitnexus(
         typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
-    """BitNexus Ledger: a small replicated ledger. Every command accepts --json."""
+    """BitNexus Ledger: a replicated double-entry ledger. Every command accepts --json."""
     assert not version, "--version must be handled before this callback runs"
 
 
