@@ -82,12 +82,16 @@ if TYPE_CHECKING:
 
     Step = tuple[list[Entry], bool]
     """A batch, and whether it must be sent alone, after all earlier batches have receipts."""
+    _Queued = tuple[int, list[Entry], PendingBatch]
 
 Refused = LedgerClientError | InvalidTransactionError
 
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
 """Extracts a transaction's position in its batch from an error path."""
 _COLLECTED_OBJECTS: Final = 50_000
+_SENDING_S: Final = 0.001
+"""The pause before a batch is prepared. It lets a worker send the previous batch first, so that
+the preparation overlaps with the nodes' work instead of delaying it."""
 _SAMPLED: Final = 8
 """How many transactions at each end of the file are sampled to choose which histories to search."""
 _WORST_FIRST: Final = (
@@ -458,6 +462,10 @@ def _typed(word: str) -> str:
     return f"$'{''.join(escaped)}'"
 
 
+def _pending(entries: Sequence[Entry]) -> PendingBatch:
+    return PendingBatch.of_valid([one.raw for one in entries], [one.key for one in entries])
+
+
 class Run:
     """Sends batches through a bounded queue and a pool of workers."""
 
@@ -472,7 +480,7 @@ class Run:
         self._timeout_s = nodes.timeout
         self._as_json = nodes.as_json
         self._unit = unit
-        self._queue: asyncio.Queue[tuple[int, list[Entry]] | None] = asyncio.Queue(in_flight)
+        self._queue: asyncio.Queue[_Queued | None] = asyncio.Queue(in_flight)
         self._done: dict[int, tuple[list[Entry], Sequence[Receipt | Refused]]] = {}
         self._next_shown = 0
         self._known_index = -1
@@ -541,7 +549,7 @@ class Run:
                 if self.summary.refused:
                     self.summary.unsent += len(entries)
                     return
-            await self._queue.put((number, entries))
+            await self._queue.put((number, entries, _pending(entries)))
             number += 1
             if is_alone:
                 await self._queue.join()
@@ -549,25 +557,23 @@ class Run:
                     return
             if self._fatal is not None:
                 return
+            await asyncio.sleep(_SENDING_S)
 
     async def _work(self, client: LedgerClient) -> None:
         while (item := await self._queue.get()) is not None:
-            number, entries = item
-            self._done[number] = entries, await self._send(client, entries)
+            number, entries, batch = item
+            self._done[number] = entries, await self._send(client, entries, batch)
             self._show_done()
             self._queue.task_done()
 
     async def _send(
-        self, client: LedgerClient, entries: list[Entry]
+        self, client: LedgerClient, entries: list[Entry], batch: PendingBatch
     ) -> Sequence[Receipt | Refused]:
         if not entries:
             return []
         if self._fatal is not None:
             return [self._fatal] * len(entries)
         try:
-            batch = PendingBatch.of_valid(
-                [one.raw for one in entries], [one.key for one in entries]
-            )
             return await client._record_batch(batch)  # noqa: SLF001 - the entries are validated
         except BatchError as error:
             if all(isinstance(one, UnavailableError) for one in error.outcomes):
@@ -591,8 +597,11 @@ class Run:
         if self._foreign >= SHOWN_FAULTS:
             detail = f"not sent, because {self._foreign} lines had users outside the token's scope"
             self._fatal = AccessError(replace(error.problem, detail=detail, errors=()))
-        before = await self._send(client, entries[:place])
-        return [*before, fault, *await self._send(client, entries[place + 1 :])]
+        before, after = [
+            await self._send(client, part, _pending(part))
+            for part in (entries[:place], entries[place + 1 :])
+        ]
+        return [*before, fault, *after]
 
     def _show_done(self) -> None:
         """Print the results of finished batches in file order, up to the first unfinished batch."""

@@ -9,10 +9,10 @@ from uuid import UUID
 
 import msgspec
 
-from bitnexus.node.client.errors import NoHttpError, NotFoundError
+from bitnexus.node.client.errors import NoHttpError, NotFoundError, UnavailableError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable, Collection, Iterable
 
     from bitnexus.node.api.shapes import HistoryItem, Receipt
     from bitnexus.node.client.ledger import LedgerClient
@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 _Item = TypeVar("_Item")
 _CONCURRENT_REQUESTS: Final = 16
 PAGE_SIZE: Final = 1_000
+_MANY_USERS: Final = 200
+_LISTED_PER_USER: Final = 5
+"""Listing this many users costs a small share of the request for one user's history."""
 
 
 class Rights(msgspec.Struct, frozen=True):
@@ -61,7 +64,7 @@ async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, R
 
 
 async def scan_histories(
-    ledger: LedgerClient, users: Iterable[str], visit: Callable[[HistoryItem], None]
+    ledger: LedgerClient, users: Collection[str], visit: Callable[[HistoryItem], None]
 ) -> None:
     """Call `visit` with every transaction of the given users."""
 
@@ -69,7 +72,22 @@ async def scan_histories(
         async for item in ledger.transactions(user, page_size=PAGE_SIZE):
             visit(item)
 
-    await for_each(users, scan)
+    await for_each(await _without_new_users(ledger, users), scan)
+
+
+async def _without_new_users(ledger: LedgerClient, users: Collection[str]) -> Collection[str]:
+    """Omit the users that have no history, if listing the ledger's users is the cheaper query."""
+    if len(users) < _MANY_USERS:
+        return users
+    listed: list[str] = []
+    try:
+        async for name in ledger.users(page_size=PAGE_SIZE):
+            listed.append(name)
+            if len(listed) > _LISTED_PER_USER * len(users):
+                return users
+    except (NotFoundError, UnavailableError):  # an older node, or a list that is being built
+        return users
+    return [name for name in listed if name in users]
 
 
 async def for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[None]]) -> None:

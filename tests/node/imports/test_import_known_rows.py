@@ -13,6 +13,7 @@ from bitnexus.node.access import STRICT_IDS, access_entry
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.http.credentials import Credentials
+from bitnexus.node.imports import lookups
 from bitnexus.node.outcomes import Refusal, RefusalReason
 from bitnexus.node.rights import Right
 from tests.node.cli_stage import node, run, serving
@@ -71,6 +72,14 @@ def shops(*numbers):
 
 def record_as_0_2(load, transactions):
     assert 0 == load("".join(json.dumps(one) + "\n" for one in transactions), token="reader").code
+
+
+@pytest.mark.parametrize("listed", [0, 5])
+def test_known_rows_are_found_if_the_ledgers_users_are_listed_first(load, monkeypatch, listed):
+    monkeypatch.setattr(lookups, "_MANY_USERS", 1)
+    monkeypatch.setattr(lookups, "_LISTED_PER_USER", listed)
+    assert 0 == load(days(1, 2)).code
+    assert "1 recorded in block 2, 1 known\n" == load(days(2, 3)).stdout
 
 
 @both_tokens
