@@ -113,6 +113,9 @@ class _LazyConverter:
             if wanted is Path and isinstance(value, str):
                 # Shells do not expand the tilde in `--output=~/name`.
                 value = os.path.expanduser(value)  # noqa: PTH111 - Path raises for `~name.csv`
+                info = param.type_descriptor.parameter_info
+                if info.file_okay and info.dir_okay and os.access(value, os.R_OK):
+                    return Path(value)
         if wanted is str and isinstance(value, str):
             return value
         if wanted == list[str] and isinstance(value, list | tuple):

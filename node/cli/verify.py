@@ -17,7 +17,6 @@ from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.files import read_genesis
 from bitnexus.node.cli.output import counted, print_line, print_table, progress_bar, write_json
-from bitnexus.node.cli.restore import open_backup
 from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
 from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.client.ledger import LedgerClient
@@ -154,7 +153,11 @@ def verify_directory(
     The node may be running. `genesis_file` defaults to the directory's own genesis. A backup's
     files are first checked against its manifest, as in a restore.
     """
-    head = open_backup(data_dir).head if is_backup(data_dir) else None
+    head = None
+    if is_backup(data_dir):
+        from bitnexus.node.cli.restore import open_backup
+
+        head = open_backup(data_dir).head
     if genesis_file is None and (data_dir / NODE_FILE).exists():
         genesis_file = load_config(data_dir).genesis_file
     genesis = read_genesis(genesis_file or data_dir / GENESIS_FILE)

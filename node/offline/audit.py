@@ -11,6 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -352,12 +353,7 @@ def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
         what = f"the index covers blocks up to {last_index}, beyond the end of the chain"
         yield Step(chain.last_index, 0, AuditFailure(chain.last_index, what))
         return
-    following = 0
-    while following <= last_index:
-        count = min(_INDEXED_BLOCKS, last_index + 1 - following)
-        blocks = chain.blocks(following, max_blocks=count, max_bytes=_INDEXED_BYTES)
-        assert blocks, f"block {following} is indexed but missing from the chain"
-        following += len(blocks)
+    for blocks in _indexed_batches(chain, last_index):
         try:
             unexplained.difference_update(index.check(blocks, has_unique_ids=True))
             is_valid = True
@@ -372,6 +368,23 @@ def audit_index(chain: Chain, index: IndexStore) -> Iterator[Step]:
             yield Step(block.index, len(block.transactions), finding)
             if finding is not None:
                 return
+
+
+def _indexed_batches(chain: Chain, last_index: int) -> Iterator[Sequence[Block]]:
+    """Yield the blocks up to `last_index` in large batches. A thread reads one batch ahead."""
+
+    def read(first: int) -> Sequence[Block]:
+        count = min(_INDEXED_BLOCKS, last_index + 1 - first)
+        blocks = chain.blocks(first, max_blocks=count, max_bytes=_INDEXED_BYTES) if count else []
+        assert blocks or not count, f"block {first} is indexed but missing from the chain"
+        return blocks
+
+    with ThreadPoolExecutor(1, "audit") as pool:
+        ahead = pool.submit(read, 0)
+        import_module("numpy")  # needed for the first batch, and as slow as reading it
+        while blocks := ahead.result():
+            ahead = pool.submit(read, blocks[-1].index + 1)
+            yield blocks
 
 
 def _index_error(index: IndexStore, blocks: Sequence[Block]) -> str | None:
