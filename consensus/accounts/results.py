@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from enum import StrEnum, unique
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -28,6 +29,7 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.decisions import (
     ACCEPTED,
     SALT_BYTES,
+    StoredDecision,
     decode_stored,
     has_decisions,
     is_decision,
@@ -131,7 +133,9 @@ class _Named(msgspec.Struct, array_like=True, gc=False, tag=1):
     name: str
 
 
-_NAME_DECODER: Final = msgspec.msgpack.Decoder(_Named)
+_NAMES_DECODER: Final = msgspec.msgpack.Decoder(list[_Named])
+_PARTS_DECODER: Final = msgspec.msgpack.Decoder(list[StoredDecision])
+_NAME: Final = attrgetter("name")
 _ACCOUNT_START: Final = b"\x9b\x01", b"\x9d\x01"
 """The msgpack header and the tag of an `AccountState`, without and with signers."""
 
@@ -259,11 +263,16 @@ def states_in(transactions: Sequence[bytes]) -> dict[str, bytes]:
     """Return the encoded final state of each account that a verified block changes."""
     states = [
         part[SALT_BYTES:]
-        for raw in transactions[count_plain(transactions) :]
-        for part in decode_stored(raw).parts
+        for decision in _PARTS_DECODER.decode(_as_array(transactions[count_plain(transactions) :]))
+        for part in decision.parts
         if part.startswith(_ACCOUNT_START, SALT_BYTES)
     ]
-    return {_NAME_DECODER.decode(state).name: state for state in states}
+    return dict(zip(map(_NAME, _NAMES_DECODER.decode(_as_array(states))), states, strict=True))
+
+
+def _as_array(items: Sequence[bytes]) -> bytes:
+    """Join msgpack values into an array, because one call decodes it much faster."""
+    return b"".join([b"\xdd", len(items).to_bytes(4), *items])
 
 
 def records_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:

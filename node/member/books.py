@@ -5,13 +5,14 @@ cache holds recently used accounts. A read that misses the cache blocks the even
 has a budget for such reads. When the budget is spent or a block is damaged, the work is postponed
 and nothing is decided. Damage is therefore never mistaken for a missing account.
 
-After a restart, reads that miss the cache also make the member scan its chain backwards, which
-loads accounts twenty times faster. Once the cache holds every account, nothing is read any more.
+After a restart, the member scans its chain backwards, which loads accounts up to fifty times faster
+than such reads. Once the cache holds every account, nothing is read any more.
 """
 
 from __future__ import annotations
 
-from itertools import islice
+from collections import deque
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.blocks import decide_block
@@ -31,7 +32,7 @@ from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.subjects import ACCOUNT, HOLD_KEY, TRANSFER
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
     from bitnexus.consensus.block import Block
@@ -40,9 +41,12 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.recent import Lookup, Place
 
 CACHED_ACCOUNTS: Final = 1_100_000
-"""The capacity of the cache, at about 200 bytes each. A long name counts as several accounts."""
-_LONG_NAME_BYTES: Final = 40
-_EVICTED_AT_ONCE: Final = 2_000
+"""The capacity of the cache, in accounts of `_ACCOUNT_BYTES`. Larger accounts use more of it."""
+_ACCOUNT_BYTES: Final = 210
+_ENTRY_BYTES: Final = 125
+"""The memory of a cache entry, without the characters of its name and the bytes of its state."""
+_EVICTED_BYTES: Final = 256 << 10
+"""The space that an eviction frees in advance."""
 READS_PER_PUMP: Final = 100
 """The budget of a pump, in reads that miss the cache. Each takes about 0.1 ms."""
 DECISIONS_PER_READ: Final = 8
@@ -50,15 +54,23 @@ DECISIONS_PER_READ: Final = 8
 EXPIRIES_PER_BLOCK: Final = 200
 SLOW_DECISIONS_PER_BLOCK: Final = 400
 """The limit on operations that do not take the fast path. Deciding each takes about 30 µs."""
-SCANNED_PER_READ: Final = 200
-"""The number of transactions that are scanned for each account that was read through the index."""
-SCANNED_PER_PUMP: Final = 3_000
-_SCANNED_PER_BLOCK: Final = 50
+SCANNED_PER_READ: Final = 50
+"""The number of transactions that take as long to scan as one read of an account.
+
+The scan earns this much credit for each account that it finds and for each read of an account. It
+therefore continues as long as it loads accounts faster than reads would.
+"""
+_MAX_SCAN_CREDIT: Final = 50_000
+SCANNED_PER_PUMP: Final = 4_000
+_SCANNED_PER_BLOCK: Final = 25
 """The number of transactions that take as long to scan as an empty block."""
+LONG_CHAIN_BLOCKS: Final = 1_000
+"""With this many blocks, the scan begins at startup instead of after the first read."""
 
 
-def _weight_of(names: Iterable[str]) -> int:
-    return sum(1 + len(name.encode()) // _LONG_NAME_BYTES for name in names)
+def _size_of(names: Collection[str]) -> int:
+    """Return the memory of the cache entries with these names, without their states."""
+    return len(names) * _ENTRY_BYTES + len("".join(names).encode())
 
 
 class _BudgetSpentError(Exception):
@@ -68,19 +80,27 @@ class _BudgetSpentError(Exception):
 class IndexedBooks:
     """The books as of the last applied block. Reads raise the errors of the index and the chain."""
 
-    def __init__(self, lookup: Lookup, read: Callable[[Place], bytes], log: Log) -> None:
-        """`read` returns the verified transaction at a location."""
+    def __init__(
+        self,
+        lookup: Lookup,
+        log: Log,
+        *,
+        read: Callable[[Place], bytes],
+        read_block: Callable[[int], Sequence[bytes]],
+    ) -> None:
+        """`read` returns one verified transaction, and `read_block` all those of a block."""
         self.budget = self.reads_per_pump = READS_PER_PUMP
         self.max_cached = CACHED_ACCOUNTS
         self._lookup = lookup
         self._read = read
+        self._read_block = read_block
         self._accounts: dict[str, bytes] = {}
         """The cache of encoded accounts, in the order in which they were added."""
-        self._weight = 0
+        self._size_bytes = 0
         self._log = log
         self._unscanned: int | None = log.applied_index
         """The cache has every account that changed after this block. None after an eviction."""
-        self._scan_credit = 0
+        self._scan_credit = _MAX_SCAN_CREDIT if log.applied_index >= LONG_CHAIN_BLOCKS else 0
         self._found: dict[str | bytes, bytes | None] = {}
         """The transactions read since the last applied block, so that postponed work advances."""
 
@@ -141,26 +161,41 @@ class IndexedBooks:
         self._found.clear()
         if states:
             self._store(states)
-        if (excess := self._weight - self.max_cached) > 0:
-            spare = min(self.max_cached // 16, _EVICTED_AT_ONCE)
-            oldest = list(islice(self._accounts, excess + spare))
+        if self._size_bytes > (limit := self.max_cached * _ACCOUNT_BYTES):
             self._unscanned = None
-            self._weight -= _weight_of(oldest)
+            kept = limit - min(limit // 16, _EVICTED_BYTES)
+            oldest = []
+            for name, state in self._accounts.items():
+                if self._size_bytes <= kept:
+                    break
+                oldest.append(name)
+                self._size_bytes -= _size_of([name]) + len(state)
             for name in oldest:
                 del self._accounts[name]
 
+    @property
+    def is_scanning(self) -> bool:
+        """True if the next call of `scan` will read a block."""
+        if self._scan_credit <= 0 or self._unscanned is None or self._has_all_accounts:
+            return False
+        return self._size_bytes < self.max_cached * _ACCOUNT_BYTES
+
     def scan(self) -> None:
-        """Cache the accounts of the newest blocks not yet scanned. Raises DamagedBlockError."""
-        end = max(0, self._scan_credit - SCANNED_PER_PUMP)
-        while self._scan_credit > end and self._weight < self.max_cached:
-            if self._unscanned is None or self._has_all_accounts:
-                return
-            self._scan_credit -= _SCANNED_PER_BLOCK
-            transactions = self._log.block(self._unscanned).transactions
-            states = states_in(transactions)
-            self._store({name: states[name] for name in states if name not in self._accounts})
-            self._scan_credit -= len(transactions)
+        """Cache the accounts of the newest blocks not yet scanned. Raises DamagedBlockError.
+
+        While the scan finds many accounts, it takes most of the budget from the slower reads.
+        """
+        scanned, known = 0, len(self._accounts)
+        while scanned < SCANNED_PER_PUMP and self.is_scanning:
+            assert self._unscanned is not None
+            credit, self._scan_credit = self._scan_credit, 0  # damage ends the scan
+            transactions = self._read_block(self._unscanned)
+            added = self._store_missing(states_in(transactions))
             self._unscanned -= 1
+            cost = _SCANNED_PER_BLOCK + len(transactions)
+            scanned += cost
+            self._scan_credit = min(credit - cost + added * SCANNED_PER_READ, _MAX_SCAN_CREDIT)
+        self.budget -= min((len(self._accounts) - known) // 10, self.budget * 9 // 10)
 
     @property
     def _has_all_accounts(self) -> bool:
@@ -169,9 +204,20 @@ class IndexedBooks:
 
     def _store(self, states: Mapping[str, bytes]) -> None:
         known = len(self._accounts)
+        replaced = map(self._accounts.get, states, repeat(b""))
+        self._size_bytes += sum(map(len, states.values())) - sum(map(len, replaced))
         self._accounts.update(states)
         if added := len(self._accounts) - known:
-            self._weight += _weight_of(islice(reversed(self._accounts), added))
+            self._size_bytes += _size_of(list(islice(reversed(self._accounts), added)))
+
+    def _store_missing(self, states: Mapping[str, bytes]) -> int:
+        """Cache the accounts that are not cached yet, and return their number."""
+        accounts, known = self._accounts, len(self._accounts)
+        deque(map(accounts.setdefault, states, states.values()), maxlen=0)
+        added = len(accounts) - known
+        self._size_bytes += _size_of(list(islice(reversed(accounts), added)))
+        self._size_bytes += sum(map(len, islice(reversed(accounts.values()), added)))
+        return added
 
     def _find(self, key: str | bytes) -> bytes | None:
         """Return the newest transaction of a subject, or the transaction with an id."""
@@ -199,14 +245,23 @@ class MemberBooks:
         lookup: Lookup,
         *,
         read_row: Callable[[Place], bytes | None],
+        read_body: Callable[[int], Sequence[bytes] | None],
         on_damage: Callable[[DamagedBlockError], None],
     ) -> None:
-        """`read_row` reads one transaction without its block, or returns None if it cannot."""
+        """`read_row` and `read_body` are fast paths that return None if they cannot verify a read.
+
+        They return one transaction and all transactions of a block.
+        """
         self._raft = raft
         self._lookup = lookup
         self._read_row = read_row
         self._on_damage = on_damage
-        self.applied = IndexedBooks(lookup, self._read, raft.log)
+        self.applied = IndexedBooks(
+            lookup,
+            raft.log,
+            read=self._read,
+            read_block=lambda index: read_body(index) or raft.log.block(index).transactions,
+        )
         self.signatures = SignatureChecks(raft.appends.cluster_id)
         self._tail = Tail(raft.log, self.applied)
         self._expired_through = b""
@@ -218,6 +273,11 @@ class MemberBooks:
     def is_out_of_budget(self) -> bool:
         """True if postponed work can continue in the next pump."""
         return self.applied.budget <= 0 or self.signatures.budget <= 0
+
+    @property
+    def has_work(self) -> bool:
+        """True if the next pump must follow immediately."""
+        return self.is_out_of_budget or self.applied.is_scanning
 
     def begin_pump(self) -> None:
         """Renew the budget, and continue to fill the cache."""

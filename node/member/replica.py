@@ -87,11 +87,12 @@ class Replica:
         seeds_index: int = 0,
         decoding: Callable[[], int] = lambda: 0,
         read_row: Callable[[Place], bytes | None] = lambda _place: None,
+        read_body: Callable[[int], Sequence[bytes] | None] = lambda _index: None,
     ) -> None:
         """`lookup` must cover every applied block. For `seeds`, see `find_members`.
 
         `decoding` estimates the transactions that are about to be submitted; see `SealingPace`.
-        For `read_row`, see `MemberBooks`.
+        For `read_row` and `read_body`, see `MemberBooks`.
         """
         self.raft = raft
         self.dropped: Counter[str] = Counter()
@@ -122,7 +123,9 @@ class Replica:
         self._barriers = ReadBarriers(timeout_us=raft.config.election_min_us)
         self.fetching = BlockFetcher(raft, seeds or {}, seeds_index)
         self.block_repair = self.fetching.block_repair
-        self.books = MemberBooks(raft, lookup, read_row=read_row, on_damage=self._on_damage)
+        self.books = MemberBooks(
+            raft, lookup, read_row=read_row, read_body=read_body, on_damage=self._on_damage
+        )
         raft.appends.check_state = self.books.verify
         self._appends: deque[tuple[MemberId, Append]] = deque()
         """The leader's messages whose blocks cannot be verified yet, oldest first."""
@@ -478,7 +481,7 @@ class Replica:
         has_new_members = self.fetching.note_members()
         if ready.committed:  # more may be committed, or can now be sealed
             has_more = has_more or self.raft.has_committed or bool(self._mempool or self._appends)
-        has_more = has_more or self.books.is_out_of_budget
+        has_more = has_more or self.books.has_work
         if ready.reads:  # other reads may be queued behind them
             has_more = has_more or self._barriers.has_waiting
         servings, save = self.fetching.take_servings(), ready.save

@@ -242,6 +242,11 @@ class QueryService:
         row = None if table is None else self._chain.stored_row(place, table)
         return None if row is None else row.transaction
 
+    def stored_transactions(self, index: int) -> Sequence[bytes] | None:
+        """Read a block's transactions on this thread. Return None if the block must be read."""
+        table = self._table(index)
+        return None if table is None else self._chain.stored_transactions(index, table)
+
     def _table(self, index: int) -> bytes | None:
         """Read one block's row offsets, in a short read that does not hold up the event loop."""
         try:

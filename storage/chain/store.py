@@ -64,7 +64,7 @@ from bitnexus.storage.errors import (
     StoreMissingError,
     WrongClusterError,
 )
-from bitnexus.storage.index.row_offsets import read_row
+from bitnexus.storage.index.row_offsets import matches_table, read_row
 from bitnexus.storage.lmdb.environment import META, MIB, Environment, has_environment
 
 if TYPE_CHECKING:
@@ -424,6 +424,21 @@ class ChainStore:
         if place.index in self._quarantined:
             return None
         return read_row(self._environment, place, table)
+
+    def stored_transactions(self, index: int, table: bytes) -> Sequence[bytes] | None:
+        """Read all transactions of a block, and verify them with the index's offset table.
+
+        This is several times faster than `block`, and bypasses the cache. Return None if a check
+        fails or the block is quarantined.
+        """
+        try:
+            parts = self._environment.read(lambda txn: self._read_parts(txn, index))
+            if parts is None or index in self._quarantined:
+                return None
+            body = StoredBody.of(verified_header(index, parts.record), parts)
+        except DamagedBlockError:
+            return None
+        return body.transactions if matches_table(body, table) else None
 
     def cached_block(self, index: int) -> Block | None:
         """Return the block at `index` if it is cached, otherwise None."""

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.block import HASH_BYTES
+from bitnexus.consensus.block import HASH_BYTES, MAX_BLOCK_TRANSACTIONS
 from bitnexus.consensus.compiled import LIBRARY, find_starts
 from bitnexus.storage.chain.rows import NUMBER, count_of
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY, SUM_BYTES, keyed_sum
@@ -90,7 +90,21 @@ def row_offsets_of(block: Block | StoredBody, key: bytes = NO_KEY) -> bytes | No
         starts = find_starts(LIBRARY, body, transactions)
     starts = starts or starts_in_python(block.transactions)
     assert starts[-1] == len(body), "the transactions must fill the body exactly"
-    firsts = [0]
+    return _table_of(block, starts, key)
+
+
+def matches_table(block: StoredBody, table: bytes) -> bool:
+    """Return True if `table` authenticates an unverified block. False without the C library."""
+    count = block.transaction_count
+    if LIBRARY is None or not 0 < count <= MAX_BLOCK_TRANSACTIONS:
+        return False
+    starts = find_starts(LIBRARY, block.body, count)
+    # The table contains the header's hash, which covers the number of transactions.
+    return starts is not None and _table_of(block, starts, table[:KEY_BYTES]) == table
+
+
+def _table_of(block: Block | StoredBody, starts: Sequence[int], key: bytes) -> bytes:
+    body, firsts = block.body, [0]
     while starts[firsts[-1]] < len(body):
         firsts.append(min(bisect_left(starts, starts[firsts[-1]] + PIECE_BYTES), len(starts) - 1))
     offsets = [starts[first] for first in firsts]

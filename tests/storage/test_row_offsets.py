@@ -155,3 +155,26 @@ def test_the_index_has_the_tables_of_blocks_with_transactions(tmp_path):
         index.apply(blocks)
         tables = {one: table_of(blocks[one]) for one in (0, 1, 3)}
         assert tables == index.row_offsets([0, 1, 2, 3, 4])
+
+
+def test_a_whole_block_is_read_only_with_its_own_complete_table(two):
+    chain, block, other = two
+    table = table_of(block)
+    assert chain.stored_transactions(1, table) == block.transactions
+    for wrong in (table_of(other), table[:-1], flip(KEY_BYTES + 40)(table)):
+        assert chain.stored_transactions(1, wrong) is None
+    chain.quarantine(1)
+    assert chain.stored_transactions(1, table) is None
+
+
+@pytest.mark.parametrize("database", ["headers", "bodies"])
+@pytest.mark.parametrize("offset", [0, 2, 4, 100])
+def test_a_damaged_block_is_not_read_through_its_table(tmp_path, database, offset):
+    author = Author()
+    block = author.seal_for(*["ada"] * LARGE)
+    path = tmp_path / "chain"
+    with closing(open_store(path, genesis=author.genesis)) as chain:
+        append(chain, block, author.seal())
+    edit(path, database, key_of(1), flip(offset))
+    with closing(open_store(path, readonly=True)) as chain:
+        assert chain.stored_transactions(1, table_of(block)) is None
