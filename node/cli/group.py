@@ -142,8 +142,10 @@ def check_path(text: str, parameter: str, *, may_be_remote: bool) -> None:
 
 
 def _convert_lazily(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's signature
-    """Install `_LazyConverter` on the parameters of a command."""
+    """Install `_LazyConverter` on the parameters of a command, and hide the type of its flags."""
     for param in () if command is None else command.get_params(ctx):
+        if getattr(param, "is_bool_flag", False):
+            param.metavar = ""  # typer would show <bool>, although a flag takes no value
         converter = getattr(param, "get_runtime_param", None)
         if converter is not None and not isinstance(converter, partial):
             param.get_runtime_param = partial(_LazyConverter, converter)

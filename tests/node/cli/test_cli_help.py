@@ -136,6 +136,7 @@ def test_every_command_explains_itself(path):
     result = run(*path, "--help", env={"COLUMNS": "200", "TERM": "dumb"})
     assert (result.code, result.stderr) == (0, "")
     assert all(option in result.stdout for option in options if option.startswith("--"))
+    assert "<bool>" not in result.stdout
 
 
 @pytest.mark.parametrize("path", ALL, ids=" ".join)
