@@ -23,12 +23,14 @@ static const int64_t AMOUNT_LIMIT = 100000000000000000;
 
 int ledger_hash_leaves(const uint8_t *bytes, const uint32_t *sizes, size_t count, int wants_root,
                        uint8_t *hashes);
+int ledger_hash_slices(const uint8_t *bytes, const uint32_t (*borders)[2], size_t count,
+                       uint8_t *hashes);
 
 /* Increase this and `INTERFACE_VERSION` in `compiled.py` when the arguments or the output of any
  * function in the library change. */
 int ledger_interface_version(void)
 {
-    return 3;
+    return 4;
 }
 
 /* Reading */
@@ -328,10 +330,13 @@ static void write_unsigned(Writer *writer, uint64_t number)
         write_number(writer, 0xcc + form, (size_t)1 << form, number);
 }
 
-/* Write a text in a form that need not be the shortest, or nil for an empty text. */
+/* Write a canonical text of at most 65,535 bytes, or nil for an empty text. */
 static void write_optional(Writer *writer, Text text)
 {
-    write_number(writer, text.size ? 0xda : 0xc0, text.size ? 2 : 0, text.size);
+    if (text.size < 32)
+        write_number(writer, text.size ? 0xa0 + text.size : 0xc0, 0, 0);
+    else
+        write_number(writer, 0xd9 + (text.size > 0xff), 1 + (text.size > 0xff), text.size);
     write_text(writer, text);
 }
 
@@ -747,9 +752,160 @@ void ledger_list_subjects(const uint8_t *bytes, const uint32_t *sizes, size_t co
     *subjects_size = (size_t)(writer.at - subjects);
 }
 
-/* Responses (`transfer_view` in `node/runtime/account_views.py`) */
+/* Requests (`read_operation` in `node/api/operation_decoder.py`) */
 
 static const char HEX[] = "0123456789abcdef";
+static const char UUID[] = "00000000-0000-0000-0000-000000000000";
+
+enum { FROM, TO, AMOUNT, CURRENCY, GIVEN_ID, GIVEN_KEY, DATE, MEMO, REFERENCE, FIELDS };
+static const char *const FIELD_NAMES[FIELDS] = {
+    "from\"", "to\"", "amount\"", "currency\"", "id\"", "key\"", "date\"", "memo\"", "reference\""};
+enum { MAX_FIELD = 1024, MAX_AMOUNT = 30 };
+
+/* Skip white space, and then a token if the input continues with it. */
+static int skip_token(Reader *json, const char *token)
+{
+    while (left(json) && *json->at <= ' ' && memchr(" \t\n\r", *json->at, 4))
+        json->at++;
+    return skip_bytes(json, token, strlen(token));
+}
+
+/* Read a JSON string that is not empty and has no escapes. */
+static int read_string(Reader *json, Text *text)
+{
+    if (!skip_token(json, "\""))
+        return 0;
+    const uint8_t *start = json->at;
+    while (left(json) && *json->at >= ' ' && *json->at != '"' && *json->at != '\\')
+        json->at++;
+    *text = (Text){start, (size_t)(json->at - start)};
+    return text->size && text->size <= MAX_FIELD && is_text(start, json->at) && SKIP(json, "\"");
+}
+
+/* Read a JSON object whose fields are known, distinct strings. `fields` must be empty. */
+static int read_fields(Reader *json, Text fields[FIELDS])
+{
+    if (!skip_token(json, "{"))
+        return 0;
+    do {
+        size_t field = skip_token(json, "\"") ? 0 : FIELDS;
+        while (field < FIELDS && !skip_bytes(json, FIELD_NAMES[field], strlen(FIELD_NAMES[field])))
+            field++;
+        if (field == FIELDS || fields[field].size || !skip_token(json, ":") ||
+            !read_string(json, &fields[field]))
+            return 0;
+    } while (skip_token(json, ","));
+    return skip_token(json, "}");
+}
+
+/* Parse a UUID in lower case. */
+static int read_uuid(Text text, uint8_t id[ID])
+{
+    if (text.size != sizeof UUID - 1)
+        return 0;
+    for (size_t i = 0, digits = 0; i < text.size; i++) {
+        const char *digit = memchr(HEX, text.bytes[i], sizeof HEX - 1);
+        if (UUID[i] == '-' ? text.bytes[i] != '-' : !digit)
+            return 0;
+        if (digit) {
+            id[digits / 2] = (uint8_t)(id[digits / 2] << 4 | (digit - HEX));
+            digits++;
+        }
+    }
+    return 1;
+}
+
+/* Derive an id as `id_of_key` in `node/input/operations.py` does. */
+static int derive_id(Text scope, Text key, uint8_t id[ID])
+{
+    uint8_t bytes[3 * MAX_FIELD], hash[HASH];
+    Writer writer = {bytes, bytes + sizeof bytes, 0};
+    WRITE(&writer, "\x94\xa9operation" TRANSFER);
+    write_optional(&writer, scope);
+    write_optional(&writer, key);
+    const uint32_t borders[1][2] = {{0, (uint32_t)(writer.at - bytes)}};
+    if (!ledger_hash_slices(bytes, borders, 1, hash))
+        return 0;
+    hash[6] = (hash[6] & 0x0f) | 0x80, hash[8] = (hash[8] & 0x3f) | 0x80; /* UUID version 8 */
+    memcpy(id, hash, ID);
+    return 1;
+}
+
+/* Remove the trailing zeros of a fraction, and its point if no digit remains. */
+static Text trim_amount(Text amount)
+{
+    const uint8_t *point = memchr(amount.bytes, '.', amount.size);
+    while (point && amount.bytes[amount.size - 1] == '0')
+        if (amount.bytes + --amount.size - 1 == point)
+            return (Text){amount.bytes, amount.size - 1};
+    return amount;
+}
+
+/* Convert the next JSON object to a valid simple transfer, and write it as a `bin`. */
+static int convert_request(Reader *json, const uint8_t *default_id, Writer *writer)
+{
+    Text fields[FIELDS];
+    uint8_t id[ID];
+    for (size_t i = 0; i < FIELDS; i++)
+        fields[i] = (Text){json->at, 0};
+    memcpy(id, default_id, ID);
+    if (!read_fields(json, fields) || fields[AMOUNT].size > MAX_AMOUNT ||
+        (fields[GIVEN_ID].size && (fields[GIVEN_KEY].size || !read_uuid(fields[GIVEN_ID], id))) ||
+        (fields[GIVEN_KEY].size && !derive_id(fields[FROM], fields[GIVEN_KEY], id)))
+        return 0;
+    const Text amount = trim_amount(fields[AMOUNT]);
+    const Writer header = begin_length(writer);
+    const uint8_t *start = writer->at;
+    WRITE(writer, "\x96\xc4\x10");
+    write_raw(writer, id, ID);
+    write_optional(writer, fields[FROM]);
+    WRITE(writer, TRANSFER NIL "\x97" TRANSFER);
+    for (size_t field = DATE; field <= REFERENCE; field++)
+        write_optional(writer, fields[field]);
+    WRITE(writer, "\x92");
+    for (size_t field = FROM; field <= TO; field++) {
+        const size_t signs = field == FROM;
+        WRITE(writer, "\x93");
+        write_optional(writer, fields[field]);
+        write_number(writer, 0xa0 + signs + amount.size, signs, '-');
+        write_text(writer, amount);
+        write_optional(writer, fields[CURRENCY]);
+    }
+    WRITE(writer, NIL "\x90\x90");
+    const Text operation = {start, (size_t)(writer->at - start)};
+    end_length(header, BIN_32, operation.size);
+    Transfer transfer;
+    return !writer->is_full && read_transfer(operation, &transfer);
+}
+
+/* Convert JSON bodies to a list of operations. See `convert_requests`. Returns 0 unless every
+ * transfer is converted, or if there are more transfers than default `ids`. */
+int ledger_convert_requests(const uint8_t *bytes, const uint32_t *sizes, size_t count,
+                            int are_batches, const uint8_t *ids, size_t id_count, uint8_t *output,
+                            size_t *output_size)
+{
+    Writer writer = {output, output + *output_size, 0};
+    const Writer list = begin_length(&writer);
+    size_t done = 0;
+    for (size_t i = 0; i < count; i++) {
+        Reader json = reader_of(next_input(&bytes, sizes[i]));
+        if (are_batches && !(skip_token(&json, "{") && skip_token(&json, "\"transfers\"") &&
+                             skip_token(&json, ":") && skip_token(&json, "[")))
+            return 0;
+        do {
+            if (done == id_count || !convert_request(&json, ids + ID * done++, &writer))
+                return 0;
+        } while (are_batches && skip_token(&json, ","));
+        if ((are_batches && !(skip_token(&json, "]") && skip_token(&json, "}"))) ||
+            !skip_token(&json, "") || left(&json))
+            return 0;
+    }
+    end_length(list, ARRAY_32, done);
+    *output_size = (size_t)(writer.at - output);
+    return !writer.is_full;
+}
+
+/* Responses (`transfer_view` in `node/runtime/account_views.py`) */
 
 /* Write a JSON string with the escapes that msgspec uses, or null for an empty text. */
 static void write_string(Writer *writer, Text text)

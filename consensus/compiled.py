@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-INTERFACE_VERSION: Final = 3
+INTERFACE_VERSION: Final = 4
 """The required `ledger_interface_version()`. A stale build may export the same function names."""
 _HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16
@@ -48,6 +48,7 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *output)
         library.ledger_post_transfers.argtypes = (*messages, *accounts, data, size, *output)
         library.ledger_list_subjects.argtypes = (*messages, data, *output)
+        library.ledger_convert_requests.argtypes = (*messages, ctypes.c_int, data, size, *output)
         library.ledger_describe_transfers.argtypes = (*messages, data, data, data, *output)
     except (OSError, AttributeError):  # built for another platform or from other sources
         return None

@@ -31,6 +31,7 @@ _LIST_BYTES: Final = 16
 _GROWTH_BYTES: Final = 128
 """An upper bound on the bytes that a posting adds to an output, in addition to its old state."""
 _NAMES: Final = msgspec.msgpack.Decoder(list[str])
+_OPERATIONS: Final = msgspec.msgpack.Decoder(list[bytes])
 _POSTED: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[bytes]])
 _DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[bytes | tuple[Any, bytes] | None])
 
@@ -66,6 +67,23 @@ def remaining(
 def count_simple(operations: Sequence[bytes]) -> int:
     """Count the leading operations that are valid simple transfers. The rest may be valid too."""
     return _scan(packed(operations), are_decided=False)[0]
+
+
+def convert_requests(
+    bodies: Sequence[bytes], ids: Sequence[bytes], *, are_batches: bool
+) -> list[bytes] | None:
+    """Convert JSON transfers to valid operations, or return None if any transfer needs Python.
+
+    A transfer may have `from`, `to`, `amount`, `currency`, `id`, `key`, `date`, `memo` and
+    `reference`, as strings without escapes. `ids` needs a default id for each transfer.
+    """
+    inputs = packed(bodies)
+    output = Output(2 * len(inputs[0]) + _GROWTH_BYTES * len(ids) + _LIST_BYTES)
+    if LIBRARY is None or not LIBRARY.ledger_convert_requests(
+        *inputs, are_batches, b"".join(ids), len(ids), *output.arguments
+    ):
+        return None
+    return _OPERATIONS.decode(output.written)
 
 
 def accept_transfers(

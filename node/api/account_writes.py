@@ -111,6 +111,8 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
         return refused_batch([refusal_problem(refusal) for refusal in refusals])
     await api.fair.take(request.source)
     bodies = posted_bodies(outcomes) if simple else [None] * len(outcomes)
+    if all(bodies):
+        return Reply(_OK, b'{"results":[%b]}' % b",".join(filter(None, bodies)))
     results = [None if body is None else msgspec.Raw(body) for body in bodies]
     slots = [slot for slot, result in enumerate(results) if result is None]
     make = partial(_batch_result, scope=request.client.users)

@@ -1,12 +1,14 @@
 """A fast path that decodes many simple transfers from JSON, and builds their responses.
 
-The C library validates the encoded transfers (`consensus.accounts.fast_path`). Each function
-returns None for what it cannot handle. The caller then uses `operation_decoder`, which reports
-every error, or `transfer_view`. Tests hold both paths equal.
+The C library converts transfers whose fields are all strings (`consensus.accounts.fast_path`). It
+only validates the other transfers, which `_encode` converts. Each function returns None for what it
+cannot handle. The caller then uses `operation_decoder`, which reports every error, or
+`transfer_view`. Tests hold the paths equal.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import chain, groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -14,8 +16,13 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.consensus.accounts.amounts import canonical_amount
-from bitnexus.consensus.accounts.fast_path import GAP, count_simple, describe_transfers
-from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
+from bitnexus.consensus.accounts.fast_path import (
+    GAP,
+    convert_requests,
+    count_simple,
+    describe_transfers,
+)
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER
 from bitnexus.node.account_types import Transfer
 from bitnexus.node.api.transaction_decoder import MAX_TEXT_BYTES, count_quotes
@@ -49,18 +56,21 @@ _PLACEHOLDERS: Final[dict[str, Any]] = dict.fromkeys(
 
 def read_simple_batch(body: bytes) -> list[bytes] | None:
     """Return the operations of `{"transfers": [...]}`, if all are simple transfers."""
-    if len(body) > MAX_TEXT_BYTES or sum(map(body.count, b",[{")) > _MAX_SEPARATORS:
+    if len(body) > MAX_TEXT_BYTES:
         return None
-    try:
-        batch = _BATCH_DECODER.decode(body)
-        raws = _encode_all(body, batch, batch.transfers)
-    except _FAILURES:
-        return None
+    objects = min(body.count(b"{"), MAX_BATCH_OPERATIONS) or 1
+    raws = convert_requests([body], new_transaction_ids(objects), are_batches=True)
+    if raws is None and sum(map(body.count, b",[{")) <= _MAX_SEPARATORS:
+        with suppress(*_FAILURES):
+            batch = _BATCH_DECODER.decode(body)
+            raws = _encode_all(body, batch, batch.transfers)
     return raws if raws and sum(map(len, raws)) <= MAX_BATCH_BYTES else None
 
 
 def read_simple_singles(bodies: Sequence[bytes]) -> list[bytes] | None:
     """Return the operation of each body, if all are simple transfers."""
+    if raws := convert_requests(bodies, new_transaction_ids(len(bodies)), are_batches=False):
+        return raws
     try:
         transfers = list(map(_SINGLE_DECODER.decode, bodies))
         return _encode_all(b"[%b]" % b",".join(bodies), transfers, transfers)

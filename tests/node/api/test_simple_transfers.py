@@ -1,12 +1,14 @@
 """The fast path for transfers over HTTP gives the same bytes as the general path, or gives up."""
 
 import json
+import re
 from random import Random
 from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
 
+from bitnexus.consensus.accounts.fast_path import convert_requests
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.account_types import encode_exact
@@ -51,6 +53,9 @@ ODD = {
         "1.",
         "1.5.0",
         "010",
+        ".0",
+        "0.0",
+        "1.0.0",
         "01",
         "+1",
         "1e0",
@@ -98,6 +103,44 @@ def test_usual_transfers_take_the_fast_path_and_odd_ones_never_differ(document):
 )
 def test_duplicate_keys_and_inexact_numbers_are_left_to_the_general_path(more):
     assert both_forms(json.dumps(SIMPLE).encode()[:-1] + b",%b}" % more) is None
+
+
+def converted(body):
+    single = convert_requests([body], [bytes(16)], are_batches=False)
+    batch = convert_requests([b' {"transfers" : [%b]}\n' % body], [bytes(16)], are_batches=True)
+    assert single == batch
+    return single and single[0]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_library_converts_json_like_the_general_path_or_gives_up(seed):
+    random = Random(seed)
+    texts = ["ü", "x" * 31, "x" * 32, "y" * 255, "y" * 256, "\U0010ffff"]
+    document = SIMPLE | {
+        "from": random.choice(texts),
+        "amount": random.choice(["10", "10.00", "0.50", "1.05", "100.0"]),
+        **random.choice([{"id": str(UUID(bytes=random.randbytes(16)))}, {"key": "k" * 1024}]),
+        **dict(random.sample([("date", "2024-02-29"), ("memo", texts[-2]), ("reference", "r")], 2)),
+    }
+    fields = random.sample(list(document.items()), len(document))
+    body = json.dumps(dict(fields), ensure_ascii=False, indent=random.choice([None, 1])).encode()
+    assert general(body) == converted(body)
+    for _ in range(600):
+        at = random.choice([found.start() for found in re.finditer(rb"[^kxy]|$", body)])
+        byte = random.choice(
+            [b"", *(bytes([one]) for one in b'\0\t\x0b "+,-.09:Aa\\{}\x7f\x80\xff')]
+        )
+        changed = body[:at] + byte + body[at + random.randrange(2) :]
+        if raw := converted(changed):
+            assert general(changed) == raw
+
+
+def test_the_library_reads_no_transfer_across_bodies_or_without_a_default_id():
+    body, ids = json.dumps(SIMPLE).encode(), [bytes(16)] * 2
+    assert convert_requests([body, body], ids, are_batches=False)
+    assert convert_requests([body, body], ids[:1], are_batches=False) is None
+    for bodies in ([body + b"," + body], [body[:9], body[9:]], [body, b""]):
+        assert convert_requests(bodies, ids, are_batches=False) is None
 
 
 def test_a_batch_past_a_limit_is_left_to_the_general_path():
