@@ -34,7 +34,7 @@ class OrderedBatches:
     @property
     def due_us(self) -> int:
         """The time at which the next batch must be sent."""
-        return min((one.due_us for one in self._batches.values()), default=NEVER_US)
+        return min(self._batches.values()).due_us if self._batches else NEVER_US
 
     def add(self, submission: Submission) -> None:
         """Schedule a batch to be sent immediately."""

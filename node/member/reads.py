@@ -89,13 +89,15 @@ class ReadBarriers:
         behind = self._behind.get(number)
         return None if behind is None else behind.read_index
 
-    def next_token(self, now_us: int) -> int | None:
+    def next_token(self, now_us: int, *, is_leader: bool = False) -> int | None:
         """Return the token for a new ReadIndex request, or None if no request is due.
 
-        While a request is in flight, new reads wait for its result or its timeout. The next request
-        then covers all of them.
+        While a follower's request is in flight, new reads wait for its result or its timeout. The
+        next request then covers all of them. A leader's Raft queues requests itself, and starts the
+        next round as soon as a round ends. That round then overlaps with writing the responses.
         """
-        if self._asked and now_us - self._asked_us < self._timeout_us:
+        may_overlap = is_leader and self._waiting
+        if self._asked and not may_overlap and now_us - self._asked_us < self._timeout_us:
             return None
         if not self._waiting and not self._asked:
             return None

@@ -1,5 +1,6 @@
 """Linearizable reads of a replica: confirmed by a majority, applied here, forgotten in time."""
 
+from bitnexus.consensus.messages import Heartbeat
 from bitnexus.node.member.reads import ReadBarriers
 from tests.node.replica_network import transaction
 
@@ -44,6 +45,19 @@ def test_reads_that_come_meanwhile_share_a_round(network):
     network.settle()
     network.run_for(100_000)
     assert len(answers) == 150
+
+
+def test_a_leader_starts_the_next_round_when_it_confirms_a_read(network, leader):
+    first, second = [], []
+    leader.read(first.append)
+    for _ in range(2):  # the heartbeats, and then their responses
+        network._pump_all()
+        while network._deliver():
+            pass
+    leader.read(second.append)
+    envelopes = leader.pump().envelopes
+    assert (len(first), second) == (1, []), "a round confirms no read that began after it"
+    assert [Heartbeat, Heartbeat] == [type(envelope.message) for envelope in envelopes]
 
 
 def test_slow_answers_confirm_the_reads_they_were_asked_for():
