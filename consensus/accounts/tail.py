@@ -14,7 +14,9 @@ from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, un
 from bitnexus.consensus.accounts.results import decode_account, decode_decision, states_in
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.block import InvalidBlockError, Rule
-from bitnexus.consensus.transaction import transaction_ids
+from bitnexus.consensus.fast_codec import are_plain
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.consensus.transaction import check_transaction, transaction_ids
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -95,9 +97,10 @@ class Tail:
         return True
 
     def verify(self, block: Block) -> None:
-        """Check the next block's ids and decisions, and append it. Raises InvalidBlockError."""
+        """Check the next block's transactions, and append it. Raises InvalidBlockError."""
         chain_format = self._log.roster.format_at(block.index - 1)
         changes = check_decisions(block, self, chain_format=chain_format, cache=self.cached_states)
+        _check_records(changes.records)
         ids = unique_ids(changes.ids, len(block.transactions))
         shared = ids & self._ids
         reused = min(shared) if shared else self._applied.first_recorded(changes.ids)
@@ -134,3 +137,15 @@ class Tail:
         self._blocks.clear()
         self._ids.clear()
         self._accounts.clear()
+
+
+def _check_records(records: Sequence[bytes]) -> None:
+    """Reject a malformed plain record, which would stop every member that indexes it."""
+    if not records or are_plain(records):
+        return
+    for position, raw in enumerate(records):
+        try:
+            check_transaction(raw)
+        except InvalidTransactionError as error:
+            detail = f"transaction {position} is malformed: {error.field}"
+            raise InvalidBlockError(Rule.ENCODING, detail) from None

@@ -259,6 +259,15 @@ def seal_a_recorded_id(bank, _monkeypatch):
     bank.leader.raft.propose([transaction(1)])
 
 
+def seal_a_malformed_record(bank, _monkeypatch):
+    bank.leader.raft.propose([transaction(1)[:-1]])
+
+
+def seal_a_record_as_an_accounts_entry(bank, _monkeypatch):
+    """The user id is not UTF-8, and equals the subject under which the index lists an account."""
+    bank.leader.raft.propose([transaction(1)[:19] + b"\xa4\xffada\xa1x\xc0"])
+
+
 def seal_a_transfer_twice(bank, _monkeypatch):
     payment, raft = pay("bank", "ada", "1"), bank.leader.raft
     state = BlockState(bank.leader.books.applied, [], 0)
@@ -283,6 +292,8 @@ def seal_an_overdraft(bank, monkeypatch):
     ("fault", "cause"),
     [
         (seal_a_recorded_id, "is already recorded"),
+        (seal_a_malformed_record, "is malformed"),
+        (seal_a_record_as_an_accounts_entry, "is malformed"),
         (seal_a_transfer_twice, "occurs twice"),
         (seal_an_overdraft, "'insufficient_funds'"),
     ],
