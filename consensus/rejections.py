@@ -23,7 +23,8 @@ class Rejections:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._sent: dict[MemberId, BlockRejection] = {}
+        self.sent: dict[MemberId, BlockRejection] = {}
+        """This member's latest rejection of each leader's block."""
         self._latest: RejectedBlock | None = None
         self.received: dict[MemberId, BlockRejection] = {}
         """Each member's latest rejection of a block that this member sent as leader."""
@@ -42,17 +43,17 @@ class Rejections:
         """Record that this member rejected a leader's block, and return the message to send."""
         self.note(rejected)
         detail = rejected.detail[:MAX_DETAIL_LENGTH]
-        self._sent[leader] = BlockRejection(term, rejected.block_index, detail)
-        return self._sent[leader]
+        self.sent[leader] = BlockRejection(term, rejected.block_index, detail)
+        return self.sent[leader]
 
     def sent_to(self, leader: MemberId, term: int) -> BlockRejection | None:
         """Return the rejection that was sent to the leader of `term`, if there is one."""
-        sent = self._sent.get(leader)
+        sent = self.sent.get(leader)
         return sent if sent is not None and sent.term == term else None
 
     def bars(self, candidate: MemberId, last_index: int, last_term: int) -> bool:
         """Return True if the candidate's log may still contain a block that was rejected."""
-        sent = self._sent.get(candidate)
+        sent = self.sent.get(candidate)
         if sent is None or sent.index <= self._log.commit_index:
             return False
         return last_index >= sent.index and last_term <= sent.term

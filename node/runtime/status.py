@@ -112,7 +112,8 @@ def _rejection_alarms(raft: Raft) -> list[str]:
     """Return the alarms about blocks on whose validity the members disagree.
 
     If the majority has committed a block of this node, only the member that rejected it is at odds
-    with the cluster, so only that member keeps its alarm.
+    with the cluster, so only that member keeps its alarm. If the block was replaced, both sides
+    keep their alarms, because a malicious leader would hide its alarm.
     """
     log = raft.log
     names = {member.public_key: member.name for member in raft.log.roster.latest.members}
@@ -121,6 +122,12 @@ def _rejection_alarms(raft: Raft) -> list[str]:
         f"of this node: {rejection.detail}"
         for member, rejection in raft.rejections.received.items()
         if rejection.index > log.commit_index or log.term_at(rejection.index) > rejection.term
+    ]
+    alarms += [
+        f"REJECTED: this node rejected block {rejection.index} of "
+        f"{names.get(leader, 'a former member')}, which was replaced: {rejection.detail}"
+        for leader, rejection in raft.rejections.sent.items()
+        if rejection.index <= log.commit_index and log.term_at(rejection.index) > rejection.term
     ]
     if (own := raft.rejections.unresolved) is not None:
         alarms.append(f"REJECTED: this node rejected block {own.block_index}: {own.detail}")
