@@ -21,7 +21,7 @@ def unrecorded_ids(case: Case) -> set[Id]:
     """Return the ids of the decisions whose requests the history does not show in full.
 
     The leader creates expiries. The clients of a fault test record no account operations, and
-    record a conditional record without its condition.
+    record a conditional or signed record as a plain record.
     """
     decided = {entry.row.id for entry in case.chain if entry.row.place in case.decided}
     return decided - {one.id for one in case.operations if isinstance(one, Write) and not one.user}
@@ -29,7 +29,7 @@ def unrecorded_ids(case: Case) -> set[Id]:
 
 def check_accounts(tally: Tally, case: Case) -> None:
     """Replay the chain through the model, and check the calls. Raise HistoryError."""
-    replay = Replay(tally)
+    replay = Replay(tally, bytes.fromhex(case.header.cluster_id) if case.decided else b"")
     for entry in case.chain if case.decided else ():
         if entry.row.place not in case.decided:
             replay.add_record(entry.row.id, entry.user)

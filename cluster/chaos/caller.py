@@ -30,7 +30,6 @@ from bitnexus.cluster.chaos.history import (
 )
 from bitnexus.cluster.chaos.history import Receipt as ReceiptRead
 from bitnexus.cluster.checker.bank import ACCEPTED
-from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.api.problems import TYPE_PREFIX, ProblemKind
 from bitnexus.node.api.shapes import (
@@ -248,12 +247,14 @@ class Caller:
             results = [_refused(response)] * len(requests)
         writes: list[Write] = []
         for request, result in zip(requests, results, strict=True):
+            # A record without a condition has no verdict if an unsigned copy was recorded first.
+            is_plain = request.action == "record" and "if_last" not in request.fields
             write = Write(
                 **self._attempt(node, start_us),
-                **result,
+                **(result | {"verdict": None} if is_plain else result),
                 user="",
                 id=str(request.id),
-                content=digest(content_of(decode_operation(request.raw))),
+                content=digest(content_of(request.raw)),
                 follows=writes[-1].id if writes else None,
             )
             writes.append(write)

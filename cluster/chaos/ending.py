@@ -296,10 +296,10 @@ def _stored_block(block: Block) -> ChainBlock:
     count = count_plain(block.transactions)
     detail = block_detail(block, (block_item(block, position) for position in range(count)))
     transactions = list(_transactions(detail, ""))
-    for _, decision in decisions_in(block.transactions):
+    for position, decision in decisions_in(block.transactions):
         operation = decision.operation
         user = "" if decision.record is None else operation.user_id
-        content = digest(content_of(operation))
+        content = digest(content_of(block.transactions[position]))
         transactions.append(ChainTransaction(str(UUID(bytes=operation.id)), user, content))
     return ChainBlock(
         index=block.index,

@@ -10,8 +10,10 @@ import msgspec
 from msgspec.structs import replace
 
 from bitnexus.cluster.chaos.history import Proof, Row, digest
-from bitnexus.consensus.accounts.operations import Condition
+from bitnexus.consensus.accounts import signatures
+from bitnexus.consensus.accounts.operations import Condition, decode_operation
 from bitnexus.consensus.block import SIGNATURE_BYTES, block_from_parts, encode_transaction
+from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.cluster.chaos.history import Head
-    from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.membership.members import Genesis
     from bitnexus.node.api.shapes import HistoryPage, ReceiptLookup, RecordedTransaction
     from bitnexus.node.client.event_stream import StreamEvent
@@ -111,11 +112,14 @@ def place_of(found: ReceiptLookup) -> tuple[int, int] | None:
     return (receipt.index, receipt.position) if isinstance(receipt, Receipt) else None
 
 
-def content_of(operation: Operation) -> bytes:
-    """Return an operation's canonical bytes. A record omits its condition, as reads do."""
-    if isinstance(operation.terms, Condition):
-        return ENCODER.encode((operation.id, operation.user_id, operation.kind, operation.payload))
-    return ENCODER.encode(operation)
+def content_of(raw: bytes) -> bytes:
+    """Return a request or a decision's request without signatures or, like reads, a condition."""
+    content = signatures.content_of(raw)
+    if content.startswith(OPERATION_MARK):
+        one = decode_operation(content)
+        if isinstance(one.terms, Condition):
+            return ENCODER.encode((one.id, one.user_id, one.kind, one.payload))
+    return content
 
 
 def raw_of(shown: RecordedTransaction) -> bytes:

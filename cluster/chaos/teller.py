@@ -1,7 +1,8 @@
 """Draws the requests of the `accounts` workload, for chaos runs, the simulator and model tests.
 
 A few small accounts and recently used ids make requests collide. Some requests are bound to be
-declined, so that every decline reason occurs.
+declined, so that every decline reason occurs. Keys come from a small pool, and each request is
+signed by all, some or none of them.
 """
 
 from __future__ import annotations
@@ -11,6 +12,11 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
+from nacl.signing import SigningKey
+
+from bitnexus.consensus.accounts.operations import Signature
+from bitnexus.consensus.accounts.signatures import signed_bytes, with_signatures
+from bitnexus.consensus.transaction import encode_transaction
 from bitnexus.node.input import operations
 
 if TYPE_CHECKING:
@@ -22,6 +28,13 @@ ACCOUNTS: Final[dict[str, dict[str, Any]]] = {
     **{name: {"currency": "EUR", "floor": "0"} for name in CUSTOMERS},
     "mint": {"currency": "JPY", "floor": None},
     "purse": {"currency": "JPY", "floor": "-5"},
+}
+_SIGNING_KEYS: Final = [SigningKey(bytes([number]) * 32) for number in (1, 2, 3)]
+KEYS: Final = [bytes(key.verify_key).hex() for key in _SIGNING_KEYS]
+_LOCKS: Final[dict[str, dict[str, Any]]] = {
+    "bob": {"keys": KEYS[:1]},
+    "shop": {"keys": KEYS[1:], "threshold": 2},
+    "club": {"keys": KEYS, "threshold": 2},
 }
 _HUGE: Final = "6" + "0" * 37
 """An amount of yen that overflows an account the second time."""
@@ -35,10 +48,15 @@ class BankRequest(NamedTuple):
     action: str
     subject: str
     fields: dict[str, Any]
+    signatures: tuple[Signature, ...] = ()
 
     @property
     def raw(self) -> bytes:
-        """The canonical bytes of the operation."""
+        """The canonical bytes of the operation, or of a record without condition and signatures."""
+        return with_signatures(self._content, self.signatures)
+
+    @property
+    def _content(self) -> bytes:
         fields: dict[str, Any] = {**self.fields, "operation_id": self.id}
         match self.action:
             case "open":
@@ -50,14 +68,17 @@ class BankRequest(NamedTuple):
                 return operations.transfer_operation(postings, **fields)
             case "capture" | "void" | "reverse" as action:
                 return operations.follow_up_operation(action, self.subject, **fields)
-        return operations.conditional_record(
-            transaction_id=self.id.bytes, user_id=self.subject, **self.fields
-        )
+        encode = operations.conditional_record if "if_last" in fields else encode_transaction
+        return encode(transaction_id=self.id.bytes, user_id=self.subject, **self.fields)
 
     @property
     def http(self) -> tuple[str, str, dict[str, Any]]:
         """The method, the path below the API's root, and the JSON body."""
         body = {"id": self.id, **self.fields}
+        if self.signatures:
+            body["signatures"] = [
+                {"key": one.key.hex(), "signature": one.signature.hex()} for one in self.signatures
+            ]
         match self.action:
             case "open":
                 return "POST", "accounts", body | {"account": self.subject}
@@ -73,13 +94,16 @@ class BankRequest(NamedTuple):
 
 
 class Teller:
-    """A seeded source of requests. Clients report what they observe in `versions` and `last`."""
+    """A seeded source of requests. Clients report what they observe in its public attributes."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, cluster_id: bytes) -> None:
+        self._cluster_id = cluster_id
         self.versions: dict[str, int] = {}
         """The last version that a client observed of each account that is known to exist."""
         self.last: dict[str, UUID] = {}
         """The last record that a client wrote for each user."""
+        self.open_holds: list[UUID] = []
+        """Holds that a client has observed to be open. Some may be past their deadline."""
         self._random = random
         self._holds = deque([self._new_id()], maxlen=_REMEMBERED)
         self._posted = deque([self._new_id()], maxlen=_REMEMBERED)
@@ -94,12 +118,24 @@ class Teller:
 
     def draw(self) -> list[BankRequest]:
         """Return one request, or several transfers that must be sent as an ordered batch."""
+        return self.signed(self._draw())
+
+    def signed(self, requests: list[BankRequest]) -> list[BankRequest]:
+        """Return the requests with the signatures of a new choice of keys."""
+        keys = self._random.sample(_SIGNING_KEYS, self._random.choice((0, 0, 1, 2, 3, 3, 3, 3)))
+        messages = [signed_bytes(self._cluster_id, request.raw) for request in requests]
+        return [
+            request._replace(signatures=tuple(_signature(key, message) for key in keys))
+            for request, message in zip(requests, messages, strict=True)
+        ]
+
+    def _draw(self) -> list[BankRequest]:
         unopened = [name for name in ACCOUNTS if name not in self.versions]
         if unopened and not self._rarely():
             name = self._random.choice(unopened)
-            return [BankRequest(self._new_id(), "open", name, ACCOUNTS[name])]
+            return [BankRequest(self._new_id(), "open", name, _definition(name))]
         draws = self._batch, self._payment, self._follow_up, self._record, self._admin, self._odd
-        return self._random.choices(draws, (3, 6, 6, 3, 2, 2))[0]()
+        return self._random.choices(draws, (3, 6, 7, 3, 3, 2))[0]()
 
     def _batch(self) -> list[BankRequest]:
         """Return a deposit, followed by the payments that it funds.
@@ -138,29 +174,40 @@ class Teller:
         random = self._random
         action = random.choice(("capture", "capture", "void", "reverse", "reverse"))
         wants_hold = (action != "reverse") != self._rarely()
-        original = random.choice(self._holds if wants_hold else self._posted)
+        holds = random.choice((self._holds, self.open_holds or self._holds))
+        original = random.choice(holds if wants_hold else self._posted)
         is_partial = action == "capture" and random.getrandbits(1)
         fields = {"amount": self._amount()} if is_partial else {}
         request = BankRequest(self._new_id(), action, str(original), fields)
-        if not random.randrange(3):
-            self._posted.append(request.id)
+        if not random.randrange(3):  # a reversal of this request, or another of the original
+            self._posted.append(random.choice((request.id, original)))
         return [request]
 
     def _record(self) -> list[BankRequest]:
         user = self.any_user()
         fields = {"kind": "note", "payload": self._amount(), "if_last": self.last.get(user)}
+        if not self._random.randrange(3):
+            del fields["if_last"]
         return [BankRequest(self._new_id(), "record", user, fields)]
 
     def _admin(self) -> list[BankRequest]:
         """Return a request that opens an account again, or changes it."""
         random, name = self._random, self._random.choice(list(ACCOUNTS))
         if not random.randrange(3):
-            other = {"decimals": 4} if name in self.versions and random.getrandbits(1) else {}
-            return [BankRequest(self._new_id(), "open", name, ACCOUNTS[name] | other)]
-        floor = random.choice(("0", "0", "-20", "15", "0.001"))
-        changes = {"floor": floor}, {"closed": not random.randrange(4)}
+            others: list[dict[str, Any]] = [{}, {"decimals": 4}, self._lock()]
+            other = random.choice(others) if name in self.versions else {}
+            return [BankRequest(self._new_id(), "open", name, _definition(name) | other)]
+        floor = {"floor": random.choice(("0", "0", "-20", "-30", "15", "0.001"))}
+        closed = {"closed": not random.randrange(4)}
+        changes: list[dict[str, Any]] = [floor, floor, closed, self._lock()]
         name = random.choice((*CUSTOMERS, "purse"))
-        return [BankRequest(self._new_id(), "update", name, changes[bool(random.randrange(4))])]
+        return [BankRequest(self._new_id(), "update", name, random.choice(changes))]
+
+    def _lock(self) -> dict[str, Any]:
+        """Return the fields that give an account some keys, or no keys."""
+        keys = self._random.sample(KEYS, self._random.randint(0, len(KEYS)))
+        threshold = self._random.randint(1, len(keys)) if keys else None
+        return {"keys": keys, "threshold": threshold}
 
     def _odd(self) -> list[BankRequest]:
         """Return a transfer that is likely to be declined."""
@@ -185,6 +232,14 @@ class Teller:
 
     def _new_id(self) -> UUID:
         return UUID(bytes=self._random.randbytes(16), version=4)
+
+
+def _definition(name: str) -> dict[str, Any]:
+    return ACCOUNTS[name] | _LOCKS.get(name, {})
+
+
+def _signature(key: SigningKey, message: bytes) -> Signature:
+    return Signature(bytes(key.verify_key), key.sign(message).signature)
 
 
 def _postings(

@@ -21,6 +21,7 @@ from bitnexus.cluster.chaos.scenario import BURST
 from bitnexus.cluster.chaos.teller import Teller
 from bitnexus.cluster.checker.bank import ACCEPTED
 from bitnexus.cluster.local.process import wait_for_event
+from bitnexus.consensus.membership.members import genesis_block
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -256,7 +257,7 @@ class Accounts(_Worker):
         teller = self._teller
         match self.random.choices(("new", "repeat", "balance", "records"), (12, 2, 5, 1)):
             case ["repeat"] if self._sent:
-                await self._operate(self.random.choice(self._sent))
+                await self._operate(teller.signed(self.random.choice(self._sent)))
             case ["balance"]:
                 read = await self.caller.balance(self.node(), teller.any_account())
                 if read.version:
@@ -409,7 +410,9 @@ class ClientGroup:
 
     def _clients(self) -> Iterator[tuple[_Worker, float]]:
         kinds = _KINDS | {"bank": partial(Bank, banks=_Banks())}
-        kinds["accounts"] = partial(Accounts, teller=Teller(self._random("teller")))
+        if any(workload.kind == "accounts" for workload in self._scenario.workloads):
+            teller = Teller(self._random("teller"), genesis_block(self._site.genesis).hash)
+            kinds["accounts"] = partial(Accounts, teller=teller)
         for workload in self._scenario.workloads:
             for place in range(workload.clients):
                 number = len(self._callers)

@@ -10,21 +10,27 @@ from bisect import bisect_right
 from collections import Counter
 from enum import StrEnum, unique
 from fractions import Fraction
+from hashlib import sha256
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from msgspec import msgpack
+from msgspec import Raw, msgpack
+from nacl.exceptions import BadSignatureError
+from nacl.signing import VerifyKey
 
-from bitnexus.cluster.checker.bank_model import Account, Bank, Request
+from bitnexus.cluster.checker.bank_model import NO_LOCK, Account, Bank, Request
 from bitnexus.cluster.checker.check import CommitObservation, Write, known_indexes, shown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from bitnexus.cluster.checker.bank_model import Lock
     from bitnexus.cluster.checker.check import Id, Operation, Tally
 
 ACCEPTED: Final = "accepted"
 _SALT_BYTES: Final = 16
+_SIGNED_TAG: Final = b"bitnexus-transaction/1\n"
+_RECORD_FIELDS: Final = 4
 _ACCOUNT, _STATUS = 1, 2
 """The tags of the results that hold an account and the status of a transfer."""
 
@@ -36,6 +42,7 @@ class BankRule(StrEnum):
     MODEL = "decisions match the reference model"
     SUMS = "balances sum to zero in each currency"
     FLOOR = "no debit breaks a floor"
+    SIGNATURES = "recorded signatures are valid"
     OUTCOME = "an id has one outcome"
     BATCH = "a batch keeps its order"
     BALANCE = "balance reads are linearizable"
@@ -66,19 +73,31 @@ class Recorded(NamedTuple):
     request: Request
     verdict: str
     results: list[list[Any]]
+    content: bytes
+    signatures: list[tuple[bytes, bytes]]
+
+
+def unsigned(request: bytes) -> bytes:
+    """Return the content of a plain record or an operation, which omits its signatures."""
+    fields = msgpack.decode(request, type=list[Raw])
+    record, terms = fields[:_RECORD_FIELDS], fields[_RECORD_FIELDS:-1]
+    is_plain = not terms or msgpack.decode(terms[0]) == ["record"]
+    return msgpack.encode(record if is_plain else [*record, *terms, []])
 
 
 def decode_recorded(raw: bytes, name_id: Callable[[bytes], Id] = bytes) -> Recorded:
     """Decode a decision from a block. `name_id` converts ids to the form that the history uses."""
     _, verdict, parts = msgpack.decode(raw)
-    content, *results = [part[_SALT_BYTES:] for part in parts]
-    operation_id, subject, _, _, (action, *terms), _ = msgpack.decode(content)
+    operation, *results = [part[_SALT_BYTES:] for part in parts]
+    operation_id, subject, _, _, (action, *terms), signatures = msgpack.decode(operation)
     fields: dict[str, Any] = {}
     match action, terms:
-        case "open", (currency, decimals, floor):
+        case "open", (currency, decimals, floor, *signers):
             fields = {"currency": currency, "decimals": decimals, "floor": _number(floor)}
-        case "update", (sets_floor, floor, closed):
+            fields["lock"] = _lock(*signers)
+        case "update", (sets_floor, floor, closed, *signers):
             fields = {"sets_floor": sets_floor, "floor": _number(floor), "closed": closed}
+            fields["lock"] = _lock(*signers)
         case "transfer", (_, _, _, postings, hold_s, if_version):
             lines = tuple((name, Fraction(amount), currency) for name, amount, currency in postings)
             fields = {"postings": lines, "hold_s": hold_s, "if_version": if_version}
@@ -86,15 +105,18 @@ def decode_recorded(raw: bytes, name_id: Callable[[bytes], Id] = bytes) -> Recor
             fields = {"original": last and name_id(last)}
         case _, (_, _, _, original, *amount):
             fields = {"original": name_id(original), "amount": _number(*amount)}
+    fields["signed_by"] = frozenset(key for key, _ in signatures)
     request = Request(id=name_id(operation_id), action=action, subject=subject, **fields)
-    return Recorded(request, verdict, list(map(msgpack.decode, results)))
+    decoded = list(map(msgpack.decode, results))
+    return Recorded(request, verdict, decoded, unsigned(operation), signatures)
 
 
 class Replay:
     """Checks each transaction of a chain, in order, and then a history of calls."""
 
-    def __init__(self, tally: Tally) -> None:
+    def __init__(self, tally: Tally, cluster_id: bytes) -> None:
         self.bank = Bank()
+        self._cluster_id = cluster_id
         self._tally = tally
         self._verdicts: dict[Id, str] = {}
         self._order: dict[Id, int] = {}
@@ -114,6 +136,10 @@ class Replay:
         self._check(BankRule.OUTCOME, f"{where} is decided again", request.id not in self._order)
         self._verdicts.setdefault(request.id, verdict)
         self._order.setdefault(request.id, len(self._order))
+        message = _SIGNED_TAG + self._cluster_id + sha256(decision.content).digest()
+        for key, signature in decision.signatures:
+            detail = f"{where} has an invalid signature of key {key.hex()}"
+            self._check(BankRule.SIGNATURES, detail, _is_valid(key, message, signature))
         accounts = dict(_account(result) for result in decision.results if result[0] == _ACCOUNT)
         self._check_money(where, accounts)
         reasons = self.bank.apply(request, timestamp_us)
@@ -203,8 +229,24 @@ def _number(text: str | None = None, decimals: int = 0) -> Fraction | None:
     return None if text is None else Fraction(text) / 10**decimals
 
 
+def _lock(signers: tuple[int, list[bytes]] | None = None) -> Lock | None:
+    return None if signers is None else (signers[0], frozenset(signers[1]))
+
+
+def _is_valid(key: bytes, message: bytes, signature: bytes) -> bool:
+    try:
+        VerifyKey(key).verify(message, signature)
+    except BadSignatureError:
+        return False
+    return True
+
+
 def _account(result: list[Any]) -> tuple[str, Account]:
-    _, name, currency, decimals, version, amount, balance, held, floor, initial, closed = result
+    _, name, currency, decimals, version, amount, balance, held, floor, initial, *rest = result
+    closed, *signers = rest
     floors = _number(floor, decimals), _number(initial, decimals)
-    amounts = (Fraction(int(units), 10**decimals) for units in (balance, held, amount))
-    return name, Account(currency, decimals, *floors, closed, version, *amounts)
+    balance, held, amount = (Fraction(int(one), 10**decimals) for one in (balance, held, amount))
+    locks = (_lock(one) or NO_LOCK for one in signers)
+    return name, Account(
+        currency, decimals, *floors, closed, version, balance, held, amount, *locks
+    )

@@ -15,6 +15,10 @@ ZERO: Final = Fraction(0)
 UNITS_LIMIT: Final = 10**38
 DIVISIBLE_POSTINGS: Final = 2
 
+Lock = tuple[int, frozenset[bytes]]
+"""An account's threshold and keys."""
+NO_LOCK: Final[Lock] = 0, frozenset()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
@@ -35,6 +39,10 @@ class Request:
     original: bytes | str | None = None
     """The transfer that a follow-up refers to, or the `if_last` of a conditional record."""
     amount: Fraction | None = None
+    lock: Lock | None = None
+    """The account's new keys, if the request sets any."""
+    signed_by: frozenset[bytes] = frozenset()
+    """The keys with a valid signature."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +57,8 @@ class Account:
     held: Fraction = ZERO
     amount: Fraction = ZERO
     """The change of the balance since the previous version."""
+    lock: Lock = NO_LOCK
+    initial_lock: Lock = NO_LOCK
 
 
 @dataclass(slots=True)
@@ -101,10 +111,14 @@ class Bank:
 
     def _open(self, request: Request) -> set[str]:
         new = Account(request.currency, request.decimals, request.floor, request.floor)
+        new = replace(new, lock=request.lock or NO_LOCK, initial_lock=request.lock or NO_LOCK)
         old = self.accounts.get(request.subject)
         if old is None:
             old = self.changed[request.subject] = new
-        definitions = {(each.currency, each.decimals, each.initial_floor) for each in (old, new)}
+        definitions = {
+            (each.currency, each.decimals, each.initial_floor, each.initial_lock)
+            for each in (old, new)
+        }
         return {"account_exists"} if len(definitions) > 1 else set()
 
     def _update(self, request: Request) -> set[str]:
@@ -113,12 +127,14 @@ class Bank:
             return {"unknown_account"}
         floor = request.floor if request.sets_floor else old.floor
         closed = old.closed if request.closed is None else request.closed
+        lock = request.lock or old.lock
         reasons = _misfits(floor or ZERO, old)
+        if lock != old.lock or (old.floor is not None and (floor is None or floor < old.floor)):
+            reasons |= _unauthorized(request, old)
         if closed and (old.balance or old.held):
             reasons.add("account_not_empty")
-        if (floor, closed) != (old.floor, old.closed):
-            new = replace(old, floor=floor, closed=closed, version=old.version + 1, amount=ZERO)
-            self.changed[request.subject] = new
+        if (new := replace(old, floor=floor, closed=closed, lock=lock)) != old:
+            self.changed[request.subject] = replace(new, version=old.version + 1, amount=ZERO)
         return reasons
 
     def _transfer(self, request: Request, now_us: int) -> set[str]:
@@ -204,6 +220,7 @@ class Bank:
             reasons |= _misfits(available, old) | _misfits(new.amount, old)
             reasons |= {"account_closed"} if old.closed else set()
             is_lowered = available < old.balance - old.held and request.action != "capture"
+            reasons |= _unauthorized(request, old) if is_lowered else set()
             if is_lowered and old.floor is not None and available < old.floor:
                 reasons.add("insufficient_funds")
         if not reasons:
@@ -217,6 +234,12 @@ _STATUS_AFTER: Final = {
     "expire": "expired",
     "reverse": "reversed",
 }
+
+
+def _unauthorized(request: Request, account: Account) -> set[str]:
+    """Return the reason why a request must not take an account's money, if there is one."""
+    threshold, keys = account.lock
+    return {"signature_required"} if len(keys & request.signed_by) < threshold else set()
 
 
 def _misfits(amount: Fraction, account: Account) -> set[str]:

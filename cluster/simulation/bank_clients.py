@@ -1,7 +1,7 @@
 """Simulated clients of the `accounts` workload, which mix operations with plain records.
 
 They request the format switch in the middle of the run. They then send the teller's requests, hedge
-them at a second node, repeat them much later, and read balances.
+them at a second node, repeat them much later, also with other signatures, and read balances.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from uuid import UUID
 from bitnexus.cluster.chaos.teller import Teller
 from bitnexus.cluster.checker.bank import Balance, BalanceRead
 from bitnexus.cluster.simulation.clients import MAX_TRIES, REMEMBERED, TRAVEL_US, Clients
+from bitnexus.cluster.simulation.events import WALL_US
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.accounts.results import decode_decision
@@ -35,6 +36,8 @@ SWITCH_AGAIN_US: Final = 100_000
 HEDGED: Final = 0.25
 HEDGE_US: Final = 100_000
 """The longest delay of a hedged copy."""
+DUE_SOON_US: Final = 200_000
+"""Clients prefer holds that are due within this time, so that captures race with expiries."""
 DETACHED: Final = 1_000_000
 """The client number of all calls. No client waits for them, so they pile up during a fault."""
 
@@ -44,7 +47,7 @@ class BankClients(Clients):
 
     def __init__(self, world: Cluster) -> None:
         super().__init__(world)
-        self._teller = Teller(world.scenario.stream("teller"))
+        self._teller = Teller(world.scenario.stream("teller"), world.genesis.hash)
         self._sent: deque[list[BankRequest]] = deque(maxlen=REMEMBERED)
         switch_s = SWITCH_WITHIN * world.scenario.seconds * self.random.random() ** 3
         self.queue.after(int(switch_s * MICROS_PER_SECOND), self._request_switch)
@@ -74,20 +77,29 @@ class BankClients(Clients):
             self._trace.coverage["operations repeated later"] += 1
             if len(requests) == 1 and not self.random.randrange(3):  # a conflict
                 requests = [self._teller.draw()[0]._replace(id=requests[0].id)]
+            requests = self._teller.signed(requests)
         else:
             requests = self._teller.draw()
             self._sent.append(requests)
-        offers = [(self._teller.any_account(), request.raw) for request in requests]
-        self._write(DETACHED, self._anyone(), offers)
+        self._write(DETACHED, self._anyone(), self._offers(requests))
         if self.random.random() < HEDGED:
             self._trace.coverage["operations hedged"] += 1
+            offers = self._offers(self._teller.signed(requests))
             hedge = partial(self._write, DETACHED, self._anyone(), offers, MAX_TRIES)
             self.queue.after(int(HEDGE_US * self.random.random() ** 4), hedge)
+
+    def _offers(self, requests: list[BankRequest]) -> list[tuple[str, bytes]]:
+        return [(self._teller.any_account(), request.raw) for request in requests]
 
     def _learn(self) -> None:
         """Give the teller the committed state, so that many of its conditions are met."""
         bank = self._watch.replay.bank
         self._teller.versions = {name: one.version for name, one in bank.accounts.items()}
+        self._teller.open_holds = [
+            UUID(bytes=hold)
+            for hold in self._watch.replay.overdue(WALL_US + self.queue.now_us + DUE_SOON_US)
+            if isinstance(hold, bytes)
+        ]
         self._teller.last = {
             user: UUID(bytes=last)
             for user, last in bank.last_records.items()

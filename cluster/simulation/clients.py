@@ -10,6 +10,7 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.checker.bank import unsigned
 from bitnexus.cluster.checker.check import Read, Row, Write, WriteOutcome
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.watch import Page, request_of
@@ -388,7 +389,7 @@ class Attempt:
                 invoke_us=queue.now_us,
                 user=user,
                 id=wanted,
-                content=raw,
+                content=unsigned(raw),
                 follows=self.writes[-1].id if self.is_ordered and self.writes else None,
             )
             self.writes.append(write)

@@ -18,12 +18,12 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
-from bitnexus.cluster.checker.bank import ACCEPTED, Replay, decode_recorded
+from bitnexus.cluster.checker.bank import ACCEPTED, Replay, decode_recorded, unsigned
 from bitnexus.cluster.checker.check import Entry, Row, Tally
 from bitnexus.cluster.simulation.members_watch import MembershipState, MembersWatch
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import decode_transaction, verify_block
-from bitnexus.consensus.decisions import SALT_BYTES, decode_stored, is_decision
+from bitnexus.consensus.decisions import SALT_BYTES, decode_stored, is_decision, records_request
 from bitnexus.consensus.invariants import Snapshot, check_cluster, check_state, check_step
 from bitnexus.consensus.leadership import NO_REPLY, RaftConfig
 from bitnexus.consensus.membership.changes import MEMBERSHIP_KIND
@@ -82,7 +82,7 @@ class Watch:
         self.has_accounts = False
         """True once the switch to the format with accounts is committed."""
         self.tally = Tally()
-        self.replay = Replay(self.tally)
+        self.replay = Replay(self.tally, genesis.hash)
         self._histories: dict[str, list[Place]] = {}
         self._machines, self._trace, self._queue = machines, trace, queue
         self.members = MembersWatch(genesis=genesis, committed=self.committed, trace=trace)
@@ -223,7 +223,8 @@ class Watch:
             assert not self.tally.breaches, self.tally.breaches[0].detail
             action, is_accepted = decision.request.action, decision.verdict == ACCEPTED
             self._trace.coverage[f"decided: {action if is_accepted else decision.verdict}"] += 1
-            user = decision.request.subject if action == "condition" and is_accepted else ""
+            is_record = action in {"condition", "record"} and is_accepted
+            user = decision.request.subject if is_record else ""
             is_submitted = action != "expire"
         else:
             record = decode_transaction(raw)
@@ -431,7 +432,7 @@ class Watch:
     # Client responses
 
     def acknowledged(self, machine: Watched, raw: bytes, receipt: Receipt) -> None:
-        """Check that a receipt points to a committed transaction with exactly the submitted bytes.
+        """Check that a receipt points to a committed transaction with the submitted content.
 
         The node that issues the receipt must also have applied the block.
         """
@@ -442,8 +443,9 @@ class Watch:
         block = self.committed[receipt.index]
         assert block.hash == receipt.block_hash, "a receipt's hash differs from the committed block"
         assert receipt.position < len(block.transactions), "a receipt points beyond its block"
-        recorded = request_of(block.transactions[receipt.position])
-        assert recorded == raw, "a receipt points to other content"
+        stored = block.transactions[receipt.position]
+        assert request_of(stored) == unsigned(raw), "a receipt points to other content"
+        self._trace.coverage["retries with other signatures"] += not records_request(stored, raw)
         applied_index = machine.running.applied_index
         assert receipt.index <= applied_index, (
             f"{machine.name} acknowledged block {receipt.index} before it applied the block"
@@ -501,13 +503,13 @@ class Watch:
         )
         index, position = self.places[transaction_id]
         recorded = request_of(self.committed[index].transactions[position])
-        assert recorded != raw, "a conflict was reported for identical content"
+        assert recorded != unsigned(raw), "a conflict was reported for identical content"
         self._trace.coverage["conflicts answered"] += 1
 
 
 def request_of(raw: bytes) -> bytes:
-    """Return the bytes that a client submitted for a block's transaction."""
-    return decode_stored(raw).parts[0][SALT_BYTES:] if is_decision(raw) else raw
+    """Return the bytes that a client submitted for a block's transaction, without signatures."""
+    return unsigned(decode_stored(raw).parts[0][SALT_BYTES:]) if is_decision(raw) else raw
 
 
 def _first_difference(actual: Sequence[Place], expected: Sequence[Place]) -> str:

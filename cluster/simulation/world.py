@@ -30,6 +30,7 @@ from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.member.books import CACHED_ACCOUNTS, READS_PER_PUMP
 from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.subjects import ACCOUNT
 
@@ -55,7 +56,7 @@ SETTLE_S: Final = 2
 SPARES: Final = 2
 """The number of spare machines in addition to the initial members."""
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
-SHORT_OF_BYTES: Final = QueueLimits(size_bytes=1_600)
+SHORT_OF_BYTES: Final = QueueLimits(size_bytes=2_400)
 """A queue that often has space for a payment, but not for the deposit that precedes it."""
 FAILURES: Final = (
     AssertionError,
@@ -123,6 +124,7 @@ class World:
         )
         self._books_limits, self._books_random = (cached, reads), random
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
+        self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
         sites = self._make_machines()
         self._forgeries = scenario.stream("forgeries")
         self.network.forge = self._forge
@@ -209,6 +211,7 @@ class World:
         """
         books, random = machine.running.books.applied, self._books_random
         books.max_cached, books.reads_per_pump = self._books_limits
+        machine.running.books.signatures.per_slice = self._signatures_per_slice
         is_healed = self.queue.now_us >= self.scenario.seconds * MICROS_PER_SECOND
         if self.scenario.rates().get(SimulatedFault.CORRUPT_READ) and not is_healed:
             subject = ACCOUNT + random.choice(list(ACCOUNTS))

@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.cluster.chaos.teller import ACCOUNTS, BankRequest, Teller
+from bitnexus.cluster.chaos.teller import ACCOUNTS, KEYS, BankRequest, Teller
 from bitnexus.cluster.checker.bank import Balance, BalanceRead, BankRule, Replay, decode_recorded
 from bitnexus.cluster.checker.check import Tally, Write, WriteOutcome
 from bitnexus.consensus.accounts.results import DeclineReason
@@ -22,6 +22,7 @@ from bitnexus.node.input.operations import open_operation
 from tests.consensus.accounts.memory_books import MemoryBooks
 
 ACTIONS = {"open", "update", "transfer", "capture", "void", "expire", "reverse", "condition"}
+CLUSTER_ID = bytes(32)
 NEAR_LIMIT = "9" * 20
 """With 18 decimals, this is almost the largest amount."""
 
@@ -31,7 +32,7 @@ class Comparison:
 
     def __init__(self):
         self.books, self.tally, self.seen, self.index = MemoryBooks(), Tally(), Counter(), 0
-        self.replay = Replay(self.tally)
+        self.replay = Replay(self.tally, CLUSTER_ID)
 
     def seal(self, requests, due_holds=()):
         """Returns the requests that did not fit into the block."""
@@ -61,7 +62,7 @@ def workload_request(random, teller, _bank):
     ]
 
 
-def extreme_request(random, _teller, bank):
+def extreme_request(random, teller, bank):
     """Draws from every combination of three accounts, limits of amounts, and any earlier id."""
     pick, name = random.choice, lambda: random.choice("abc")
     amounts = ("0", "1", "1", "2", "0.5", "0.000000000000000001", NEAR_LIMIT)
@@ -76,11 +77,13 @@ def extreme_request(random, _teller, bank):
     transfer["if_version"] = pick((None, None, None, {pick("abcd"): random.randint(1, 4)}))
     used = pick((sorted(bank.declined), *[list(bank.bookings)[-3:]] * 4))
     original = str(UUID(bytes=pick([*used, *bank.last_records.values(), bytes(16)])))
+    lock = pick(({}, {}, {"keys": []}, {"keys": KEYS[:1]}, {"keys": KEYS, "threshold": 2}))
+    definition = {"currency": "X", "decimals": pick((0, 18, 18)), "floor": floor}
     action, subject, fields = pick(
         (
-            ("open", name(), {"currency": "X", "decimals": pick((0, 18, 18)), "floor": floor}),
+            ("open", name(), definition | lock),
             ("update", name(), pick(({"floor": floor}, {"closed": pick((True, False, False))}))),
-            ("update", name(), {"floor": floor, "closed": False}),
+            ("update", name(), pick(({"floor": floor, "closed": False}, {})) | lock),
             *[("transfer", "", transfer)] * 5,
             ("capture", original, {"amount": pick((None, None, *amounts))}),
             (pick(("void", "reverse", "reverse")), original, {}),
@@ -88,14 +91,15 @@ def extreme_request(random, _teller, bank):
         )
     )
     try:
-        return [BankRequest(UUID(bytes=random.randbytes(16)), action, subject, fields).raw]
+        request = BankRequest(UUID(bytes=random.randbytes(16)), action, subject, fields)
+        return [one.raw for one in teller.signed([request])]
     except InvalidTransactionError:
         return []
 
 
 def compare(seed, draw, blocks):
     random, run, queue = Random(seed), Comparison(), []
-    teller = Teller(random)
+    teller = Teller(random, CLUSTER_ID)
     for _ in range(blocks):
         for _ in range(random.randrange(10)):
             queue += draw(random, teller, run.replay.bank)

@@ -79,6 +79,7 @@ def test_short_mixed_run_breaks_no_rule(tmp_path):
     assert len(verdict.faults) > 10
     looked = {rule.rule: rule.looked_at for rule in verdict.rules}
     assert looked[BankRule.OUTCOME] > 0, "operations were decided"
+    assert looked[BankRule.SIGNATURES] > 0, "operations were signed"
     assert looked[RunRule.PROOF] > 20, "nodes proved what they had acknowledged"
     assert looked[RunRule.EVENTS_ORDER] > 20, "a stream of blocks was followed"
     assert problems_of(tmp_path / "out", "queue-full"), "bursts reach the queue's limit"

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.accounts import rules
 from bitnexus.consensus.accounts.blocks import BlockState
+from bitnexus.consensus.accounts.operations import Reverse
 from bitnexus.consensus.accounts.results import AccountState, TransferStatus
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.block import decode_transaction, transaction_id
@@ -20,7 +21,7 @@ from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is
 from bitnexus.consensus.messages import Forward
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.operations import simple_postings, transfer_operation
-from bitnexus.node.member import books
+from bitnexus.node.member import books, build_outcome
 from bitnexus.node.member.books import IndexedBooks, MemberBooks
 from bitnexus.node.member.replica import Replica
 from bitnexus.storage.errors import DamagedBlockError
@@ -209,6 +210,34 @@ def rounds_credits_down(right):
     return changed
 
 
+# Signatures
+
+
+def needs_one_signature_less(right):
+    def check_signed(account, operation):
+        signers = account.signers
+        lower = signers and replace(signers, threshold=max(1, signers.threshold - 1))
+        right(replace(account, signers=lower), operation)
+
+    return check_signed
+
+
+def counts_any_key(right):
+    def check_signed(account, operation):
+        if not account.signers or len(operation.signatures) < account.signers.threshold:
+            right(account, operation)
+
+    return check_signed
+
+
+def needs_no_signature(is_exempt):
+    def make(right):
+        return lambda account, operation: is_exempt(operation.terms) or right(account, operation)
+
+    return ((rules, "_check_signed", make),)
+
+
+UNSIGNED = ".* is accepted, but the model gives ..signature_required"
 DIFFERS = "rejects block|the model gives|creates|below its floor"
 account_defect = partial(Defect, workload="accounts", seconds=10.0, profile="network")
 rule_defect = partial(account_defect, profile="calm")
@@ -261,7 +290,7 @@ ACCOUNT_DEFECTS = (
         "a batch is refused singly",
         ((Replica, "_on_forward", admits_singly),),
         "overtook",
-        first_seed=2,
+        first_seed=18,
     ),
     rule_defect(
         "an idle leader expires no hold",
@@ -278,7 +307,7 @@ ACCOUNT_DEFECTS = (
         "held money can be spent",
         ((AccountState, "available", replaced(property(lambda self: self.balance))),),
         "below its floor",
-        first_seed=1,
+        first_seed=5,
     ),
     rule_defect(
         "if_version is ignored", ((rules, "_transfer", ignores_versions),), "condition_failed"
@@ -294,4 +323,33 @@ ACCOUNT_DEFECTS = (
         "capture .* has the results",
     ),
     rule_defect("credits are rounded", ((rules, "_changed", rounds_credits_down),), "creates"),
+    rule_defect(
+        "a threshold is off by one", ((rules, "_check_signed", needs_one_signature_less),), UNSIGNED
+    ),
+    rule_defect("any key counts", ((rules, "_check_signed", counts_any_key),), UNSIGNED),
+    rule_defect(
+        "a hold needs no signature",
+        needs_no_signature(lambda terms: getattr(terms, "hold_s", None)),
+        "transfer" + UNSIGNED,
+    ),
+    rule_defect(
+        "a reversal needs no signature",
+        needs_no_signature(lambda terms: isinstance(terms, Reverse)),
+        "reverse" + UNSIGNED,
+    ),
+    rule_defect(
+        "a lower floor needs no signature",
+        needs_no_signature(lambda terms: getattr(terms, "sets_floor", False)),
+        "update" + UNSIGNED,
+    ),
+    rule_defect(
+        "a change of keys needs no signature",
+        needs_no_signature(lambda terms: getattr(terms, "signers", None)),
+        "update" + UNSIGNED,
+    ),
+    rule_defect(
+        "retries are compared with their signatures",
+        ((build_outcome, "content_of", replaced(lambda raw: raw)),),
+        "a conflict was reported for identical content",
+    ),
 )

@@ -27,6 +27,8 @@ def test_the_workload_reaches_every_decision_and_damaged_results():
         "account results damaged",
         "dropped: needs a damaged block",
         "balances read",
+        "decided: record",
+        "retries with other signatures",
         "operations hedged",
         "operations repeated later",
         "conflicts answered",
