@@ -118,8 +118,6 @@ def submit(
         if (payload, transaction_id, key, if_last, nodes.prepare) != (None,) * 5:
             detail = "--file cannot be combined with --if-last, --key, --prepare, --payload or --id"
             raise CommandError(detail, ExitCode.USAGE)
-        if nodes.key_files:
-            raise CommandError("--file cannot be combined with --sign", ExitCode.USAGE)
         from bitnexus.node.cli.submit import submit_file
 
         submit_file(nodes, file, request, user=user, kind=kind)

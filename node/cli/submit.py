@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
 from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.api.shapes import Receipt
 from bitnexus.node.cli.calls import open_client
@@ -92,6 +93,8 @@ _COLLECTED_OBJECTS: Final = 50_000
 _SENDING_S: Final = 0.001
 """The pause before a batch is prepared. It lets a worker send the previous batch first, so that
 the preparation overlaps with the nodes' work instead of delaying it."""
+_SIGNATURE_BYTES: Final = 128
+"""An upper bound for the bytes that one signature adds to a record."""
 _SAMPLED: Final = 8
 """How many transactions at each end of the file are sampled to choose which histories to search."""
 _WORST_FIRST: Final = (
@@ -479,6 +482,7 @@ class Run:
         self._in_flight = in_flight
         self._timeout_s = nodes.timeout
         self._as_json = nodes.as_json
+        self._client_arguments = nodes.client_arguments
         self._unit = unit
         self._queue: asyncio.Queue[_Queued | None] = asyncio.Queue(in_flight)
         self._done: dict[int, tuple[list[Entry], Sequence[Receipt | Refused]]] = {}
@@ -519,7 +523,7 @@ class Run:
                 # Each worker starts at a different node to spread the load.
                 first = number % len(self._urls)
                 urls = [*self._urls[first:], *self._urls[:first]]
-                client = open_client(urls, timeout_s=self._timeout_s)
+                client = open_client(urls, timeout_s=self._timeout_s, **self._client_arguments)
                 group.create_task(self._work(await stack.enter_async_context(client)))
             try:
                 await self._feed(steps)
@@ -573,6 +577,12 @@ class Run:
             return []
         if self._fatal is not None:
             return [self._fatal] * len(entries)
+        if (signers := self._client_arguments.get("signer")) and (half := len(entries) // 2):
+            added_bytes = len(entries) * len(signers) * _SIGNATURE_BYTES
+            if sum(len(one.raw) for one in entries) + added_bytes > MAX_BATCH_BYTES:
+                parts = entries[:half], entries[half:]
+                first, second = [await self._send(client, one, _pending(one)) for one in parts]
+                return [*first, *second]
         try:
             return await client._record_batch(batch)  # noqa: SLF001 - the entries are validated
         except BatchError as error:

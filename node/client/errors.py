@@ -29,7 +29,7 @@ class MissingSignaturesError(UsageError):
 
     def __init__(self, account: str, missing: int, keys: list[str]) -> None:
         super().__init__(
-            f"account {account!r} needs {missing} more signature{'s' * (missing > 1)}, so the"
+            f"account {account!r} needs {missing} more signature{'s' * (missing != 1)}, so the"
             f" request was not sent. These keys can still sign: {', '.join(keys)}"
         )
         self.account = account

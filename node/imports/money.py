@@ -97,7 +97,7 @@ class MoneyColumns:
                 raise CellError(
                     f"{self._columns.name('sign')}: {self._columns.value('sign', cells)!r} is "
                     "neither debit nor credit. List the values that mean money out in "
-                    "`--debit-values A,B`, or pass `--sign none`"
+                    "`--debit-values A,B`, or pass `--sign-column none`"
                 )
             total = (EXACT.subtract if self._is_out(side, sign) else EXACT.add)(total, value)
             codes.add(symbol)

@@ -1,5 +1,6 @@
 """`--sign`, `--prepare`, `bitnexus key` and `bitnexus prepared`, against a real cluster."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -59,6 +60,15 @@ def test_imports_are_signed(served, command, keys):
     Path("t.csv").write_text(f"date,from,to,amount,currency\n2026-01-02,{ada},{shop},5.00,EUR\n")
     transfer = command("import t.csv --sign a.pem --json").document["transfer"]
     assert ("posted", keys[:1]) == (transfer["status"], transfer["signers"])
+    records = [{"user_id": ada, "kind": "n", "payload": [n, "x" * 60_000]} for n in range(22)]
+    Path("r.jsonl").write_text("\n".join(map(json.dumps, records)))  # too large for one batch
+    command("submit --file r.jsonl --sign b.pem")
+    command("submit --file r.jsonl --sign b.pem --rest")  # finds the signed records
+    found = command(f"transactions {ada} --all --oldest-first --json").document["transactions"]
+    assert [(n, keys[1:]) for n in range(22)] == [(r["payload"][0], r["signers"]) for r in found]
+    command("submit --file r.jsonl --prepare x.json", ExitCode.USAGE)
+    Path("r.jsonl").write_text(json.dumps(records[0] | {"if_last": None}))
+    assert "`if_last`" in command("submit --file r.jsonl", ExitCode.INPUT).stderr
 
 
 def test_a_change_of_keys_is_approved_offline(served, command, keys):
