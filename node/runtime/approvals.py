@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.contract import Chain
 
 APPROVALS_FILE: Final = "approvals.json"
-EXCHANGE_S: Final = 1.0
+EXCHANGE_S: Final = 3.0
 """How long after a change `wait_exchanged` waits for the signatures of a majority."""
 
 _Result = TypeVar("_Result")
@@ -129,8 +129,9 @@ class ChangeApprovals:
         """Wait briefly until a majority has signed each change that was just applied."""
         with suppress(TimeoutError):
             async with asyncio.timeout(min(timeout_s, EXCHANGE_S)):
-                applied = self._replica.applied_index
-                while self._read_through < min(applied, self._replica.raft.log.roster.latest_index):
+                log = self._replica.raft.log
+                committed = log.commit_index
+                while self._read_through < min(committed, log.roster.latest_index):
                     await self._progress.wait()
                 async with asyncio.timeout(self._exchange_ends_s - time.monotonic()):
                     while self._recent:
