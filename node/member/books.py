@@ -61,11 +61,11 @@ The scan earns this much credit for each account that it finds and for each read
 therefore continues as long as it loads accounts faster than reads would.
 """
 _MAX_SCAN_CREDIT: Final = 50_000
-SCANNED_PER_PUMP: Final = 4_000
+SCANNED_PER_PUMP: Final = 3_000
 _SCANNED_PER_BLOCK: Final = 25
 """The number of transactions that take as long to scan as an empty block."""
 LONG_CHAIN_BLOCKS: Final = 1_000
-"""With this many blocks, the scan begins at startup instead of after the first read."""
+"""With this many blocks, the scan begins after a restart without waiting for a read."""
 
 
 def _size_of(names: Collection[str]) -> int:
@@ -277,14 +277,15 @@ class MemberBooks:
     @property
     def has_work(self) -> bool:
         """True if the next pump must follow immediately."""
-        return self.is_out_of_budget or self.applied.is_scanning
+        return self.is_out_of_budget or (self._raft.leader is not None and self.applied.is_scanning)
 
     def begin_pump(self) -> None:
-        """Renew the budget, and continue to fill the cache."""
+        """Renew the budget, and continue to fill the cache unless that could delay an election."""
         self.applied.budget = self.applied.reads_per_pump
         self.signatures.begin_pump()
         try:
-            self.applied.scan()
+            if self._raft.leader is not None:
+                self.applied.scan()
         except DamagedBlockError as error:
             self._on_damage(error)
 

@@ -52,7 +52,16 @@ def test_a_member_with_a_long_chain_fills_its_cache_without_a_request(bank, monk
     monkeypatch.setattr(books, "LONG_CHAIN_BLOCKS", 1)
     monkeypatch.setattr(books, "SCANNED_PER_PUMP", 1)
     monkeypatch.setattr(IndexStore, "history", None)
+    leaders, scan = [], books.IndexedBooks.scan
+
+    def noting_the_leader(self):
+        leaders.extend(one.raft.leader for one in bank.running if one.books.applied is self)
+        scan(self)
+
+    monkeypatch.setattr(books.IndexedBooks, "scan", noting_the_leader)
     bank.restart_all()
+    assert leaders
+    assert all(leaders), "a scan must not delay an election"
     for replica in bank.running:
         assert replica.books.applied.cached_account("shop").version == 1
         assert not replica.books.has_work
