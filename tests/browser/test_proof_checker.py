@@ -10,7 +10,8 @@ from bitnexus.node.api.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
 from tests.node.proofs.bank import lines
 from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
-from tests.node.proofs.tampering import BANK, tampered_statements
+from tests.node.proofs.tampering import BANK, FORGED, SIGNED, tampered_statements
+from tests.storage.bank import ANN, BEN
 
 CHAIN = Chain().seal(encode({"amount": "1250.00", "memo": "<b>Rent</b>", "rate": 1.0, "n": 2**63}))
 PROOF = json.dumps(CHAIN.prove())
@@ -55,6 +56,20 @@ def test_a_changed_amount_is_found(checker):
     expect(last).to_contain_text("The transaction is in that block, unchanged")
     expect(last).to_contain_text("It was modified")
     expect(checker.get_by_text("9250.00")).to_have_count(0)
+
+
+def test_signers_are_shown_and_a_forged_signature_is_found(checker):
+    give(checker, json.dumps(SIGNED.decision("payment", "vault")), SIGNED.cluster_id.hex())
+    for name, text in [
+        ("Signed by", f"{BEN} {ANN}"),
+        ("Keys", f"{BEN} {ANN}"),
+        ("Threshold", "2 of 2"),
+    ]:
+        expect(checker.locator(f"dt:text-is('{name}') + dd")).to_have_text(text)
+    forged = FORGED["signature for another amount"].decision("forged")
+    give(checker, json.dumps(forged), SIGNED.cluster_id.hex())
+    expect(heading(checker, "The proof is invalid")).to_be_visible()
+    expect(checker.get_by_role("listitem").last).to_contain_text(f"signature of key {ANN}")
 
 
 def test_a_proof_of_another_ledger_is_refused(checker):
