@@ -193,3 +193,4 @@ def write_atomically(file: Path, text: str) -> None:
         stream.flush()
         os.fsync(stream.fileno())
     new.replace(file)
+    sync_directory(file.parent)  # a power failure could otherwise undo the rename

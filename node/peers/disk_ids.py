@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.messages import Message
-from bitnexus.node.files.staged import sync_directory, write_atomically
+from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.outcomes import LostChainError
 from bitnexus.node.peers.report import decode_report
 
@@ -189,4 +189,3 @@ def _load(data_dir: Path) -> _DiskIds | None:
 def _save(data_dir: Path, ids: _DiskIds) -> None:
     text = msgspec.json.encode(ids)
     write_atomically(data_dir / DISK_IDS_FILE, f"{text.decode()}\n{sha256(text).hexdigest()}\n")
-    sync_directory(data_dir)

@@ -20,7 +20,7 @@ import structlog
 
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.node.aio.futures import Waiters
-from bitnexus.node.files.staged import sync_directory, write_atomically
+from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.signatures import Signatures, SignedChanges
 from bitnexus.node.proofs.quorum import Quorum, voters_at
@@ -222,7 +222,6 @@ class ChangeApprovals:
             return
         try:
             write_atomically(self._file, msgspec.json.encode(signatures).decode() + "\n")
-            sync_directory(self._file.parent)
         except OSError as error:  # A full disk is not fatal. The next exchange retries the write.
             _log.warning("approvals_not_saved", error=str(error))
         else:

@@ -24,7 +24,7 @@ import structlog
 
 from bitnexus.consensus.merkle import EMPTY_ROOT, verify_consistency
 from bitnexus.node.config import ConfigError, error_in, read_toml
-from bitnexus.node.files.staged import sync_directory, write_atomically
+from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.identity import load_identity
 from bitnexus.node.proofs.cosignatures import VerifierKey, cosign, parse_vkey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import (
@@ -126,7 +126,7 @@ class Witness:
         )
         if latest is None or head != old:  # a replay of the latest head causes no write
             note = self._trusted_note(signed) + line
-            _save(self._head_file(head.origin), note)
+            write_atomically(self._head_file(head.origin), note)
             self.latest[head.origin] = parse_head(note)
         return Response(HTTPStatus.OK, line)
 
@@ -134,7 +134,7 @@ class Witness:
         file = self.fork_file(other.head.origin)
         if not file.exists():
             fork = Fork(FORK_FORMAT, (latest.note, self._trusted_note(other)))
-            _save(file, msgspec.json.encode(fork).decode() + "\n")
+            write_atomically(file, msgspec.json.encode(fork).decode() + "\n")
             _log.error("fork", origin=other.head.origin, size=other.head.size, evidence=str(file))
 
     def _trusted_note(self, signed: SignedHead) -> str:
@@ -170,11 +170,6 @@ class Witness:
 def origin_hash(origin: str) -> str:
     """Return the hash that identifies a log in URLs and file names."""
     return sha256(origin.encode()).hexdigest()
-
-
-def _save(file: Path, text: str) -> None:
-    write_atomically(file, text)
-    sync_directory(file.parent)  # a power failure could otherwise undo the rename
 
 
 def _refusal(submission: Submission, old: Head) -> Response | None:
