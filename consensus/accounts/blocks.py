@@ -83,6 +83,8 @@ class BlockChanges:
         self.states: dict[str, bytes] = {}
         """The encoded final state of each changed account."""
         self.status_changes: dict[bytes, StatusChange] = {}
+        self.declined = 0
+        """The number of declines. The fast path only accepts, so it need not count."""
 
     @classmethod
     def of(cls, block: Block) -> BlockChanges:
@@ -113,6 +115,7 @@ class BlockChanges:
     ) -> None:
         """Append the encoded decision `raw`, which records `operation` and `results`."""
         self.decisions[operation.id] = raw
+        self.declined += not is_accepted
         for result, part in zip(results, decode_stored(raw).parts[1:], strict=True):
             if isinstance(result, AccountState):
                 self.states[result.name] = part[SALT_BYTES:]

@@ -6,14 +6,20 @@ rebuilt from the blocks' results if they differ. A truncation therefore needs no
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
-from bitnexus.consensus.accounts.results import decode_account, decode_decision, states_in
+from bitnexus.consensus.accounts.results import (
+    count_plain,
+    decode_account,
+    decode_decision,
+    states_in,
+)
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.block import InvalidBlockError, Rule
+from bitnexus.consensus.decisions import ACCEPTED, decode_stored
 from bitnexus.consensus.fast_codec import are_plain
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import check_transaction, transaction_ids
@@ -45,6 +51,8 @@ class Tail:
     """The books as of the block that was last passed to `move_to`."""
 
     def __init__(self, log: Log, applied: AppliedBooks) -> None:
+        self.applied_operations: Counter[str] = Counter()
+        """How many `accepted` and `declined` operations `take_applied` has removed."""
         self._log = log
         self._applied = applied
         self._applied_index = log.applied_index
@@ -122,8 +130,13 @@ class Tail:
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
+            decisions = block.transactions[count_plain(block.transactions) :]
+            declined = sum(decode_stored(raw).verdict != ACCEPTED for raw in decisions)
+            self._count(len(decisions), declined)
             return transaction_ids(block.transactions), states_in(block.transactions)
         changes = self._blocks.popleft().changes
+        if changes.decisions:
+            self._count(len(changes.decisions), changes.declined)
         if not self._blocks:
             self._clear()
             return changes.ids, changes.states
@@ -132,6 +145,10 @@ class Tail:
             if self._accounts[name] is state:
                 del self._accounts[name]
         return changes.ids, changes.states
+
+    def _count(self, operations: int, declined: int) -> None:
+        self.applied_operations["accepted"] += operations - declined
+        self.applied_operations["declined"] += declined
 
     def _clear(self) -> None:
         self._blocks.clear()

@@ -264,6 +264,7 @@ class MemberBooks:
         )
         self.signatures = SignatureChecks(raft.appends.cluster_id)
         self._tail = Tail(raft.log, self.applied)
+        self.applied_operations = self._tail.applied_operations
         self._expired_through = b""
         """The key of the last hold that this leader has tried to expire."""
         self._next_holds: list[bytes] | None = None

@@ -162,6 +162,8 @@ def node_metrics(
         "commit_index": raft.log.commit_index,
         "applied_index": replica.applied_index,
         "transactions_applied_total": replica.transactions_applied,
+        "operations_accepted_total": replica.books.applied_operations["accepted"],
+        "operations_declined_total": replica.books.applied_operations["declined"],
         "blocks_sealed_total": replica.blocks_sealed,
         "transactions_queued": replica.load.queued,
         "transactions_waiting": replica.load.waiting,

@@ -117,6 +117,22 @@ def test_a_decline_is_final_after_a_deposit_and_a_restart(bank):
     assert bank.decide(pay("ada", "shop", "5.00", key="order")) == ["insufficient_funds"]
 
 
+def test_members_count_each_applied_operation_once(bank):
+    declined = pay("ada", "shop", "500", key="order")
+    bank.flush()
+    bank.decide(pay("bank", "ada", "100"), declined, pay("ada", "shop", "1"))
+    bank.decide(declined)
+    bank.submit(bank.leader, transaction(1))
+    bank.run_for(200_000)
+    for replica in bank.running:
+        assert {"accepted": 5, "declined": 1} == replica.books.applied_operations
+    follower = bank.followers()[0].raft.member
+    bank.crash(follower)
+    bank.start(follower)  # it applies the unindexed blocks again, from its disk
+    bank.run_for(SECOND_US)
+    assert {"accepted": 2, "declined": 1} == bank.hosts[follower].replica.books.applied_operations
+
+
 def test_a_truncated_deposit_cannot_be_spent(bank):
     old = bank.leader
     bank.isolate(old.raft.member)
