@@ -159,15 +159,15 @@ HEAD_TYPE: Final = "text/plain; charset=utf-8"
 _MAX_SIZE: Final = (1 << 63) - 1
 _HOW: Final = "Defaults to all applied blocks. The node waits if it has applied fewer"
 _SIZE: Final = IntParam("size", 1, _MAX_SIZE, None, f"The number of blocks to cover. {_HOW}")
-_SIGNED_BY: Final = ChoiceParam(
-    "signed_by",
+_QUORUM: Final = ChoiceParam(
+    "quorum",
     ("node", "majority"),
     "`majority` adds the signature of every voter that responds, and fails without a majority",
 )
-HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _SIGNED_BY, *WITNESS_PARAMETERS, TIMEOUT)
+HEAD_PARAMETERS: Final[tuple[Parameter, ...]] = (_SIZE, _QUORUM, *WITNESS_PARAMETERS, TIMEOUT)
 PROOF_PARAMETERS: Final[tuple[Parameter, ...]] = (
     _SIZE,
-    _SIGNED_BY,
+    _QUORUM,
     *WITNESS_PARAMETERS,
     *READ_PARAMETERS,
 )
@@ -607,7 +607,7 @@ async def proof_reply(
 def _cosigning_timeout(request: ApiRequest) -> float | None:
     """Return how long to wait for a majority's signatures, or None if they are not requested."""
     query = request.query
-    return query.integer("timeout_ms") / 1000 if query.choice("signed_by") == "majority" else None
+    return query.integer("timeout_ms") / 1000 if query.choice("quorum") == "majority" else None
 
 
 async def find_provable(

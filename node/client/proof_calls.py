@@ -163,7 +163,7 @@ def policy_parameters(policy: Policy | None) -> dict[str, str]:
     if policy is None:
         return {}
     ids = ",".join(one.id.hex() for one in policy.witnesses) or None
-    return _given(signed_by="majority", witnesses=policy.witness_threshold, witness_ids=ids)
+    return _given(quorum="majority", witnesses=policy.witness_threshold, witness_ids=ids)
 
 
 def _given(**parameters: object) -> dict[str, str]:

@@ -25,7 +25,7 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
   const [accepted, setAccepted] = useState(known?.accepted ?? "");
   const recoveries = accepted.match(/[^\s,]+/g) ?? [];
   const policy = needsMajority ? { accepted_recoveries: recoveries } : null;
-  const fetchProof = () => read(policy ? { signed_by: "majority" } : {});
+  const fetchProof = () => read(policy ? { quorum: "majority" } : {});
   const flags = policy ? ["--majority", ...recoveries.filter((one) => CLUSTER_ID.test(one)).map((one) => `--accept-recovery ${one}`)] : [];
   const canCheck = Boolean(globalThis.crypto?.subtle);
   const command = [`bitnexus proof verify ${file} --cluster-id ${clusterId || "CLUSTER-ID"}`, ...flags].join(" ");

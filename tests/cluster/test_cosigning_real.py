@@ -133,7 +133,7 @@ async def test_a_missing_majority_is_named_and_a_recovery_must_be_accepted(tmp_p
         assert 2 == len(parse_head(note).signatures)
         await town.stop("node3")
         async with served(node) as (_, url), httpx.AsyncClient(trust_env=False) as http:
-            path = f"{url}/api/v1/ledger/head?signed_by=majority&size="
+            path = f"{url}/api/v1/ledger/head?quorum=majority&size="
             assert note == (await http.get(f"{path}{size}")).text  # from the cache
             problem = (await http.get(f"{path}{size - 1}")).json()
         assert (503, "urn:bitnexus:problem:no-majority") == (problem["status"], problem["type"])
