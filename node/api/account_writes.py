@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 import msgspec
 
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.accounts.signatures import maybe_signed
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.account_rights import require_rights
 from bitnexus.node.api.account_shapes import FailedTransfer, TransferResults
@@ -124,14 +125,15 @@ async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
 
 def read_plain_transfers(node: Node, bodies: Sequence[bytes]) -> list[bytes] | None:
     """Encode the transfers of unscoped tokens. Return None if any needs `record_transfer`."""
-    if node.chain_format < ACCOUNTS_FORMAT or any(map(_may_be_signed, bodies)):
+    if node.chain_format < ACCOUNTS_FORMAT:
         return None
     try:
-        return read_simple_singles(bodies) or [
+        raws = read_simple_singles(bodies) or [
             read_operation(body, NewTransfer, encode_transfer).raw for body in bodies
         ]
     except ProblemError:
         return None
+    return None if maybe_signed(raws) else raws  # only `Node.submit` verifies signatures
 
 
 def transfer_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
@@ -205,8 +207,3 @@ def _batch_result(outcome: Outcome, scope: Scope) -> msgspec.Raw:
         return encoded(FailedTransfer(id=uuid_text(outcome.id), status="failed", problem=problem))
     assert isinstance(outcome, Decided), "a committed operation has a decision"
     return encoded(transfer_view(Recorded.of(outcome), scope))
-
-
-def _may_be_signed(body: bytes) -> bool:
-    """Return False if a body has no field `signatures`, even with an escaped name."""
-    return b"signatures" in body or b"\\u00" in body
