@@ -648,7 +648,7 @@ class Node(AccountMethods):
             seeds_index=self._bootstrap.seeds_index,
             decoding=lambda: self.decoding,
             read_row=lambda place: self._queries.stored_transaction(place),  # noqa: PLW0108 - set below
-            read_body=lambda index: self._queries.stored_transactions(index),  # noqa: PLW0108 - same
+            read_body=lambda index: self._queries.stored_transactions(index),  # noqa: PLW0108 - set below
         )
         self._disk_space = ChainDiskSpace(self._chain, config)
         self._loop = MemberLoop(
