@@ -19,7 +19,7 @@ from bitnexus.consensus.accounts.results import (
 )
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.block import InvalidBlockError, Rule
-from bitnexus.consensus.decisions import ACCEPTED, decode_stored
+from bitnexus.consensus.decisions import ACCEPTED, decode_stored, has_decisions
 from bitnexus.consensus.fast_codec import are_plain
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import check_transaction, transaction_ids
@@ -130,6 +130,8 @@ class Tail:
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
+            if not has_decisions(block.transactions):
+                return transaction_ids(block.transactions), {}
             decisions = block.transactions[count_plain(block.transactions) :]
             declined = sum(decode_stored(raw).verdict != ACCEPTED for raw in decisions)
             self._count(len(decisions), declined)
