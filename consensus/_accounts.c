@@ -629,7 +629,7 @@ size_t ledger_post_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t
     return writer.is_full ? 0 : done;
 }
 
-/* Merkle roots (`leaves_of` in `consensus/decisions.py`) */
+/* Merkle roots (`leaves_of` in `consensus/leaves.py`) */
 
 static int is_decision(Text raw)
 {

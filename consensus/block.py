@@ -16,7 +16,8 @@ import msgspec
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
-from bitnexus.consensus.decisions import SALT_BYTES, root_of_block
+from bitnexus.consensus.decisions import SALT_BYTES
+from bitnexus.consensus.leaves import root_of_block
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
 from bitnexus.consensus.payload import (
     DECODE_ERRORS,

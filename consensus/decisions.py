@@ -1,4 +1,4 @@
-"""The stored form of a decision, and the Merkle leaves of a block's transactions.
+"""The stored form of a decision.
 
 A block holds plain records, followed by decisions. A decision is msgpack `[id, verdict, parts]`.
 Each part is a 16-byte salt followed by data: first the operation, then each result. The decision's
@@ -9,15 +9,11 @@ other parts. The header is the same as in format 1, so proofs of plain records d
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from bitnexus.consensus.compiled import LIBRARY, hash_decisions
-from bitnexus.consensus.hashing import leaf_hashes
-from bitnexus.consensus.merkle import transactions_root
-from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, InvalidTransactionError
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
 
 if TYPE_CHECKING:
@@ -76,31 +72,3 @@ def records_request(stored: bytes, request: bytes) -> bool:
 def operations_in(decisions: Sequence[bytes]) -> tuple[bytes, ...]:
     """Return the operation that each verified decision records."""
     return tuple([one.parts[0][SALT_BYTES:] for one in map(_DECODER.decode, decisions)])
-
-
-def root_of_block(transactions: Sequence[bytes]) -> bytes:
-    """Return the Merkle root of the leaves of a block's transactions. Raises like `leaves_of`."""
-    root = None
-    if LIBRARY is not None and has_decisions(transactions):
-        root = hash_decisions(LIBRARY, transactions)
-    return root or transactions_root(leaves_of(transactions))
-
-
-def leaves_of(transactions: Sequence[bytes]) -> Sequence[bytes]:
-    """Return the unhashed Merkle leaf of each transaction.
-
-    Raises InvalidTransactionError unless every decision is canonically encoded, so the leaves
-    determine every byte of the transactions.
-    """
-    if min(transactions, default=RECORD_MARK) >= RECORD_MARK:
-        return transactions
-    positions = [position for position, raw in enumerate(transactions) if is_decision(raw)]
-    decisions = [decode_stored(transactions[position]) for position in positions]
-    hashes = iter(leaf_hashes([part for decision in decisions for part in decision.parts]))
-    leaves = list(transactions)
-    for position, decision in zip(positions, decisions, strict=True):
-        if ENCODER.encode(decision) != transactions[position]:
-            raise InvalidTransactionError("decision", "is not in its canonical encoding")
-        hidden = list(islice(hashes, len(decision.parts)))
-        leaves[position] = ENCODER.encode((decision.id, decision.verdict, hidden))
-    return leaves

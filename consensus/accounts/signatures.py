@@ -11,8 +11,6 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from nacl.bindings import crypto_sign_open
-from nacl.exceptions import BadSignatureError
 
 from bitnexus.consensus.accounts.operations import Record, Signature, check_operation
 from bitnexus.consensus.decisions import (
@@ -87,12 +85,15 @@ def with_signatures(raw: bytes, signatures: Iterable[Signature]) -> bytes:
 
 def verify_signatures(cluster_id: bytes, raw: bytes) -> int:
     """Verify a transaction's signatures and count them. Raises InvalidTransactionError."""
+    import nacl.bindings  # slow to import, and most clients never need it
+    import nacl.exceptions
+
     envelope = _decode(raw)
     message = _message(cluster_id, envelope)
     for one in envelope.signatures:
         try:
-            crypto_sign_open(one.signature + message, one.key)
-        except BadSignatureError:
+            nacl.bindings.crypto_sign_open(one.signature + message, one.key)
+        except nacl.exceptions.BadSignatureError:
             detail = (
                 f"the signature of key {one.key.hex()} is not valid for this content in cluster "
                 f"{cluster_id.hex()}"

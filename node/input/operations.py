@@ -14,7 +14,6 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import msgspec
-from nacl.bindings import crypto_core_ed25519_is_valid_point
 
 from bitnexus.consensus.accounts.amounts import (
     MAX_DIGITS,
@@ -233,6 +232,8 @@ def amount_text(field: str, amount: object) -> str:
 
 def public_key(field: str, key: object) -> bytes:
     """Convert an Ed25519 public key. Rejects most mistyped keys, which could lock an account."""
+    from nacl.bindings import crypto_core_ed25519_is_valid_point
+
     try:
         raw = bytes.fromhex(key) if isinstance(key, str) else key
     except ValueError:

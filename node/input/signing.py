@@ -10,8 +10,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias
 
-from nacl.signing import SigningKey
-
 from bitnexus.consensus.accounts.operations import SIGNATURE_BYTES, Signature
 from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes, with_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
@@ -60,6 +58,8 @@ class FileSigner:
             raise ValueError(f"{file} is not an unencrypted Ed25519 private key in PKCS#8 PEM")
         if os.name == "posix" and mode & stat.S_IRWXO:
             raise ValueError(f"{file} is accessible to all users: run chmod 600 on it")
+        from nacl.signing import SigningKey
+
         self._key = SigningKey(der[-_SEED_BYTES:])
         self.public_key = bytes(self._key.verify_key).hex()
 

@@ -23,7 +23,7 @@ from bitnexus.consensus.block import (
     check_content,
     is_format_switch,
 )
-from bitnexus.consensus.decisions import leaves_of
+from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.api.serializers import time_text

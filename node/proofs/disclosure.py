@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.operations import Transfer, decode_operation
 from bitnexus.consensus.accounts.results import AccountState, DeclineFacts, decode_result
-from bitnexus.consensus.decisions import SALT_BYTES, decode_stored, leaves_of
+from bitnexus.consensus.decisions import SALT_BYTES, decode_stored
 from bitnexus.consensus.hashing import leaf_hashes, parents_of
+from bitnexus.consensus.leaves import leaves_of
 from bitnexus.node.proofs.shapes import Disclosure
 
 if TYPE_CHECKING:

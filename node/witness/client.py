@@ -9,13 +9,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, urlsplit
 
-import httptools
-
 from bitnexus.node import VERSION
 from bitnexus.node.config import NODE_FILE, ConfigError
 from bitnexus.node.input.signing import FileSigner
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, parse_vkey
-from bitnexus.node.witness.messages import Message
 from bitnexus.node.witness.protocol import ADD_CHECKPOINT
 
 if TYPE_CHECKING:
@@ -54,6 +51,10 @@ class WitnessClient:
             raise WitnessError(f"the request to {self.url.geturl()} failed: {error}") from error
 
     async def _post(self, body: bytes) -> tuple[int, str]:
+        import httptools  # a starting node loads it later, while its index process starts
+
+        from bitnexus.node.witness.messages import Message
+
         head = (
             f"POST {self.url.path}{ADD_CHECKPOINT} HTTP/1.1\r\nhost: {self.url.netloc}\r\n"
             f"user-agent: bitnexus/{VERSION}\r\ncontent-length: {len(body)}\r\n"

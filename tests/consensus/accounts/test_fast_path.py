@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from bitnexus.consensus import decisions
 from bitnexus.consensus.accounts import blocks, fast_path
 from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
 from bitnexus.consensus.accounts.operations import (
@@ -22,6 +21,7 @@ from bitnexus.consensus.accounts.results import AccountState, encode_result
 from bitnexus.consensus.accounts.signatures import with_signatures
 from bitnexus.consensus.block import InvalidBlockError, encode_transaction
 from bitnexus.consensus.compiled import LIBRARY, hash_decisions
+from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
 from bitnexus.node.input.operations import (
@@ -219,7 +219,7 @@ def test_both_ways_compute_the_same_root(seed):
     for _ in range(100):
         some = [*random.sample(transactions, 2), mutated(random, random.choice(transactions))]
         if (root := hash_decisions(LIBRARY, some)) is not None:
-            assert transactions_root(decisions.leaves_of(some)) == root
+            assert transactions_root(leaves_of(some)) == root
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -18,7 +18,7 @@ import msgspec
 from bitnexus.consensus.accounts.blocks import BlockState, decide_block
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.block import Sealer, tip_after, transaction_id
-from bitnexus.consensus.decisions import leaves_of
+from bitnexus.consensus.leaves import leaves_of
 from bitnexus.node.input.operations import (
     conditional_record,
     follow_up_operation,
