@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
 TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"
 STATEMENT_ROWS: Final = 10
-_NAME: Final = "account-%07d"
-_TRANSFER: Final = f'{{"from":"{_NAME}","to":"{_NAME}","amount":"%02d.%02d","currency":"EUR"}}'
+NAME: Final = "account-%07d"
+_TRANSFER: Final = f'{{"from":"{NAME}","to":"{NAME}","amount":"%02d.%02d","currency":"EUR"}}'
 _NAMES: Final = 10**7
 _CENTS: Final = 10**4
 """The limits of the numbers in `_TRANSFER`."""
-_FLOOR: Final = "-10000000000"
+FLOOR: Final = "-10000000000"
 _OPENERS: Final = 128
 _READ_BYTES: Final = 4096
 _SKEW: Final = 6
@@ -66,7 +66,7 @@ end
 async def open_accounts(stage: Stage) -> None:
     """Open the stage's accounts, unless they are open. This switches the chain's format."""
     if not stage.has_accounts:
-        await open_each(stage, ({"account": _NAME % number} for number in range(stage.accounts)))
+        await open_each(stage, ({"account": NAME % number} for number in range(stage.accounts)))
         stage.has_accounts = True
 
 
@@ -85,7 +85,7 @@ async def _open_in_turn(url: str, accounts: Iterator[dict[str, object]]) -> None
     reader, writer = await asyncio.open_connection(server.hostname, server.port)
     try:
         for fields in accounts:
-            body = fields | {"currency": "EUR", "floor": _FLOOR}
+            body = fields | {"currency": "EUR", "floor": FLOOR}
             writer.write(make_post(url, json.dumps(body).encode()))
             data = b""
             while (found := split_response(data)) is None:
@@ -129,4 +129,4 @@ def read_requests(url: str, accounts: int, suffix: str) -> Iterator[bytes]:
     """Yield requests that read a random account's path, followed by `suffix`."""
     random = np.random.default_rng()
     for _ in count():
-        yield make_get(f"{url}{ACCOUNTS_PATH}/{_NAME % random.integers(accounts)}{suffix}")
+        yield make_get(f"{url}{ACCOUNTS_PATH}/{NAME % random.integers(accounts)}{suffix}")

@@ -73,8 +73,9 @@ def test_a_ledger_of_many_accounts_is_compared_with_a_small_ledger() -> None:
     result = run("bench", "accounts", *sizes, "--json")
 
     assert ExitCode.OK == result.code, result.stderr
-    cold = [one for one in result.document["figures"] if one["workload"] == Workload.TRANSFER_COLD]
-    assert {LEDGER, "small ledger"} == {one["subject"] for one in cold if one["value"] > 0}
+    for workload in (Workload.TRANSFER_COLD, Workload.PAST_BALANCE, Workload.RECOVERY):
+        own = [one for one in result.document["figures"] if one["workload"] == workload]
+        assert {LEDGER, "small ledger"} == {one["subject"] for one in own}
 
 
 @pytest.mark.cluster

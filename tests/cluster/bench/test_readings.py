@@ -15,6 +15,7 @@ from bitnexus.cluster.bench.connection import Response, make_post, split_respons
 from bitnexus.cluster.bench.figures import BenchError, Measure, Skipped, Workload
 from bitnexus.cluster.bench.limits import measure_limits
 from bitnexus.cluster.bench.machine import describe_machine, describe_versions, find_file_system
+from bitnexus.cluster.bench.many_accounts import OWN_WORKLOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import (
     cpu_s,
@@ -129,7 +130,7 @@ async def test_failed_workload_is_reported_and_the_run_goes_on(
 
 def test_every_workload_of_ours_is_measured_somewhere() -> None:
     """Each in one place alone."""
-    places = [*run._ON_THREE_NODES, *run._ON_CLUSTERS_OF_THEIR_OWN, set(run._LIMITS)]
+    places = [*run._ON_THREE_NODES, *run._ON_CLUSTERS_OF_THEIR_OWN, set(run._LIMITS), OWN_WORKLOADS]
 
     assert frozenset(Workload) == frozenset().union(*places)
     assert len(Workload) == sum(len(place) for place in places)

@@ -1,0 +1,148 @@
+"""Writes accounts and transfers directly into the data directories of a stopped cluster.
+
+One process decides and seals each block with a member's key, as that member would as the leader.
+This is several times faster than sending the same operations to three running nodes.
+"""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack, closing
+from itertools import chain, islice
+from multiprocessing import get_context
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bench.bank import FLOOR, NAME
+from bitnexus.cluster.bench.figures import BenchError
+from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.consensus.accounts.blocks import decide_block
+from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
+from bitnexus.consensus.accounts.results import decode_account
+from bitnexus.consensus.block import FORMAT_VERSION, Sealer, tip_after
+from bitnexus.consensus.ready import HardState
+from bitnexus.node.config import CHAIN_DIRECTORY, IDENTITY_FILE
+from bitnexus.node.identity import load_identity
+from bitnexus.node.index.batches import apply_through
+from bitnexus.node.index.stored import open_index
+from bitnexus.node.input.operations import open_operation, simple_postings, transfer_operation
+from bitnexus.node.input.uuid7 import new_transaction_ids
+from bitnexus.storage.chain.store import ChainStore
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from bitnexus.consensus.accounts.results import AccountState
+    from bitnexus.consensus.block import Block, Tip
+
+BUSY: Final = "account-busy"
+"""The account whose number of entries is chosen."""
+_BLOCKS_PER_SAVE: Final = 50
+_ID: Final = b"an id of 16 byte"
+
+
+def prefill(data_dirs: Sequence[Path], *, accounts: int, transfers: int, busy: int) -> None:
+    """Open the accounts, record the transfers and index both. Raises BenchError.
+
+    `busy` of the transfers credit the account `BUSY`. All other accounts are chosen at random.
+    """
+    with ExitStack() as stack:
+        stores = [
+            stack.enter_context(closing(ChainStore.open(one / CHAIN_DIRECTORY, cache_bytes=0)))
+            for one in data_dirs
+        ]
+        key = load_identity(data_dirs[0] / IDENTITY_FILE).signing_key
+        newest = max(stores, key=lambda store: store.last_index)
+        term = max(store.hard_state.term for store in stores) + 1
+        for store in stores:
+            missing = range(store.last_index + 1, newest.last_index + 1)
+            blocks = list(map(newest.block, missing))
+            store.save(hard_state=HardState(term), truncate_from=None, blocks=blocks)
+        names = chain([BUSY], (NAME % number for number in range(accounts)))
+        openings = (open_operation(name, currency="EUR", floor=FLOOR) for name in names)
+        leader = _Leader(Sealer(key, newest.cluster_id, Random()), newest.tip(newest.last_index))
+        sealed = leader.blocks(term, openings, _transfers(accounts, transfers, busy))
+        while blocks := list(islice(sealed, _BLOCKS_PER_SAVE)):
+            hard_state = HardState(term, commit_index=blocks[-1].index)
+            for store in stores:
+                store.save(hard_state=hard_state, truncate_from=None, blocks=blocks)
+    with ProcessPoolExecutor(len(data_dirs), get_context("spawn")) as pool:
+        list(pool.map(_index, data_dirs))
+
+
+def _transfers(accounts: int, count: int, busy: int) -> Iterator[bytes]:
+    """Yield encoded transfers. Filling in a template is ten times faster than encoding."""
+    source, target = (NAME % 1).encode(), (NAME % 2).encode()
+
+    def template(credited: str) -> bytes:
+        postings = simple_postings(source.decode(), credited, "12.34", "EUR")
+        raw = transfer_operation(postings, operation_id=_ID).replace(_ID, b"%b")
+        return raw.replace(source, NAME.encode()).replace(target, NAME.encode())
+
+    to_any, to_busy = template(target.decode()), template(BUSY)
+    random, step = Random(1).random, max(1, count // max(1, busy))
+    ids = chain.from_iterable(new_transaction_ids(BATCH) for _ in range(0, count, BATCH))
+    for number, transfer_id in enumerate(islice(ids, count)):
+        debited = int(random() * accounts)
+        if number < busy * step and number % step == 0:
+            yield to_busy % (transfer_id, debited, debited)
+        else:
+            credited = (debited + 1 + int(random() * (accounts - 1))) % accounts
+            yield to_any % (transfer_id, debited, debited, credited)
+
+
+class _Leader:
+    """Seals blocks, and serves as the `Books` of a ledger that has only openings and transfers."""
+
+    def __init__(self, sealer: Sealer, tip: Tip) -> None:
+        self._sealer = sealer
+        self._tip = tip
+        self._states: dict[str, bytes] = {}
+
+    def blocks(self, term: int, *loads: Iterator[bytes]) -> Iterator[Block]:
+        """Yield the format switch, and then blocks with the operations of each load."""
+        yield self._seal(term, (), ACCOUNTS_FORMAT)
+        for load in loads:
+            while operations := list(islice(load, BATCH)):
+                changes = decide_block(
+                    operations,
+                    self,
+                    timestamp_us=self._tip.timestamp_us,
+                    due_holds=(),
+                    salts=self._sealer.salts(self._tip, term),
+                    cache=lambda names: list(map(self._states.get, names)),
+                )
+                assert len(changes.decisions) == len(operations), "a batch fits in a block"
+                self._states.update(changes.states)
+                yield self._seal(term, tuple(changes.decisions.values()), FORMAT_VERSION)
+
+    def _seal(self, term: int, transactions: Sequence[bytes], version: int) -> Block:
+        wall_us = time.time_ns() // 1_000
+        block = self._sealer.seal(
+            self._tip, term=term, transactions=transactions, wall_us=wall_us, version=version
+        )
+        self._tip = tip_after(self._tip, block)
+        return block
+
+    def account(self, name: str) -> AccountState | None:
+        state = self._states.get(name)
+        return None if state is None else decode_account(state)
+
+    def decision(self, _key: object, /) -> None:
+        """No operation refers to an earlier transaction."""
+
+    status_change = last_record = decision
+
+
+def _index(data_dir: Path) -> None:
+    def report(event: str, _index: int, text: str) -> None:
+        if event != "applied":
+            raise BenchError(f"{data_dir}: indexing failed: {text}")
+
+    with (
+        closing(ChainStore.open(data_dir / CHAIN_DIRECTORY, readonly=True)) as store,
+        closing(open_index(data_dir, cluster_id=store.cluster_id, readonly=False)) as index,
+    ):
+        apply_through(store, index, store.last_index, report=report)
