@@ -44,6 +44,7 @@ _LIMITS: Final = (
     Workload.LMDB_3,
     Workload.ZEROMQ,
     Workload.SHA256,
+    Workload.ED25519,
     Workload.HTTP_ECHO,
 )
 _ON_CLUSTERS_OF_THEIR_OWN: Final = (
