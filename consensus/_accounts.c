@@ -30,7 +30,7 @@ int ledger_hash_slices(const uint8_t *bytes, const uint32_t (*borders)[2], size_
  * function in the library change. */
 int ledger_interface_version(void)
 {
-    return 4;
+    return 5;
 }
 
 /* Reading */
@@ -902,6 +902,38 @@ int ledger_convert_requests(const uint8_t *bytes, const uint32_t *sizes, size_t 
     }
     end_length(list, ARRAY_32, done);
     *output_size = (size_t)(writer.at - output);
+    return !writer.is_full;
+}
+
+/* Write a map from each name to the account's encoded state, as `states_in` returns it. A later
+ * state replaces an earlier state. Returns 0 if a decision is too large for `read_decision`. */
+int ledger_list_states(const uint8_t *bytes, const uint32_t *sizes, size_t count, uint8_t *states,
+                       size_t *states_size)
+{
+    enum { MAP_32 = 0xdf };
+    Writer writer = {states, states + *states_size, 0};
+    Writer header = begin_length(&writer);
+    size_t listed = 0;
+    for (size_t i = 0; i < count; i++) {
+        Decision decision;
+        if (!read_decision(next_input(&bytes, sizes[i]), &decision))
+            return 0;
+        for (size_t part = 1; part < decision.count; part++) {
+            const Text state = unsalted(decision.parts[part]);
+            Reader reader = reader_of(state);
+            Text name;
+            if (!SKIP(&reader, ACCOUNT_STATE) && !SKIP(&reader, ACCOUNT_STATE_WITH_SIGNERS))
+                continue;
+            if (!read_name(&reader, &name, MAX_USER_ID))
+                return 0;
+            write_optional(&writer, name);
+            write_number(&writer, BIN_32, 4, state.size);
+            write_text(&writer, state);
+            listed++;
+        }
+    }
+    end_length(header, MAP_32, listed);
+    *states_size = (size_t)(writer.at - states);
     return !writer.is_full;
 }
 

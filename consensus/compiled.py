@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-INTERFACE_VERSION: Final = 4
+INTERFACE_VERSION: Final = 5
 """The required `ledger_interface_version()`. A stale build may export the same function names."""
 _HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16
@@ -47,6 +47,7 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_hash_decisions.argtypes = (*messages, size, data)
         library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *output)
         library.ledger_post_transfers.argtypes = (*messages, *accounts, data, size, *output)
+        library.ledger_list_states.argtypes = (*messages, *output)
         library.ledger_list_subjects.argtypes = (*messages, data, *output)
         library.ledger_convert_requests.argtypes = (*messages, ctypes.c_int, data, size, *output)
         library.ledger_describe_transfers.argtypes = (*messages, data, data, data, *output)
@@ -123,6 +124,13 @@ def list_subjects(library: ctypes.CDLL, decisions: Sequence[bytes]) -> tuple[byt
     subjects = Output(len(inputs[0]))
     library.ledger_list_subjects(*inputs, counts, *subjects.arguments)
     return bytes(subjects.written), counts.raw
+
+
+def list_states(library: ctypes.CDLL, decisions: Sequence[bytes]) -> memoryview | None:
+    """Return a msgpack map of the accounts' final states, or None if Python must list them."""
+    inputs = packed(decisions)
+    states = Output(len(inputs[0]))
+    return states.written if library.ledger_list_states(*inputs, *states.arguments) else None
 
 
 def hash_slices(library: ctypes.CDLL, joined: bytes, borders: bytes) -> bytes:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from enum import StrEnum, unique
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -26,10 +25,10 @@ from bitnexus.consensus.accounts.operations import (
     Void,
     decode_operation,
 )
+from bitnexus.consensus.compiled import LIBRARY, list_states
 from bitnexus.consensus.decisions import (
     ACCEPTED,
     SALT_BYTES,
-    StoredDecision,
     decode_stored,
     has_decisions,
     is_decision,
@@ -133,9 +132,8 @@ class _Named(msgspec.Struct, array_like=True, gc=False, tag=1):
     name: str
 
 
-_NAMES_DECODER: Final = msgspec.msgpack.Decoder(list[_Named])
-_PARTS_DECODER: Final = msgspec.msgpack.Decoder(list[StoredDecision])
-_NAME: Final = attrgetter("name")
+_NAME_DECODER: Final = msgspec.msgpack.Decoder(_Named)
+_STATES_DECODER: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 _ACCOUNT_START: Final = b"\x9b\x01", b"\x9d\x01"
 """The msgpack header and the tag of an `AccountState`, without and with signers."""
 
@@ -261,18 +259,16 @@ def decisions_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, Decision]
 
 def states_in(transactions: Sequence[bytes]) -> dict[str, bytes]:
     """Return the encoded final state of each account that a verified block changes."""
+    decisions = transactions[count_plain(transactions) :]
+    if LIBRARY is not None and decisions and (listed := list_states(LIBRARY, decisions)):
+        return _STATES_DECODER.decode(listed)
     states = [
         part[SALT_BYTES:]
-        for decision in _PARTS_DECODER.decode(_as_array(transactions[count_plain(transactions) :]))
-        for part in decision.parts
+        for raw in decisions
+        for part in decode_stored(raw).parts
         if part.startswith(_ACCOUNT_START, SALT_BYTES)
     ]
-    return dict(zip(map(_NAME, _NAMES_DECODER.decode(_as_array(states))), states, strict=True))
-
-
-def _as_array(items: Sequence[bytes]) -> bytes:
-    """Join msgpack values into an array, because one call decodes it much faster."""
-    return b"".join([b"\xdd", len(items).to_bytes(4), *items])
+    return {_NAME_DECODER.decode(state).name: state for state in states}
 
 
 def records_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:

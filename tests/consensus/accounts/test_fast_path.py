@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from bitnexus.consensus.accounts import blocks, fast_path
+from bitnexus.consensus.accounts import blocks, fast_path, results
 from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
 from bitnexus.consensus.accounts.operations import (
     Posting,
@@ -20,7 +20,7 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.accounts.results import AccountState, encode_result
 from bitnexus.consensus.accounts.signatures import with_signatures
 from bitnexus.consensus.block import InvalidBlockError, encode_transaction
-from bitnexus.consensus.compiled import LIBRARY, hash_decisions
+from bitnexus.consensus.compiled import LIBRARY, hash_decisions, list_states
 from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
@@ -232,11 +232,13 @@ def test_both_ways_index_the_same(seed, monkeypatch):
     def indexed():
         read = records.records_of(chain)
         columns = read.id_records.tolist(), read.user_records.tolist()
-        return read.ids, columns, read.names, read.holds, list(map(listings_of, bodies))
+        states = list(map(results.states_in, bodies))
+        return read.ids, columns, read.names, read.holds, list(map(listings_of, bodies)), states
 
     compiled = indexed()
     monkeypatch.setattr(subjects, "LIBRARY", None)
     monkeypatch.setattr(records, "LIBRARY", None)
+    monkeypatch.setattr(results, "LIBRARY", None)
     assert indexed() == compiled
 
 
@@ -265,3 +267,4 @@ def test_simple_transfers_bypass_python_and_fill_a_block_with_distinct_salts(mon
     assert len(salts) == 3 * len(transactions)
     assert hash_decisions(LIBRARY, transactions) is not None
     assert set(subjects.transfer_subjects(transactions)[1]) == {2}
+    assert list_states(LIBRARY, transactions) is not None
