@@ -64,6 +64,9 @@ _MAX_SCAN_CREDIT: Final = 50_000
 SCANNED_PER_PUMP: Final = 3_000
 _SCANNED_PER_BLOCK: Final = 25
 """The number of transactions that take as long to scan as an empty block."""
+_SCANNED_PER_FIND: Final = 10
+"""A scan that finds an account in fewer transactions than this takes precedence over reads."""
+_PUMPS_PER_RETRY: Final = 12
 LONG_CHAIN_BLOCKS: Final = 1_000
 """With this many blocks, the scan begins after a restart without waiting for a read."""
 
@@ -101,6 +104,8 @@ class IndexedBooks:
         self._unscanned: int | None = log.applied_index
         """The cache has every account that changed after this block. None after an eviction."""
         self._scan_credit = _MAX_SCAN_CREDIT if log.applied_index >= LONG_CHAIN_BLOCKS else 0
+        self._pauses = 0
+        """The number of pumps that postponed work leaves to a scan that finds many accounts."""
         self._found: dict[str | bytes, bytes | None] = {}
         """The transactions read since the last applied block, so that postponed work advances."""
 
@@ -183,7 +188,7 @@ class IndexedBooks:
     def scan(self) -> None:
         """Cache the accounts of the newest blocks not yet scanned. Raises DamagedBlockError.
 
-        While the scan finds many accounts, it takes most of the budget from the slower reads.
+        While the scan finds many accounts, postponed work is retried only in every few pumps.
         """
         scanned, known = 0, len(self._accounts)
         while scanned < SCANNED_PER_PUMP and self.is_scanning:
@@ -195,7 +200,8 @@ class IndexedBooks:
             cost = _SCANNED_PER_BLOCK + len(transactions)
             scanned += cost
             self._scan_credit = min(credit - cost + added * SCANNED_PER_READ, _MAX_SCAN_CREDIT)
-        self.budget -= min((len(self._accounts) - known) // 10, self.budget * 9 // 10)
+        if self._pauses and (len(self._accounts) - known) * _SCANNED_PER_FIND > scanned:
+            self._pauses, self.budget = self._pauses - 1, 0
 
     @property
     def _has_all_accounts(self) -> bool:
@@ -223,6 +229,7 @@ class IndexedBooks:
         """Return the newest transaction of a subject, or the transaction with an id."""
         if key not in self._found:
             if self.budget <= 0:
+                self._pauses = _PUMPS_PER_RETRY - 1
                 raise _BudgetSpentError
             self.budget -= 1
             if isinstance(key, bytes):
