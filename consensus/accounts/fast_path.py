@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.compiled import LIBRARY, Output, packed
+from bitnexus.consensus.accounts.results import count_plain, states_in
+from bitnexus.consensus.compiled import LIBRARY, Output, list_states, packed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -32,6 +33,7 @@ _GROWTH_BYTES: Final = 128
 """An upper bound on the bytes that a posting adds to an output, in addition to its old state."""
 _NAMES: Final = msgspec.msgpack.Decoder(list[str])
 _OPERATIONS: Final = msgspec.msgpack.Decoder(list[bytes])
+_STATES: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 _POSTED: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[bytes]])
 _DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[bytes | tuple[Any, bytes] | None])
 
@@ -138,6 +140,13 @@ def describe_transfers(
     ):
         return [None] * len(decisions)
     return _DESCRIPTIONS.decode(output.written)
+
+
+def final_states(transactions: Sequence[bytes]) -> dict[str, bytes]:
+    """Return `results.states_in`, computed by the library if possible."""
+    decisions = transactions[count_plain(transactions) :]
+    listed = list_states(LIBRARY, decisions) if LIBRARY is not None and decisions else None
+    return states_in(decisions) if listed is None else _STATES.decode(listed)
 
 
 def _scan(inputs: tuple[bytes, bytes, int], *, are_decided: bool) -> tuple[int, list[str]]:

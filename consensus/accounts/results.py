@@ -25,7 +25,6 @@ from bitnexus.consensus.accounts.operations import (
     Void,
     decode_operation,
 )
-from bitnexus.consensus.compiled import LIBRARY, list_states
 from bitnexus.consensus.decisions import (
     ACCEPTED,
     SALT_BYTES,
@@ -133,7 +132,6 @@ class _Named(msgspec.Struct, array_like=True, gc=False, tag=1):
 
 
 _NAME_DECODER: Final = msgspec.msgpack.Decoder(_Named)
-_STATES_DECODER: Final = msgspec.msgpack.Decoder(dict[str, bytes])
 _ACCOUNT_START: Final = b"\x9b\x01", b"\x9d\x01"
 """The msgpack header and the tag of an `AccountState`, without and with signers."""
 
@@ -259,12 +257,9 @@ def decisions_in(transactions: Sequence[bytes]) -> Iterator[tuple[int, Decision]
 
 def states_in(transactions: Sequence[bytes]) -> dict[str, bytes]:
     """Return the encoded final state of each account that a verified block changes."""
-    decisions = transactions[count_plain(transactions) :]
-    if LIBRARY is not None and decisions and (listed := list_states(LIBRARY, decisions)):
-        return _STATES_DECODER.decode(listed)
     states = [
         part[SALT_BYTES:]
-        for raw in decisions
+        for raw in transactions[count_plain(transactions) :]
         for part in decode_stored(raw).parts
         if part.startswith(_ACCOUNT_START, SALT_BYTES)
     ]

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
+from bitnexus.consensus.accounts.fast_path import final_states
 from bitnexus.consensus.accounts.results import (
     count_plain,
     decode_account,
     decode_decision,
-    states_in,
 )
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.block import InvalidBlockError, Rule
@@ -135,7 +135,7 @@ class Tail:
             decisions = block.transactions[count_plain(block.transactions) :]
             declined = sum(decode_stored(raw).verdict != ACCEPTED for raw in decisions)
             self._count(len(decisions), declined)
-            return transaction_ids(block.transactions), states_in(block.transactions)
+            return transaction_ids(block.transactions), final_states(block.transactions)
         changes = self._blocks.popleft().changes
         if changes.decisions:
             self._count(len(changes.decisions), changes.declined)

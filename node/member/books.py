@@ -16,12 +16,12 @@ from itertools import islice, repeat
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.blocks import decide_block
+from bitnexus.consensus.accounts.fast_path import final_states
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.accounts.results import (
     decode_account,
     decode_decision,
     encode_result,
-    states_in,
 )
 from bitnexus.consensus.accounts.signatures import maybe_signed
 from bitnexus.consensus.accounts.tail import Tail
@@ -195,7 +195,7 @@ class IndexedBooks:
             assert self._unscanned is not None
             credit, self._scan_credit = self._scan_credit, 0  # damage ends the scan
             transactions = self._read_block(self._unscanned)
-            added = self._store_missing(states_in(transactions))
+            added = self._store_missing(final_states(transactions))
             self._unscanned -= 1
             cost = _SCANNED_PER_BLOCK + len(transactions)
             scanned += cost

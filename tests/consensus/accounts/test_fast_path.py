@@ -232,13 +232,12 @@ def test_both_ways_index_the_same(seed, monkeypatch):
     def indexed():
         read = records.records_of(chain)
         columns = read.id_records.tolist(), read.user_records.tolist()
-        states = list(map(results.states_in, bodies))
-        return read.ids, columns, read.names, read.holds, list(map(listings_of, bodies)), states
+        return read.ids, columns, read.names, read.holds, list(map(listings_of, bodies))
 
+    assert list(map(fast_path.final_states, bodies)) == list(map(results.states_in, bodies))
     compiled = indexed()
     monkeypatch.setattr(subjects, "LIBRARY", None)
     monkeypatch.setattr(records, "LIBRARY", None)
-    monkeypatch.setattr(results, "LIBRARY", None)
     assert indexed() == compiled
 
 
