@@ -23,6 +23,7 @@ from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.operations import simple_postings, transfer_operation
 from bitnexus.node.member import books, build_outcome
 from bitnexus.node.member.books import IndexedBooks, MemberBooks
+from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.replica import Replica
 from bitnexus.storage.errors import DamagedBlockError
 from tests.cluster.simulation.defects import Defect, replaced
@@ -174,6 +175,11 @@ def admits_singly(right):
     return on_forward
 
 
+def has_no_room_for_deposits(right):
+    """This is no defect. It makes a queue as full as it must be to expose `admits_singly`."""
+    return lambda self, size_bytes, count=1: size_bytes < 1_000 and right(self, size_bytes, count)
+
+
 # The rules
 
 
@@ -247,7 +253,7 @@ ACCOUNT_DEFECTS = (
         "accounts are not rolled back on truncation",
         ((Tail, "move_to", keeps_truncated_accounts),),
         DIFFERS,
-        first_seed=3,
+        first_seed=6,
     ),
     account_defect(
         "a leader resumes with a stale cache",
@@ -288,9 +294,9 @@ ACCOUNT_DEFECTS = (
     ),
     account_defect(
         "a batch is refused singly",
-        ((Replica, "_on_forward", admits_singly),),
+        ((Replica, "_on_forward", admits_singly), (Mempool, "has_room", has_no_room_for_deposits)),
         "overtook",
-        first_seed=18,
+        seconds=3.0,
     ),
     rule_defect(
         "an idle leader expires no hold",
@@ -341,6 +347,7 @@ ACCOUNT_DEFECTS = (
         "a lower floor needs no signature",
         needs_no_signature(lambda terms: getattr(terms, "sets_floor", False)),
         "update" + UNSIGNED,
+        first_seed=6,
     ),
     rule_defect(
         "a change of keys needs no signature",
