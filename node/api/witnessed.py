@@ -42,7 +42,10 @@ async def choose_head(
     if named is not None:
         among &= set(named.lower().split(","))
     if len(among) < count:
-        detail = f"is {count}, but this node's `witnesses` setting lists only {len(among)} of them"
+        detail = (
+            f"is {count}, but this node submits heads to {len(among)} of the requested witnesses. "
+            "Ask its operator to add the missing witnesses to `witnesses` in node.toml"
+        )
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.witnesses", detail)
     left_s = max(0.0, began_s + query.integer("timeout_ms") / 1000 - time.monotonic())
     return await witnessing.witnessed(least_size, count=count, among=among, timeout_s=left_s)

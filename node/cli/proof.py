@@ -400,7 +400,7 @@ def head_verify(
 
     known, policy = trust.read()
     with reading(file, "is not a signed head: "), file.open("rb") as opened:
-        note = opened.read(MAX_NOTE_BYTES + 1).decode()
+        note = decode_text(opened.read(MAX_NOTE_BYTES + 1))
     try:
         kept, latest = nodes.call(
             lambda ledger: check_kept_head(ledger, note, cluster_id=known, policy=policy)
@@ -416,4 +416,4 @@ def head_verify(
         f"The saved head was signed by {kept.signer.name}, and the current head by "
         f"{latest.signer.name}."
     )
-    print_trust(latest)
+    print_trust(latest, head="The current head")

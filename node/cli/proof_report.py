@@ -150,11 +150,11 @@ def conclude(sentence: str, proved: Proved, *, is_known: bool) -> None:
         )
 
 
-def print_trust(proved: Proved) -> None:
+def print_trust(proved: Proved, *, head: str = "The head") -> None:
     """Print the members and witnesses that satisfy the policy, and every forced recovery."""
     if proved.cosigners:
         names = ", ".join(member.name for member in proved.cosigners)
-        print_line(f"The head satisfies the policy. It is signed by {names}.")
+        print_line(f"{head} satisfies the policy. It is signed by {names}.")
     for each in proved.witnesses:
         time = _time_text(each.timestamp_us)
         print_line(f"The witness {each.witness.name} cosigned the head at {time}.")

@@ -99,7 +99,7 @@ from bitnexus.node.client.outcomes import (
     with_id,
     without_key,
 )
-from bitnexus.node.client.proof_calls import ProofCalls, genesis_id, policy_parameters
+from bitnexus.node.client.proof_calls import ProofCalls, genesis_id, not_proved, policy_parameters
 from bitnexus.node.client.retrying import (
     Attempts,
     HttpNodes,
@@ -717,7 +717,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
                 response.content, cluster_id=expected or self._pin.cluster_id, policy=policy
             )
         except ProofError as error:
-            raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
+            raise not_proved(response.host, error) from error
         if proved.transaction.id != wanted.bytes:
             raise NotProvedError(f"{response.host} returned the proof of a different transaction")
         _check_size(response, proved.head, size)

@@ -27,6 +27,15 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.statements import ProvedStatement
 
 
+def not_proved(host: str, error: ValueError) -> NotProvedError:
+    """Return the error for a proof from `host` that is invalid or fails the policy."""
+    from bitnexus.node.proofs.errors import PolicyError
+
+    is_policy = isinstance(error, PolicyError)
+    what = "a proof that does not satisfy the policy" if is_policy else "an invalid proof"
+    return NotProvedError(f"{host} returned {what}: {error}")
+
+
 class ProofCalls(HttpCalls):
     """Each proof must belong to `cluster_id`, which defaults to the client's cluster.
 
@@ -72,7 +81,7 @@ class ProofCalls(HttpCalls):
         except OutcomeError:
             raise
         except ProofError as error:
-            raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
+            raise not_proved(response.host, error) from error
         shown = proved.state.account if proved.state else account
         if (
             proved.id != wanted
@@ -144,7 +153,7 @@ class ProofCalls(HttpCalls):
                 parameters |= _given(after=page.next, size=page.size, consistency="local")
                 response = await self._fetch(path, parameters, is_timed=True)
         except ProofError as error:
-            raise NotProvedError(f"{response.host} returned an invalid proof: {error}") from error
+            raise not_proved(response.host, error) from error
 
 
 def genesis_id(block: BlockDetail) -> IdLike:

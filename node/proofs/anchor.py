@@ -34,6 +34,7 @@ from bitnexus.node.input.identifiers import HashLike, to_hash
 from bitnexus.node.proofs.cosignatures import verify_cosignatures
 from bitnexus.node.proofs.errors import PolicyError
 from bitnexus.node.proofs.errors import ProofError as ProofError  # noqa: PLC0414 - exported here
+from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.proofs.quorum import quorum_of
 from bitnexus.node.proofs.signed_head import HeadError, approval_text, origin_of, parse_head
 
@@ -44,7 +45,6 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.proofs.cosignatures import Cosignature
-    from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.quorum import Quorum
     from bitnexus.node.proofs.shapes import AnyProof, SealedHeader
     from bitnexus.node.proofs.signed_head import Head, SignedHead
@@ -132,6 +132,8 @@ def check_anchor(
     needs_witnesses: bool = True,
 ) -> Anchor:
     """Check a proof's cluster id, head, members and policy. Call `signer_of` for the head too."""
+    if not isinstance(policy, Policy | None):
+        raise TypeError(f"`policy` must be a Policy, not {policy!r:.80}")
     named = from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
     if any(
         one is not None and to_hash(one) != named

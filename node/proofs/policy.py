@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.node.files.text import decode_text
 from bitnexus.node.input.identifiers import to_hash
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
 
@@ -60,9 +61,9 @@ class Policy:
     ) -> None:
         """Take the id, the keys and the hashes as hex or bytes. Raises ValueError."""
         pinned = _hashes("keys", keys)
-        threshold = _threshold("threshold", threshold, len(pinned))
+        threshold = _threshold("threshold", threshold, "keys", len(pinned))
         outside = _witnesses(witnesses)
-        required = _threshold("witness_threshold", witness_threshold, len(outside))
+        required = _threshold("witness_threshold", witness_threshold, "witnesses", len(outside))
         (cluster,) = _hashes("cluster_id", [cluster_id])
         accepted = _hashes("accepted_recoveries", accepted_recoveries)
         object.__setattr__(self, "cluster_id", cluster)
@@ -74,9 +75,10 @@ class Policy:
 
     @classmethod
     def from_json(cls, text: str | bytes) -> Policy:
-        """Parse a policy file, whose fields are the constructor's arguments. Raises ValueError."""
+        """Parse a policy file's content, which has the constructor's fields. Raises ValueError."""
         if len(text) > MAX_POLICY_BYTES:
             raise ValueError(f"the policy is larger than {MAX_POLICY_BYTES} bytes")
+        text = text.removeprefix("\ufeff") if isinstance(text, str) else decode_text(text)
         try:
             document = msgspec.json.decode(text, type=_Document)
         except msgspec.DecodeError as error:
@@ -96,10 +98,12 @@ def _hashes(name: str, values: Iterable[HashLike]) -> frozenset[bytes]:
         raise ValueError(f"{name}: {error}") from None
 
 
-def _threshold(name: str, given: int | None, count: int) -> int | None:
+def _threshold(name: str, given: int | None, listed: str, count: int) -> int | None:
     """Return how many of `count` keys must sign, or None without keys. Raises ValueError."""
     if given is None:
         return majority_of(count) if count else None
+    if not count:
+        raise ValueError(f"{name} needs a list of `{listed}`")
     if type(given) is not int or not 1 <= given <= count:
         detail = f"must be from 1 to the number of distinct keys ({count})"
         raise ValueError(f"{name} {detail}, not {given!r:.80}")

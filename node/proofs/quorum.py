@@ -30,6 +30,8 @@ class Quorum:
 
     members: Mapping[bytes, Member]
     threshold: int
+    unknown_keys: frozenset[bytes] = frozenset()
+    """The pinned keys that belong to no current or former member."""
 
     def is_met(self, keys: AbstractSet[bytes]) -> bool:
         """Return True if enough of the members are among `keys`."""
@@ -39,7 +41,8 @@ class Quorum:
         """Describe how many signatures are present, and which members have not signed."""
         missing = [member.name for key, member in self.members.items() if key not in keys]
         count = f"{len(self.members) - len(missing)} of the {self.threshold} required signatures"
-        return f"{count} (missing: {', '.join(missing) or 'pinned keys that are not members'})"
+        missing += [f"{key.hex()} (not a member)" for key in sorted(self.unknown_keys)]
+        return f"{count} (missing: {', '.join(missing)})"
 
     def require(self, field: str, keys: AbstractSet[bytes]) -> tuple[Member, ...]:
         """Return the members among `keys`. Raises PolicyError if there are too few."""
@@ -74,7 +77,8 @@ def quorum_of(
             raise PolicyError("members", f"{detail}. {advice}")
     if policy.threshold is not None:
         # A pinned key counts only as a member, so a proof cannot omit how that member joined.
-        return Quorum({key: known[key] for key in known if key in policy.keys}, policy.threshold)
+        pinned = {key: known[key] for key in known if key in policy.keys}
+        return Quorum(pinned, policy.threshold, policy.keys.difference(known))
     trusted, failure = [voters_at(roster, 0)], None
     for index, keys in signers:
         voters = voters_at(roster, index)

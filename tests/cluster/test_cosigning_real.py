@@ -80,7 +80,8 @@ async def check_commands(tmp_path, url, record_id, cluster_id):
         assert "The head satisfies the policy" in saved.stdout, saved
         verify = ("head", "verify", "--node", url) if name == "head" else ("proof", "verify")
         checked = await asyncio.to_thread(run, *verify, tmp_path / name, *trust)
-        assert "The head satisfies the policy" in checked.stdout, checked
+        subject = "The current head" if name == "head" else "The head"
+        assert f"{subject} satisfies the policy" in checked.stdout, checked
     await asyncio.to_thread(run, "proof", record_id, "--out", tmp_path / "single", "--node", url)
     assert ExitCode.VERIFY_FAILED == run("proof", "verify", tmp_path / "single", *trust).code
     (tmp_path / "old").mkdir()

@@ -144,6 +144,17 @@ def test_a_chain_that_has_only_grown(kept_head, tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("encoding", "newline"), [("utf-8", "\r\n"), ("utf-8-sig", "\n"), ("utf-16", "\r\n")]
+)
+def test_a_head_that_was_saved_on_windows(kept_head, tmp_path, encoding, newline):
+    file = tmp_path / "windows.head"
+    file.write_text(kept_head.read_text(), encoding=encoding, newline=newline)
+    with serving(make_node(1, 2, 3, 4)) as (url,):
+        result = run("head", "verify", file, "--node", url)
+    assert (0, "") == (result.code, result.stderr)
+
+
+@pytest.mark.parametrize(
     ("node", "words"),
     [
         (make_node(1, 2, 4, 5, 6), "not a prefix of the current chain"),

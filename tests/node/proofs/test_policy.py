@@ -42,6 +42,32 @@ def test_the_error_names_the_missing_voters():
         verify_proof(case.text, policy=Policy(**case.policy))
 
 
+def test_the_error_names_a_mistyped_pinned_key():
+    case = CASES["pinned: a majority by default"]
+    policy = Policy(case.policy["cluster_id"], keys=[*case.policy["keys"], "ab" * 32], threshold=3)
+    with pytest.raises(PolicyError, match=rf"missing: node2, {'ab' * 32} \(not a member\)"):
+        verify_proof(case.text, policy=policy)
+
+
+def test_a_policy_file_may_have_a_byte_order_mark():
+    text = json.dumps({"cluster_id": "ab" * 32})
+    for saved in ("\ufeff" + text, text.encode("utf-8-sig"), text.encode("utf-16")):
+        assert Policy("ab" * 32) == Policy.from_json(saved)
+
+
+def test_a_threshold_needs_its_list():
+    with pytest.raises(ValueError, match="threshold needs a list of `keys`"):
+        Policy(bytes(32), threshold=3)
+    with pytest.raises(ValueError, match="witness_threshold needs a list of `witnesses`"):
+        Policy(bytes(32), witness_threshold=1)
+
+
+@pytest.mark.parametrize("policy", ["policy.json", {}])
+def test_a_policy_of_another_type_is_rejected(policy):
+    with pytest.raises(TypeError, match="must be a Policy"):
+        verify_proof(CASES["two of three"].text, policy=policy)
+
+
 def test_a_policy_rejects_the_majority_of_another_cluster():
     with pytest.raises(ProofError, match="another cluster"):
         verify_proof(CASES["two of three"].text, policy=Policy(bytes(32)))

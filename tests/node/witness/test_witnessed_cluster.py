@@ -73,6 +73,10 @@ async def check_commands(base, url, policy, record_id):
     assert sorted(vkeys) == sorted(one["vkey"] for one in verified["witnesses"])
     head = await asyncio.to_thread(run, "head", "get", *options)
     assert 2 == len(verify_cosignatures(parse_head(head.stdout), policy.witnesses))
+    pinned = base / "pinned.json"
+    pinned.write_text(json.dumps({"cluster_id": policy.cluster_id.hex(), "keys": ["ab" * 32]}))
+    unmet = await asyncio.to_thread(run, "head", "get", "--node", url, "--policy", pinned)
+    assert "returned a proof that does not satisfy the policy" in unmet.error
     document = json.loads(proof.read_text())
     document["head"] = document["head"].rpartition("\N{EM DASH}")[0]
     proof.write_text(json.dumps(document))
@@ -121,6 +125,8 @@ async def test_every_node_serves_witnessed_proofs_and_commits_without_its_witnes
             "witness_ids=0",
         ):
             assert 400 == (await get_head(query)).status_code
+        unlisted = await get_head("witnesses=1&witness_ids=0")
+        assert "add the missing witnesses to `witnesses` in node.toml" in unlisted.json()["detail"]
 
 
 async def test_witness_that_does_not_know_the_node_raises_the_alarm(tmp_path):
