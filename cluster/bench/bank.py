@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 ACCOUNTS_PATH: Final = "/api/v1/ledger/accounts"
 TRANSFERS_PATH: Final = "/api/v1/ledger/transfers"
+_BATCH_PATH: Final = f"{TRANSFERS_PATH}/batch?timeout_ms=50000"
+"""After a restart of a large ledger, a batch can wait longer than the default timeout."""
 STATEMENT_ROWS: Final = 10
 NAME: Final = "account-%07d"
 _TRANSFER: Final = f'{{"from":"{NAME}","to":"{NAME}","amount":"%02d.%02d","currency":"EUR"}}'
@@ -103,7 +105,7 @@ def transfer_requests(
 ) -> Iterator[bytes]:
     """Yield requests that each move random amounts between `size` pairs of random accounts."""
     random = np.random.default_rng()
-    path = TRANSFERS_PATH if size == 1 else f"{TRANSFERS_PATH}/batch"
+    path = TRANSFERS_PATH if size == 1 else _BATCH_PATH
     # Writing digits into fixed columns takes a fifth of the time that formatting does.
     zeros = np.frombuffer((_TRANSFER % (0, 0, 0, 0) + ",").encode(), np.uint8)
     rows, digits = np.tile(zeros, (BATCH, 1)), np.flatnonzero(zeros == ord("0"))
