@@ -53,7 +53,11 @@ KeysOption = Annotated[
     ),
 ]
 ThresholdOption = Annotated[
-    int | None, typer.Option(metavar="N", help="How many of --keys must sign. (default: 1)")
+    int | None,
+    typer.Option(
+        metavar="N",
+        help="How many of --keys must sign. Required in an update with several keys. (default: 1)",
+    ),
 ]
 ByOption = Annotated[
     Literal["date", "time"] | None,

@@ -132,8 +132,8 @@ class AccountCalls(HttpCalls):
     ) -> Account:
         """Change an account's floor (None for no floor) or keys, close it or reopen it.
 
-        `keys` replaces all keys and the threshold (default: 1), and an empty list removes them. The
-        errors are those of `transfer`.
+        `keys` replaces all keys, and an empty list removes them. Several keys need a `threshold`.
+        The errors are those of `transfer`.
         """
         with validating():
             raw = operations.update_operation(

@@ -39,7 +39,13 @@ _KEY: Final = Meta(
     min_length=1, description="An idempotency key, from which the operation's id is derived"
 )
 _Keys = Annotated[list[Hash], Meta(description="The Ed25519 public keys that can sign a debit")]
-_Threshold = Annotated[int, Meta(description="How many of `keys` must sign. The default is 1")]
+_Threshold = Annotated[
+    int,
+    Meta(
+        description="How many of `keys` must sign. The default is 1, but an update with several "
+        "keys must specify it"
+    ),
+]
 
 
 class Details(TypedDict, total=False):

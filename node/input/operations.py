@@ -104,11 +104,16 @@ def update_operation(
     operation_id: IdLike | None = None,
     key: str | None = None,
 ) -> bytes:
-    """Build the operation that changes an account. `keys` replaces all of its keys."""
+    """Build the operation that changes an account. `keys` replaces all of its keys.
+
+    Several keys need a `threshold`, because a default could drop four-eyes approval in a rotation.
+    """
     text = None if floor is None or floor is UNCHANGED else amount_text("floor", floor)
-    terms = Update(
-        floor is not UNCHANGED, text, _optional("closed", closed, bool), _signers(keys, threshold)
-    )
+    signers = _signers(keys, threshold)
+    if signers is not None and threshold is None and (count := len(signers.keys)) > 1:
+        detail = f"is required in an update with several keys. Specify how many of the {count} keys"
+        raise InvalidTransactionError("threshold", f"{detail} must sign")
+    terms = Update(floor is not UNCHANGED, text, _optional("closed", closed, bool), signers)
     return _encode(terms, _typed("account", account, str), operation_id, key)
 
 

@@ -74,9 +74,9 @@ TABLES = {
         update cy floor=none by=a       | accepted           | cy 0.00
         update cy floor=-9              | accepted           | cy 0.00
         update cy keys=a                | accepted           |
-        update cy keys=ab by=b          | signature_required |
+        update cy keys=ab threshold=1 by=b | signature_required |
         update cy keys=ab threshold=2 by=a | accepted        | cy 0.00
-        update cy keys=ab by=a          | signature_required |
+        update cy keys=ab threshold=1 by=a | signature_required |
         update cy keys= by=a            | signature_required |
         update cy keys= by=ab           | accepted           | cy 0.00
         pay cy bob 1                    | accepted           | cy -1.00, bob 1.00

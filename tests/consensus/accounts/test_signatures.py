@@ -120,6 +120,7 @@ def test_an_opening_has_one_valid_form_of_its_keys(signers, cause):
     [
         ({"threshold": 1}, "threshold: needs `keys`"),
         ({"keys": [key_of("a")], "threshold": 2}, r"threshold: must be from 1 to .* \(1\), not 2"),
+        ({"keys": [key_of("a"), key_of("b")]}, "threshold: is required .* of the 2 keys"),
         ({"keys": [], "threshold": 1}, "threshold: must be from 1"),
         ({"keys": key_of("a").hex()}, "keys: must be a list"),
         ({"keys": [key_of("a"), key_of("a").hex().upper()]}, "keys: lists a key twice"),

@@ -74,7 +74,7 @@ def test_the_cache_counts_the_growth_of_an_account_against_its_capacity(bank):
     bank.decide(pay("bank", "ada", "1"))
     assert all(bank.leader.books.applied.cached_states(names))
     keys = [bytes(SigningKey(bytes([number]) * 32).verify_key) for number in range(10)]
-    assert bank.decide(update_operation("shop", keys=keys)) == ["ok"]
+    assert bank.decide(update_operation("shop", keys=keys, threshold=1)) == ["ok"]
     assert not all(bank.leader.books.applied.cached_states(names))
 
 
