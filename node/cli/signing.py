@@ -18,6 +18,7 @@ from bitnexus.node.cli.node_options import JsonOption, with_options
 from bitnexus.node.cli.output import print_result
 from bitnexus.node.cli.transfers import print_transfer
 from bitnexus.node.cli.write_options import SigningOptions, print_prepared, read_signer
+from bitnexus.node.client.environment import pinned_cluster_id
 
 if TYPE_CHECKING:
     from bitnexus.node.client.prepared import Prepared
@@ -65,12 +66,22 @@ def sign_prepared(
     key_file: Annotated[Path, typer.Argument(metavar="KEYFILE", help="The private key file.")],
     *,
     yes: Annotated[bool, typer.Option("--yes", help="Sign without asking.")] = False,
+    cluster_id: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HEX", help="Sign only for this cluster. (default: BITNEXUS_CLUSTER_ID)"
+        ),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Show a prepared write, ask for confirmation, and add a signature. Needs no network."""
     from bitnexus.node.files.staged import write_atomically
 
     prepared, signer = _read([file]), read_signer(key_file)
+    pinned = pinned_cluster_id() if cluster_id is None else cluster_id
+    if pinned is not None and pinned.lower() != prepared.cluster_id:
+        detail = f"{file} was prepared for cluster {prepared.cluster_id}, not for {pinned!r}"
+        raise CommandError(f"{detail}. Nothing was signed", ExitCode.OTHER_CLUSTER)
     if not yes:
         sys.stderr.write(f"{prepared.describe()}\nSign this with key {signer.public_key}? [y/N] ")
         sys.stderr.flush()

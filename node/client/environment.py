@@ -30,6 +30,11 @@ def environment_cluster_id(urls: Iterable[str]) -> str | None:
     listed = {url.rstrip("/") for url in environment_urls()}
     if listed.isdisjoint(url.rstrip("/") for url in urls):
         return None
+    return pinned_cluster_id()
+
+
+def pinned_cluster_id() -> str | None:
+    """Return BITNEXUS_CLUSTER_ID, or None if it is unset or empty."""
     return os.environ.get(CLUSTER_ID_VARIABLE, "").strip() or None
 
 

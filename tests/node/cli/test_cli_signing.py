@@ -9,6 +9,7 @@ from bitnexus.node.cli.errors import ExitCode
 from tests.node.books_thread import command, served
 from tests.node.cli.test_cli_accounts import cells
 from tests.node.cli_stage import run
+from tests.node.nowhere import NOWHERE
 
 __all__ = ["command", "served"]
 pytestmark = pytest.mark.cluster
@@ -97,3 +98,17 @@ def test_a_change_of_keys_is_approved_offline(served, command, keys):
         assert keys[1:] == command("prepared submit both.json --json").document["keys"]
     command(f"submit --user {ada} --kind n --payload 1 --prepare record.json")
     assert command("prepared submit record.json --sign a.pem").stdout.startswith("recorded ")
+
+
+def test_the_pinned_cluster_id_applies_without_bitnexus_nodes(served, keys):
+    pinned, other = "ab" * 32, "cd" * 32
+    env = {"BITNEXUS_CLUSTER_ID": pinned, "BITNEXUS_TOKEN": served.tokens["admin"]}
+    pay = "transfer", *served.open()[1:], "1", "EUR", "--node"
+    assert ExitCode.OTHER_CLUSTER == run(*pay, served.url, "--sign", "a.pem", env=env).code
+    prepared = run(*pay, f"http://{NOWHERE}", "--prepare", "p.json", "--json", env=env)
+    assert pinned == prepared.document["cluster_id"]
+    sign, unsigned = ("prepared", "sign", "p.json", "a.pem", "--yes"), Path("p.json").read_text()
+    assert ExitCode.OTHER_CLUSTER == run(*sign, env={"BITNEXUS_CLUSTER_ID": other}).code
+    assert ExitCode.OTHER_CLUSTER == run(*sign, "--cluster-id", other, env=env).code
+    assert unsigned == Path("p.json").read_text()
+    assert keys[0] in run(*sign, "--cluster-id", pinned.upper()).stdout
