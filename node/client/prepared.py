@@ -74,9 +74,13 @@ class Prepared:
     @classmethod
     def from_json(cls, text: str | bytes) -> Self:
         """Read a prepared file, and verify its signatures."""
+        if isinstance(text, str):
+            text = text.removeprefix("\ufeff")  # an editor's byte order mark
         try:
             file = msgspec.convert(json.loads(text, object_pairs_hook=_unique), _File)
             raw = _encode(file.action, dict(file.request))
+        except UnicodeDecodeError:
+            raise UsageError("not a valid prepared request: save the file as UTF-8") from None
         except (*DECODE_ERRORS, ValueError) as error:
             raise UsageError(f"not a valid prepared request: {error}") from None
         return cls(file.cluster_id, raw, file.request.get("key"))

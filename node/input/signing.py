@@ -24,6 +24,7 @@ _PKCS8_START: Final = bytes.fromhex("302e020100300506032b657004220420")
 """The DER that precedes the seed of an Ed25519 key (RFC 8410, section 7)."""
 _PEM_FORM: Final = b"-----BEGIN PRIVATE KEY-----\n%b-----END PRIVATE KEY-----\n"
 _PEM: Final = re.compile(_PEM_FORM.replace(b"\n%b", rb"([\w+/=\s]+)").strip())
+_PUBLIC_KEY: Final = re.compile(rb"BEGIN PUBLIC KEY|\Assh-ed25519 ")
 _MAX_FILE_BYTES: Final = 4096
 
 
@@ -49,11 +50,13 @@ class FileSigner:
     def __init__(self, file: str | os.PathLike[str]) -> None:
         """Read a key file. Raises OSError, or ValueError if it is invalid or world-accessible."""
         with open(file, "rb") as stream:  # noqa: PTH123 - pathlib is slow to import
-            found = _PEM.search(stream.read(_MAX_FILE_BYTES))
+            found = _PEM.search(content := stream.read(_MAX_FILE_BYTES))
             mode = os.fstat(stream.fileno()).st_mode
         der = b""
         with suppress(ValueError):
             der = a2b_base64(found[1]) if found else b""
+        if found is None and _PUBLIC_KEY.search(content):
+            raise ValueError(f"{file} contains a public key. Pass the file with the private key")
         if der[:-_SEED_BYTES] != _PKCS8_START:
             raise ValueError(f"{file} is not an unencrypted Ed25519 private key in PKCS#8 PEM")
         if os.name == "posix" and mode & stat.S_IRWXO:

@@ -117,6 +117,9 @@ def test_key_files_are_standard_and_private(tmp_path):
         file.write_bytes(content)
         with pytest.raises(ValueError, match="not an unencrypted Ed25519"):
             FileSigner(file)
+    file.write_bytes(public.public_bytes(form[0], serialization.PublicFormat.SubjectPublicKeyInfo))
+    with pytest.raises(ValueError, match="contains a public key"):
+        FileSigner(file)
     file.write_bytes(other.private_bytes(*form, plain).replace(b"\n", b"\r\n"))
     assert other.sign(b"text") == FileSigner(file).sign(b"text")
     file.chmod(0o644)
@@ -215,3 +218,12 @@ def test_an_approver_sees_what_is_signed(offline, signers):
             Prepared.from_json(changed)
     with pytest.raises(UsageError, match="content differs"):
         prepared.merge(offline.prepare(offline.transfer, "ada", "shop", "5", "EUR"))
+
+
+def test_a_prepared_file_survives_an_editor(offline, signers):
+    prepared = offline.prepare(offline.transfer, "ada", "bob", 5, "EUR", memo="März").sign(signers)
+    text = prepared.to_json().replace("\n", "\r\n")
+    for saved in (f"\ufeff{text}", text.encode("utf-8-sig"), text.encode("utf-16")):
+        assert prepared == Prepared.from_json(saved)
+    with pytest.raises(UsageError, match="save the file as UTF-8"):
+        Prepared.from_json(text.encode("cp1252"))
