@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -83,6 +84,9 @@ class Policy:
             document = msgspec.json.decode(text, type=_Document)
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from None
+        names = json.loads(text, object_pairs_hook=lambda pairs: [name for name, _ in pairs])
+        if repeated := [name for name in _Document.__struct_fields__ if names.count(name) > 1]:
+            raise ValueError(f"the field `{repeated[0]}` occurs more than once")
         return cls(**msgspec.structs.asdict(document))
 
 

@@ -36,3 +36,6 @@ def test_checker_applies_the_witnesses_of_a_policy_file(checker):
     expect(checker.get_by_text("cosigned it. The policy requires 2 of 3.")).to_be_visible()
     give(checker, payment(), policy["cluster_id"])
     expect(heading(checker, "The proof does not satisfy the policy")).to_be_visible()
+    file["buffer"] = file["buffer"][:-1] + b', "witnesses": []}'
+    checker.get_by_label("policy file").set_input_files(file)
+    expect(checker.get_by_text("p.json has a field more than once.")).to_be_visible()

@@ -55,6 +55,11 @@ def test_a_policy_file_may_have_a_byte_order_mark():
         assert Policy("ab" * 32) == Policy.from_json(saved)
 
 
+def test_a_repeated_field_cannot_replace_a_requirement():
+    with pytest.raises(ValueError, match="`keys` occurs more than once"):
+        Policy.from_json(f'{{"cluster_id": "{"ab" * 32}", "keys": ["{"cd" * 32}"], "keys": []}}')
+
+
 def test_a_threshold_needs_its_list():
     with pytest.raises(ValueError, match="threshold needs a list of `keys`"):
         Policy(bytes(32), threshold=3)
