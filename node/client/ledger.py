@@ -51,6 +51,7 @@ from bitnexus.node.client.environment import (
     environment_cluster_id,
     environment_token,
     environment_urls,
+    pinned_cluster_id,
     split_urls,
 )
 from bitnexus.node.client.errors import (
@@ -174,8 +175,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         client_key: The client's secret CURVE key for `tcp://` URLs.
         token: The bearer token for HTTP. Defaults to BITNEXUS_TOKEN.
         ca_file: The CA certificates to trust. Defaults to SSL_CERT_FILE, then to the system's.
-        cluster_id: Use only nodes of this cluster. Defaults to BITNEXUS_CLUSTER_ID for URLs in
-            BITNEXUS_NODES, and otherwise to the cluster of the first node that responds.
+        cluster_id: Use only nodes of this cluster. Defaults to BITNEXUS_CLUSTER_ID with a `signer`
+            or for URLs in BITNEXUS_NODES, and otherwise to that of the first node that responds.
         signer: One or several signers, such as `FileSigner`, that sign every write. Signed writes
             use HTTP. Also set `cluster_id`, or a node chooses the cluster for which they sign.
     """
@@ -227,7 +228,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         for url in urls:
             if not isinstance(url, str):
                 raise TypeError(f"a URL must be a str, not {type(url).__name__}")
-        if self._pin.cluster_id is None and (named := environment_cluster_id(urls)):
+        named = pinned_cluster_id() if self._signers else environment_cluster_id(urls)
+        if self._pin.cluster_id is None and named:
             self._pin.cluster_id = as_hash(CLUSTER_ID_VARIABLE, named).hex()
         port_urls = [url for url in urls if url.startswith(PORT_SCHEME)]
         http_urls = [url for url in urls if not url.startswith(PORT_SCHEME)]

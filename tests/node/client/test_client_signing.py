@@ -227,3 +227,12 @@ def test_a_prepared_file_survives_an_editor(offline, signers):
         assert prepared == Prepared.from_json(saved)
     with pytest.raises(UsageError, match="save the file as UTF-8"):
         Prepared.from_json(text.encode("cp1252"))
+
+
+def test_a_signing_client_uses_the_pinned_cluster_id_for_any_url(served, signers, monkeypatch):
+    monkeypatch.setenv("BITNEXUS_CLUSTER_ID", "ab" * 32)
+    record = {"user_id": "eve", "kind": "note", "payload": 1}
+    with served.ledger(signer=signers) as signing, pytest.raises(ClusterMismatchError):
+        signing.record_transaction(**record)
+    with served.ledger() as unsigned:
+        assert unsigned.record_transaction(**record).index > 0
