@@ -23,7 +23,6 @@ from bitnexus.consensus.accounts.signatures import maybe_signed, signed_bytes
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored
 from bitnexus.consensus.messages import Forward
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.__main__ import main
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.effects import Envelope
 from bitnexus.node.member.replica import Replica
@@ -191,6 +190,8 @@ def node1_is_malicious(data_dir):
 
 
 if __name__ == "__main__":
+    from bitnexus.node.__main__ import main  # blocks rich, so a test process must not import it
+
     plants = [
         plant(lambda _replica, transfer: transfer.terms.memo)
         for plant in (steals_as_leader, forges_as_follower)
