@@ -313,13 +313,13 @@ def test_block_of_a_future_term_is_not_appended():
 def test_leader_with_a_refused_block_does_not_flood():
     """A follower that keeps refusing a block is sent it a few times a heartbeat, not in a loop."""
     network = led_network(without="c")
-    network["b"].appends._cluster_id = bytes(32)
+    network["b"].appends.cluster_id = bytes(32)
     network.propose("a", transaction(1))
     network.trace.clear()
     network.run(SECOND_US)
     assert network["b"].log.last_index == 1
     assert 1 < len(sent_blocks(network)) < 2 * 20
-    network["b"].appends._cluster_id = genesis_of_size(3).hash
+    network["b"].appends.cluster_id = genesis_of_size(3).hash
     assert network.run(2 * MAX_TIMEOUT_US, lambda: network.commit_index == 2)
 
 
