@@ -313,10 +313,11 @@ class Load:
 def _batches(
     requests_of: Callable[[str, int], Iterable[bytes]],
     prepare: Callable[[Stage], Awaitable[None]] | None = None,
+    in_flight: int = BATCHES_IN_FLIGHT,
 ) -> Load:
-    note = f"{BATCH:,} a request, 8 under way, {_UNTIL_INDEXED}"
+    note = f"{BATCH:,} a request, {in_flight} under way, {_UNTIL_INDEXED}"
     measures = Measure.PER_S, Measure.CPU_MS_PER_1000
-    return Load(_exchange(requests_of, BATCHES_IN_FLIGHT), note, BATCH, measures, prepare)
+    return Load(_exchange(requests_of, in_flight), note, BATCH, measures, prepare)
 
 
 def _reads(suffix: str, note: str = "") -> Load:
@@ -388,7 +389,8 @@ LOADS: Final = {
     Workload.TRANSFER_SKEWED: _batches(
         partial(bank.transfer_requests, is_skewed=True), bank.open_accounts
     ),
-    Workload.TRANSFER_SIGNED: _batches(_SIGNED.requests, _SIGNED.prepare),
+    # Eight signed batches would wait longer than `queue_wait_ms`, and be refused.
+    Workload.TRANSFER_SIGNED: _batches(_SIGNED.requests, _SIGNED.prepare, in_flight=4),
     Workload.MIXED: _batches(_mixed_batches, bank.open_accounts),
     Workload.BALANCE: _reads(""),
     Workload.STATEMENT: _reads(

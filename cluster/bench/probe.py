@@ -34,6 +34,7 @@ RECORD_BYTES: Final = 4_096
 HASHED_BYTES: Final = 1 << 20
 MESSAGE_BYTES: Final = 256
 _SIGNED_BYTES: Final = 87
+_SIGNATURES: Final = 1_000
 _FILE_BYTES: Final = 64 << 20
 _MAP_BYTES: Final = 1 << 30
 _RECORDS: Final = _FILE_BYTES // RECORD_BYTES
@@ -77,10 +78,10 @@ def probe_sha256(seconds: float) -> Timings:
 
 
 def probe_ed25519(seconds: float) -> Timings:
-    """Time verifying the signature of a message as long as the signed bytes of a transaction."""
-    key = SigningKey.generate()
-    signed, public_key = bytes(key.sign(os.urandom(_SIGNED_BYTES))), bytes(key.verify_key)
-    return _repeat(lambda _number: crypto_sign_open(signed, public_key), seconds)
+    """Time verifying signatures. They differ, because the CPU would learn one's branches."""
+    keys = [SigningKey.generate() for _ in range(_SIGNATURES)]
+    cases = [(bytes(key.sign(os.urandom(_SIGNED_BYTES))), bytes(key.verify_key)) for key in keys]
+    return _repeat(lambda number: crypto_sign_open(*cases[number % _SIGNATURES]), seconds)
 
 
 def probe_zeromq(seconds: float, endpoint: str, server_key: str) -> Timings:

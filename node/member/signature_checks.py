@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from hashlib import sha256
+from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import MAX_SIGNATURES
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 SIGNATURES_PER_SLICE: Final = 100
-"""Each signature takes about 60 µs."""
+"""Each signature takes 60 to 100 µs."""
 REMEMBERED: Final = 20_000
 """The minimum number of verdicts that are kept. The maximum is twice as many."""
 
@@ -33,12 +34,12 @@ class SignatureChecks:
         self._newer: dict[bytes, str] = {}
         """Why each operation is invalid, by its hash. Empty for a valid operation."""
         self._older: dict[bytes, str] = {}
-        self._backlog: deque[bytes] = deque()
+        self._backlog: deque[tuple[bytes, bytes]] = deque()
 
     def verify(self, operation: bytes) -> int:
         """Verify an operation now and count its signatures. Raises InvalidTransactionError."""
         count = verify_signatures(self._cluster_id, operation)
-        self._remember(operation, "")
+        self._remember(sha256(operation).digest(), "")
         return count
 
     def begin_pump(self) -> None:
@@ -48,28 +49,26 @@ class SignatureChecks:
 
     def faults(self, operations: Sequence[bytes]) -> dict[bytes, str] | None:
         """Return the invalid operations with the reasons, or None if the caller must ask again."""
-        verdicts = list(map(self._verdict, operations))
-        if None in verdicts:
-            pairs = zip(operations, verdicts, strict=True)
-            self._backlog = deque(raw for raw, verdict in pairs if verdict is None)
+        keys = [sha256(raw).digest() for raw in operations]
+        while None in (verdicts := list(map(self._newer.get, keys, map(self._older.get, keys)))):
+            unknown = (verdict is None for verdict in verdicts)
+            self._backlog = deque(compress(zip(keys, operations, strict=True), unknown))
             self._work()
-            return None if self._backlog else self.faults(operations)
+            if self._backlog:
+                return None
         return {raw: verdict for raw, verdict in zip(operations, verdicts, strict=True) if verdict}
 
     def _work(self) -> None:
         while self._backlog and self.budget > 0:
-            operation = self._backlog.popleft()
+            key, operation = self._backlog.popleft()
             try:
-                self.budget -= self.verify(operation) or 1
+                self.budget -= verify_signatures(self._cluster_id, operation) or 1
+                self._remember(key, "")
             except InvalidTransactionError as error:
-                self._remember(operation, str(error))
                 self.budget -= MAX_SIGNATURES
+                self._remember(key, str(error))
 
-    def _verdict(self, operation: bytes) -> str | None:
-        key = sha256(operation).digest()
-        return self._newer.get(key, self._older.get(key))
-
-    def _remember(self, operation: bytes, verdict: str) -> None:
+    def _remember(self, key: bytes, verdict: str) -> None:
         if len(self._newer) >= REMEMBERED:
             self._older, self._newer = self._newer, {}
-        self._newer[sha256(operation).digest()] = verdict
+        self._newer[key] = verdict
