@@ -2,7 +2,7 @@
 
 The production path, from the leader's HTTP connections through three replicas to the responses,
 runs in many short rounds that alternate with a standard-library reference loop. The result is the
-ratio of the two minimum CPU times, which hardly depends on the machine's load or speed.
+ratio of the two minimum CPU times, which depends less on the machine than a time does.
 
 A single submit is measured in function calls instead, because its cost is mostly Python code that
 runs once with cold caches. Both values are compared with the baseline for this Python version in
@@ -79,6 +79,7 @@ _REQUEST: Final = (
 )
 _CREATED: Final = b"HTTP/1.1 201 "
 _NO_BASELINE: Final = 2
+_USAGE: Final = 2
 SIZE: Final = 3
 _START_US: Final = 1_700_000_000_000_000
 _TICK_US: Final = 10_000
@@ -339,6 +340,8 @@ def read_baselines() -> dict[str, Costs]:
 
 def main(arguments: Sequence[str]) -> int:
     """Compare with the baseline, or update it. Return 1 for a regression."""
+    if list(arguments) not in ([], ["--renew"]):
+        return _say(__doc__, 0 if list(arguments) in (["-h"], ["--help"]) else _USAGE)
     costs = Costs(round(measure_ratio(), 3), count_calls())
     baselines = read_baselines()
     if list(arguments) == ["--renew"]:
