@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.index.recent import Place
-    from bitnexus.storage.lmdb.environment import BufferTransaction, Environment
+    from bitnexus.storage.lmdb.environment import Environment
 
 PIECE_BYTES: Final = 4096
 
@@ -131,20 +131,14 @@ def starts_in_python(transactions: Sequence[bytes]) -> list[int]:
 def read_row(environment: Environment, place: Place, table: bytes) -> StoredRow | None:
     """Read one transaction through its block's offset table. Return None on any mismatch.
 
-    `table` is prefixed with its key, as `row_offsets_of` returns it. Raises the same errors as
-    `Environment.read`.
+    `table` is prefixed with its key, as `row_offsets_of` returns it.
     """
     key, table = table[:KEY_BYTES], table[KEY_BYTES:]
     end = table[-_END.size :]
     piece = _find(table, place.position)
     if piece is None:
         return None
-
-    def work(txn: BufferTransaction) -> bytes:
-        body = txn.get(NUMBER.pack(place.index), b"", db=environment.databases["bodies"])
-        return bytes(body[piece.start : piece.end])
-
-    raw = environment.read_buffers(work)
+    raw = environment.read_slice("bodies", NUMBER.pack(place.index), piece.start, piece.end)
     places = _PLACES.pack(place.index, *piece[:-1])
     if keyed_sum(key, places + end + raw) != piece.sum:
         return None

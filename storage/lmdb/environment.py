@@ -37,6 +37,7 @@ from bitnexus.storage.errors import (
     StoreMissingError,
 )
 from bitnexus.storage.lmdb.free_space import free_bytes_at
+from bitnexus.storage.lmdb.pages import read_slice
 from bitnexus.storage.lmdb.readers import find_old_readers
 
 if TYPE_CHECKING:
@@ -189,6 +190,10 @@ class Environment:
             self._lmdb.reader_check()  # frees the slots of readers that were killed
             self._page_bytes = self._lmdb.stat()["psize"]
             self.databases = self._open_databases(layout)
+            self._file = os.open(path / _FILE, os.O_RDONLY)
+        except OSError as error:
+            self._lmdb.close()
+            raise StorageFailedError(path, error) from error
         except StorageError:
             self._lmdb.close()
             raise
@@ -222,6 +227,10 @@ class Environment:
                     return work(transaction)
             except lmdb.Error as error:
                 raise _typed(self.path, error) from error
+
+    def read_slice(self, database: str, key: bytes, start: int, end: int) -> bytes:
+        """Return part of a value, which the caller must verify. See `pages.read_slice`."""
+        return read_slice(self._file, self._page_bytes, (database.encode(), key), start, end)
 
     def write(
         self, work: Callable[[Transaction], _Result], *, needed_bytes: int, may_use_reserve: bool
@@ -301,6 +310,9 @@ class Environment:
         """Close the environment. Calling this twice is safe."""
         with self._remap:
             self._lmdb.close()
+            file, self._file = self._file, -1
+            if file >= 0:
+                os.close(file)
 
     def _open_databases(self, layout: Layout) -> Databases:
         """Check the kind and the version, migrate if necessary, and open the sub-databases."""

@@ -2,19 +2,23 @@
 
 LMDB trusts its pages, and a damaged page can cause an error, wrong data or a fatal signal. Files
 that may be damaged are therefore read here, and the caller verifies the results. Only the LMDB 0.9
-format of 64-bit little-endian machines is supported.
+format of 64-bit little-endian machines is supported. `read_slice` also reads part of a large value.
 """
 
 from __future__ import annotations
 
 import mmap
+import os
+import struct
+from bisect import bisect_right
+from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.storage.errors import DamagedStoreError, StorageFailedError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
 
 BRANCH: Final = 0x01
@@ -198,3 +202,49 @@ class PageFile:
                     if (magic, version, page_bytes) == (_MAGIC, _VERSION, size):
                         return size
         return 4096
+
+
+def read_slice(file: int, page_bytes: int, path: Sequence[bytes], start: int, end: int) -> bytes:
+    """Return `value[start:end]` for a `path` as in `PageFile.find`, or b"" after any failure.
+
+    The LMDB binding loads all pages of a value, which for a block is up to 250 times more than a
+    transaction needs. This function takes no lock and uses no transaction, so a concurrent write
+    can make the result wrong. The caller must verify it.
+    """
+    try:
+        metas = [os.pread(file, _META.size, at + _PAGE.size) for at in (0, page_bytes)]
+        root = max(map(_META.unpack, metas), key=lambda meta: meta[-1])[-3]
+        for name in path[:-1]:
+            (root,) = _ROOT.unpack_from(_search(file, page_bytes, root, name).value)
+        item = _search(file, page_bytes, root, path[-1])
+        if not item.is_large:
+            return item.value[start:end]
+        offset = _NUMBER.unpack(item.value)[0] * page_bytes + _PAGE.size
+        return os.pread(
+            file, max(0, min(end, item.size_bytes, _LARGEST_BYTES) - start), offset + start
+        )
+    except (OSError, LookupError, OverflowError, struct.error):
+        return b""
+
+
+def _search(file: int, page_bytes: int, number: int, key: bytes) -> Item:
+    """Find a key in the tree whose root is page `number`. Raises what `read_slice` catches."""
+    for _ in range(_DEEPEST):
+        page = os.pread(file, page_bytes, number * page_bytes)
+        _, _, kind, lower, _ = _PAGE.unpack_from(page)
+        offsets = memoryview(page)[_PAGE.size : lower & ~1].cast("H")
+        offset = offsets[bisect_right(offsets, key, 1, key=partial(_key_at, page)) - 1]
+        low, high, flags, _ = _NODE.unpack_from(page, offset)
+        if kind == LEAF and _key_at(page, offset) == key:
+            at, size_bytes = offset + _NODE.size + len(key), low | high << 16
+            taken = _NUMBER.size if flags & _BIG else size_bytes
+            return Item(key, page[at : at + taken], size_bytes, flags)
+        if kind != BRANCH:
+            break
+        number = low | high << 16 | flags << 32
+    raise KeyError(key)
+
+
+def _key_at(page: bytes, offset: int) -> bytes:
+    start = offset + _NODE.size
+    return page[start : start + _NODE.unpack_from(page, offset)[-1]]
