@@ -30,6 +30,7 @@ import secrets
 import signal
 import sys
 from contextlib import suppress
+from itertools import count, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -109,6 +110,8 @@ class Indexer:
         """The number of lines received from the child. An increase shows that it is responsive."""
         self._pause_s = pause_s
         self._sum_key = secrets.randbits(_SUM_KEY_BITS)
+        self._body_sums: dict[int, int] = {}
+        """The checksums of requested blocks that are not indexed yet, by block index."""
         self._process: Process | None = None
         self._watch: asyncio.Task[None] | None = None
         self._reported = asyncio.Event()
@@ -188,6 +191,9 @@ class Indexer:
         for added in range(max(self._wanted + 1, index - MAX_SUMS), index + 1):
             if (block := self.block_in_memory(added)) is not None:
                 self._unasked_transactions += len(block.transactions)
+                # Checksumming the blocks of a whole flush at once would stall the event loop.
+                if len(self._body_sums) < MAX_SUMS:
+                    self._body_sums[added] = sum_of(block.body, self._sum_key)
         self._wanted = max(self._wanted, index)
         self._ask()
 
@@ -252,6 +258,7 @@ class Indexer:
             applied = int(number)
             if self._applied is None or applied > self._applied:
                 self._applied = applied
+                self._body_sums = {at: one for at, one in self._body_sums.items() if at > applied}
                 self._on_applied(applied)
             self._wait_reason = "".join(why).strip()
             self._is_blocked_by_damage = word == "waits"
@@ -321,15 +328,9 @@ class Indexer:
         self._process.stdin.write(b"apply %d %b\n" % (self._asked, self._sums()))
 
     def _sums(self) -> bytes:
-        """Return the body checksums of the next unindexed blocks that are in memory."""
-        first = self.applied_index + 1
-        sums = []
-        for index in range(first, min(self._wanted + 1, first + MAX_SUMS)):
-            block = self.block_in_memory(index)
-            if block is None:
-                break
-            sums.append(b"%d" % sum_of(block.body, self._sum_key))
-        return b" ".join(sums)
+        """Return the known checksums of the next unindexed blocks."""
+        known = takewhile(self._body_sums.__contains__, count(self.applied_index + 1))
+        return b" ".join(b"%d" % self._body_sums[index] for index in known)
 
     def _finish(self, pause_s: float) -> None:
         """End a flush and start the pause before the next flush."""
@@ -344,8 +345,7 @@ class Indexer:
     def _end_pause(self, last_wanted: int, busy_until_s: float) -> None:
         """Request the next flush, or extend the pause while new blocks keep arriving.
 
-        The backlog is limited because the node can supply checksums only for blocks that are still
-        in memory.
+        The backlog is limited because the node keeps only `MAX_SUMS` checksums.
         """
         loop = asyncio.get_running_loop()
         has_few = self._wanted - self.applied_index < MAX_SUMS // 2
