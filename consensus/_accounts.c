@@ -11,11 +11,12 @@
  */
 
 #include <stdlib.h>
+#include <sys/mman.h>
 
 #include "_transactions.c"
 
 enum { SALT = 16, HASH = 32, MAX_POSTINGS = 14, MAX_MEMO = 1024, MAX_REFERENCE = 256 };
-enum { MAX_CURRENCY = 16, MAX_DECIMALS = 18, TRANSACTION_OVERHEAD = 5 };
+enum { MAX_CURRENCY = 16, MAX_DECIMALS = 18 };
 enum { KEY = 32, SIGNATURE = 64, MAX_SIGNATURES = 15 };
 
 /* Amounts are below this many units, and balances below ten times as many, so no sum overflows. */
@@ -30,7 +31,7 @@ int ledger_hash_slices(const uint8_t *bytes, const uint32_t (*borders)[2], size_
  * function in the library change. */
 int ledger_interface_version(void)
 {
-    return 5;
+    return 6;
 }
 
 /* Reading */
@@ -315,10 +316,13 @@ static void write_text(Writer *writer, Text text)
 /* Write a mark, followed by a big-endian number of `size` bytes. */
 static void write_number(Writer *writer, size_t mark, size_t size, uint64_t number)
 {
-    uint8_t bytes[9] = {(uint8_t)mark};
-    for (size_t i = size; i; i--, number >>= 8)
-        bytes[i] = (uint8_t)number;
-    write_raw(writer, bytes, 1 + size);
+    if (size >= (size_t)(writer->end - writer->at)) {
+        writer->is_full = 1;
+        return;
+    }
+    *writer->at++ = (uint8_t)mark;
+    while (size--)
+        *writer->at++ = (uint8_t)(number >> 8 * size);
 }
 
 static void write_unsigned(Writer *writer, uint64_t number)
@@ -382,7 +386,7 @@ static Writer begin_length(Writer *writer)
     return header;
 }
 
-enum { BIN_32 = 0xc6, ARRAY_32 = 0xdd, HEADER_32 = 5 };
+enum { BIN_32 = 0xc6, UINT_32 = 0xce, ARRAY_32 = 0xdd, HEADER_32 = 5 };
 
 static void end_length(Writer header, size_t mark, size_t length)
 {
@@ -521,112 +525,369 @@ static void write_decision(Writer *writer, Text operation, const Transfer *trans
     }
 }
 
-/* Count the leading simple transfers among operations, or among decisions if `are_decided`.
- * `names` receives the list of their postings' accounts. It needs 5 bytes more than the input. */
-size_t ledger_scan_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
-                             int are_decided, uint8_t *names, size_t *names_size)
+/* Tables of encoded accounts (`consensus/accounts/table.py`) */
+
+typedef struct {
+    uint32_t hash, size, capacity; /* the size is 0 if the state has moved to a larger entry */
+    uint16_t name_start, name_size;
+    uint8_t state[];
+} Entry;
+
+typedef struct {
+    uint32_t hash, end; /* `end` is 1 more than the entry's offset, or 0 in an empty slot */
+} Slot;
+
+/* A hash table with linear probing. The entries are adjacent, in the order of their creation. */
+typedef struct {
+    uint8_t *entries;
+    Slot *slots;
+    size_t size, capacity, count, slot_count, has_failed;
+} Table;
+
+enum { GROUP = 64 }; /* the number of lookups that overlap */
+
+static uint64_t hash_key[2];
+
+/* Set the secret key of all tables, so that clients cannot choose names that collide. */
+void ledger_set_hash_key(const uint8_t *key)
 {
-    Writer writer = {names, names + *names_size, 0};
-    const Writer list = begin_length(&writer);
-    size_t done = 0, postings = 0;
+    memcpy(hash_key, key, sizeof hash_key);
+}
+
+static uint64_t rotated(uint64_t word, int bits)
+{
+    return word << bits | word >> (64 - bits);
+}
+
+static void sip_round(uint64_t v[4])
+{
+    v[0] += v[1], v[1] = rotated(v[1], 13) ^ v[0], v[0] = rotated(v[0], 32);
+    v[2] += v[3], v[3] = rotated(v[3], 16) ^ v[2];
+    v[0] += v[3], v[3] = rotated(v[3], 21) ^ v[0];
+    v[2] += v[1], v[1] = rotated(v[1], 17) ^ v[2], v[2] = rotated(v[2], 32);
+}
+
+/* SipHash-1-3, which Python's dictionaries use too. */
+static uint32_t hash_of(Text name)
+{
+    uint64_t v[4] = {hash_key[0] ^ 0x736f6d6570736575, hash_key[1] ^ 0x646f72616e646f6d,
+                     hash_key[0] ^ 0x6c7967656e657261, hash_key[1] ^ 0x7465646279746573};
+    for (size_t at = 0; at <= name.size; at += 8) {
+        uint64_t word = (uint64_t)name.size << 56;
+        if (name.size - at >= 8)
+            memcpy(&word, name.bytes + at, 8);
+        else
+            for (size_t i = at; i < name.size; i++)
+                word |= (uint64_t)name.bytes[i] << 8 * (i - at);
+        v[3] ^= word, sip_round(v), v[0] ^= word;
+    }
+    v[2] ^= 0xff, sip_round(v), sip_round(v), sip_round(v);
+    return (uint32_t)(v[0] ^ v[1] ^ v[2] ^ v[3]);
+}
+
+/* Read the name in a result. Fails if the result is not the state of an account. */
+static int read_state_name(Text state, Text *name)
+{
+    Reader reader = reader_of(state);
+    return (SKIP(&reader, ACCOUNT_STATE) || SKIP(&reader, ACCOUNT_STATE_WITH_SIGNERS)) &&
+           read_text(&reader, name);
+}
+
+static Entry *entry_at(const Table *table, size_t offset)
+{
+    return (Entry *)(void *)(table->entries + offset);
+}
+
+static Text state_of(const Entry *entry)
+{
+    return (Text){entry->state, entry->size};
+}
+
+static Text name_of(const Entry *entry)
+{
+    return (Text){entry->state + entry->name_start, entry->name_size};
+}
+
+/* Slots are in the order of their hashes, so growing a table writes its memory sequentially. */
+static Slot *first_slot(const Table *table, uint32_t hash)
+{
+    return table->slots + (hash * (uint64_t)table->slot_count >> 32);
+}
+
+static Slot *next_slot(const Table *table, Slot *slot)
+{
+    return ++slot == table->slots + table->slot_count ? table->slots : slot;
+}
+
+/* Return an account's slot, or the empty slot for it. The table must have slots. */
+static Slot *find_slot(const Table *table, Text name, uint32_t hash)
+{
+    Slot *slot = first_slot(table, hash);
+    for (; slot->end; slot = next_slot(table, slot)) {
+        const Entry *entry = entry_at(table, slot->end - 1);
+        if (slot->hash == hash && entry->name_size == name.size &&
+            !memcmp(name_of(entry).bytes, name.bytes, name.size))
+            break;
+    }
+    return slot;
+}
+
+/* Return an account's entry in the first table that has the account, or NULL. */
+static const Entry *find_entry(Table *const *tables, size_t count, Text name, uint32_t hash)
+{
+    for (Table *const *table = tables; table < tables + count; table++) {
+        const size_t end = (*table)->count ? find_slot(*table, name, hash)->end : 0;
+        if (end)
+            return entry_at(*table, end - 1);
+    }
+    return NULL;
+}
+
+/* Start to load the slots and the entries for some hashes into the CPU's cache. A lookup in a large
+ * table mostly waits for memory, and these loads overlap. */
+static void prefetch(const Table *table, const uint32_t *hashes, size_t count)
+{
+    for (size_t i = 0; table->count && i < count; i++)
+        __builtin_prefetch(first_slot(table, hashes[i]));
+    for (size_t i = 0; table->count && i < count; i++) {
+        Slot *slot = first_slot(table, hashes[i]);
+        while (slot->end && slot->hash != hashes[i])
+            slot = next_slot(table, slot);
+        __builtin_prefetch(table->entries + slot->end);
+        __builtin_prefetch(table->entries + slot->end + 64); /* most entries span two lines */
+    }
+}
+
+/* Ask for huge pages, because random lookups in a large table otherwise miss the TLB. */
+static void *with_huge_pages(void *memory, size_t size)
+{
+#ifdef MADV_HUGEPAGE
+    const uintptr_t start = (uintptr_t)memory & ~(uintptr_t)4095;
+    if (memory && size >= 8 << 20)
+        madvise((void *)start, (uintptr_t)memory - start + size, MADV_HUGEPAGE);
+#endif
+    return memory;
+}
+
+/* Make space for one more account, with an entry of `size` bytes. Fails if out of memory. */
+static int reserve(Table *table, size_t size)
+{
+    if (table->size + size > table->capacity) {
+        const size_t capacity = 2 * (table->size + size);
+        uint8_t *entries = capacity < UINT32_MAX ? realloc(table->entries, capacity) : NULL;
+        if (!entries)
+            return 0;
+        table->entries = with_huge_pages(entries, capacity), table->capacity = capacity;
+    }
+    if (4 * table->count < 3 * table->slot_count)
+        return 1;
+    Table grown = *table;
+    grown.slot_count = table->count ? 2 * table->slot_count : 16;
+    if (!(grown.slots = calloc(grown.slot_count, sizeof(Slot))))
+        return 0;
+    with_huge_pages(grown.slots, grown.slot_count * sizeof(Slot));
+    for (size_t i = 0; i < table->slot_count; i++) {
+        Slot *slot = first_slot(&grown, table->slots[i].hash);
+        while (table->slots[i].end && slot->end)
+            slot = next_slot(&grown, slot);
+        if (table->slots[i].end)
+            *slot = table->slots[i];
+    }
+    free(table->slots);
+    *table = grown;
+    return 1;
+}
+
+/* Store an account's state, which contains `name`. An existing state is kept unless `replaces` is set. */
+static void store(Table *table, Text state, Text name, uint32_t hash, int replaces)
+{
+    /* The spare bytes let the numbers grow. An entry that moves at least doubles in size. */
+    const size_t capacity = (state.size + 8) & ~(size_t)3;
+    if (!reserve(table, sizeof(Entry) + 2 * capacity)) {
+        table->has_failed = 1;
+        return;
+    }
+    Slot *slot = find_slot(table, name, hash);
+    Entry *entry = slot->end ? entry_at(table, slot->end - 1) : NULL;
+    if (entry && !replaces)
+        return;
+    if (!entry || entry->capacity < state.size) {
+        const uint32_t granted = (uint32_t)(entry ? 2 * capacity : capacity);
+        if (entry)
+            entry->size = 0;
+        table->count += !entry;
+        *slot = (Slot){hash, (uint32_t)table->size + 1};
+        entry = entry_at(table, table->size);
+        entry->hash = hash, entry->capacity = granted;
+        entry->name_start = (uint16_t)(name.bytes - state.bytes);
+        entry->name_size = (uint16_t)name.size;
+        table->size += sizeof(Entry) + granted;
+    }
+    entry->size = (uint32_t)state.size;
+    memcpy(entry->state, state.bytes, state.size);
+}
+
+/* Store a result if it is the state of an account. */
+void ledger_table_put(Table *table, const uint8_t *result, size_t size)
+{
+    const Text state = {result, size};
+    Text name;
+    if (read_state_name(state, &name))
+        store(table, state, name, hash_of(name), 1);
+}
+
+/* Store the accounts in a decision. Fails if the decision is too large for `read_decision`. */
+static int store_results(Table *table, Text raw)
+{
+    Decision decision;
+    if (!read_decision(raw, &decision))
+        return 0;
+    for (size_t part = 1; part < decision.count; part++)
+        ledger_table_put(table, decision.parts[part].bytes + SALT, decision.parts[part].size - SALT);
+    return 1;
+}
+
+/* Store the accounts in the leading decisions that are small enough, and count those decisions. */
+size_t ledger_table_put_results(Table *table, const uint8_t *bytes, const uint32_t *sizes,
+                                size_t count)
+{
+    size_t done = 0;
+    while (done < count && store_results(table, next_input(&bytes, sizes[done])))
+        done++;
+    return done;
+}
+
+/* Return the offset of an account's state in the upper 32 bits and its size in the lower, or 0. */
+uint64_t ledger_table_get(Table *table, const uint8_t *name, size_t size)
+{
+    const Text key = {name, size};
+    const Entry *entry = find_entry(&table, 1, key, hash_of(key));
+    return entry ? (uint64_t)(entry->state - table->entries) << 32 | entry->size : 0;
+}
+
+/* Store the accounts of another table. See `store` for `replaces`. */
+void ledger_table_merge(Table *table, const Table *other, int replaces)
+{
+    for (size_t at = 0; at < other->size;) {
+        const Entry *entries[GROUP];
+        uint32_t hashes[GROUP];
+        size_t count = 0;
+        for (; count < GROUP && at < other->size; count++) {
+            entries[count] = entry_at(other, at), hashes[count] = entries[count]->hash;
+            at += sizeof(Entry) + entries[count]->capacity;
+        }
+        prefetch(table, hashes, count);
+        for (size_t i = 0; i < count; i++)
+            if (entries[i]->size)
+                store(table, state_of(entries[i]), name_of(entries[i]), hashes[i], replaces);
+    }
+}
+
+void ledger_table_free(Table *table)
+{
+    free(table->entries), free(table->slots);
+    *table = (Table){0};
+}
+
+/* Deciding and verifying */
+
+/* Write the names that are in none of the tables, and return their number. */
+static size_t write_missing(Writer *writer, Table *const *tables, size_t table_count,
+                            const Text *names, size_t count)
+{
+    uint32_t hashes[GROUP + MAX_POSTINGS];
+    size_t missing = 0;
+    for (size_t i = 0; i < count; i++)
+        hashes[i] = hash_of(names[i]);
+    for (size_t i = 0; i < table_count; i++)
+        prefetch(tables[i], hashes, count);
+    for (size_t i = 0; i < count; i++)
+        if (!find_entry(tables, table_count, names[i], hashes[i]))
+            write_optional(writer, names[i]), missing++;
+    return missing;
+}
+
+/* Count the leading simple transfers among operations, or among decisions if `are_decided`.
+ * `output` receives a pair: the number of their postings, and the list of their accounts that are
+ * in none of the tables, which is empty without tables. It needs 11 bytes more than the input. */
+size_t ledger_scan_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
+                             int are_decided, Table *const *tables, size_t table_count,
+                             uint8_t *output, size_t *output_size)
+{
+    Writer writer = {output, output + *output_size, 0};
+    WRITE(&writer, "\x92");
+    const Writer number = begin_length(&writer), list = begin_length(&writer);
+    size_t done = 0, postings = 0, missing = 0, waiting = 0;
+    Text names[GROUP + MAX_POSTINGS];
     Decision decision;
     Transfer transfer;
     for (; done < count; done++) {
         if (!read_request(next_input(&bytes, sizes[done]), are_decided, &decision, &transfer))
             break;
-        for (size_t i = 0; i < transfer.count; i++, postings++)
-            write_optional(&writer, transfer.names[i]);
+        postings += transfer.count;
+        for (size_t i = 0; table_count && i < transfer.count; i++)
+            names[waiting++] = transfer.names[i];
+        if (waiting >= GROUP)
+            missing += write_missing(&writer, tables, table_count, names, waiting), waiting = 0;
     }
-    end_length(list, ARRAY_32, postings);
-    *names_size = (size_t)(writer.at - names);
+    missing += write_missing(&writer, tables, table_count, names, waiting);
+    end_length(number, UINT_32, postings);
+    end_length(list, ARRAY_32, missing);
+    *output_size = (size_t)(writer.at - output);
     return writer.is_full ? 0 : done;
 }
 
-/* The accounts of the transfers that `ledger_scan_transfers` has counted. */
-typedef struct {
-    const uint32_t *numbers; /* for each posting, the first posting to the same account */
-    const uint8_t *states;   /* one state per account, in the order of first use */
-    const uint32_t *state_sizes;
-    Account *accounts; /* indexed by the account's first posting */
-    size_t postings;   /* the number of postings that are applied */
-} Books;
-
-/* Compute the new state of each account of the next transfer, without storing it. */
-static int post_all(Books *books, const Transfer *transfer, Account *changed)
+/* Compute the new state of each account of a transfer, without storing it. */
+static int post_all(Table *const *tables, size_t count, const Transfer *transfer, Account *changed)
 {
-    for (size_t i = 0, posting = books->postings; i < transfer->count; i++, posting++) {
-        if (books->numbers[posting] < books->postings)
-            changed[i] = books->accounts[books->numbers[posting]];
-        else if (!read_account(next_input(&books->states, *books->state_sizes++), &changed[i]))
-            return 0;
-        if (!post(&changed[i], transfer, i))
+    for (size_t i = 0; i < transfer->count; i++) {
+        const Entry *entry = find_entry(tables, count, transfer->names[i], hash_of(transfer->names[i]));
+        if (!entry || !read_account(state_of(entry), &changed[i]) || !post(&changed[i], transfer, i))
             return 0;
     }
     return 1;
 }
 
-static void write_states(Writer *writer, const Books *books)
-{
-    const Writer list = begin_length(writer);
-    size_t count = 0;
-    for (size_t posting = 0; posting < books->postings; posting++) {
-        if (books->numbers[posting] != posting)
-            continue;
-        const Writer header = begin_length(writer);
-        write_account(writer, &books->accounts[posting]);
-        end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
-        count++;
-    }
-    end_length(list, ARRAY_32, count);
-}
-
 /* Accept the leading transfers that `ledger_scan_transfers` has counted, and return their number.
  *
- * With `salts`, the inputs are operations, and their decisions may take `free_bytes` of a block.
- * Without, the inputs are decisions, which must equal the decisions that are computed here.
- * `output` receives a pair of lists: the new decisions, and the final state of each changed account.
- * An account that does not exist has an empty state. */
+ * With `salts`, the inputs are operations, and `output` receives the list of as many decisions as
+ * fit. Without, the inputs are decisions, which must equal the decisions that are computed here.
+ * An account's state is in the first of the `tables` that has it. The first table receives the new
+ * states. */
 size_t ledger_post_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
-                             const uint32_t *numbers, size_t postings, const uint8_t *states,
-                             const uint32_t *state_sizes, const uint8_t *salts, size_t free_bytes,
+                             Table *const *tables, size_t table_count, const uint8_t *salts,
                              uint8_t *output, size_t *output_size)
 {
-    Books books = {numbers, states, state_sizes, malloc((postings + 1) * sizeof(Account)), 0};
     Writer writer = {output, output + *output_size, 0};
-    WRITE(&writer, "\x92");
     const Writer list = begin_length(&writer);
     size_t done = 0;
-    for (; books.accounts && done < count; done++) {
+    for (; done < count; done++) {
         const Text raw = next_input(&bytes, sizes[done]);
         Decision given;
         Transfer transfer;
         Account changed[MAX_POSTINGS];
         const uint8_t *own_salts[1 + MAX_POSTINGS];
-        if (!read_request(raw, !salts, &given, &transfer) || !post_all(&books, &transfer, changed))
+        if (!read_request(raw, !salts, &given, &transfer) ||
+            !post_all(tables, table_count, &transfer, changed))
             break;
         for (size_t i = 0; i <= transfer.count; i++)
-            own_salts[i] = salts ? salts + SALT * (books.postings + done + i) : given.parts[i].bytes;
+            own_salts[i] = salts ? next_input(&salts, SALT).bytes : given.parts[i].bytes;
         Writer next = writer;
         const Writer header = begin_length(&next);
         const uint8_t *start = next.at;
         write_decision(&next, salts ? raw : unsalted(given.parts[0]), &transfer, changed, own_salts);
         const Text decision = {start, (size_t)(next.at - start)};
-        if (next.is_full ||
-            (salts ? decision.size + TRANSACTION_OVERHEAD > free_bytes : compare(&decision, &raw)))
+        if (next.is_full || (!salts && compare(&decision, &raw)) ||
+            !store_results(*tables, decision))
             break;
         if (salts) {
             end_length(header, BIN_32, decision.size);
-            free_bytes -= decision.size + TRANSACTION_OVERHEAD;
             writer = next;
         }
-        for (size_t i = 0; i < transfer.count; i++)
-            books.accounts[numbers[books.postings++]] = changed[i];
     }
     end_length(list, ARRAY_32, salts ? done : 0);
-    write_states(&writer, &books);
-    free(books.accounts);
     *output_size = (size_t)(writer.at - output);
-    return writer.is_full ? 0 : done;
+    return done;
 }
 
 /* Merkle roots (`leaves_of` in `consensus/leaves.py`) */
@@ -724,8 +985,7 @@ static int write_subjects(Writer *writer, Text raw)
         Text name;
         if (SKIP(&result, "\x94\x03")) /* the facts of a decline */
             continue;
-        if (!(SKIP(&result, ACCOUNT_STATE) || SKIP(&result, ACCOUNT_STATE_WITH_SIGNERS)) ||
-            !read_text(&result, &name))
+        if (!read_state_name(unsalted(decision.parts[part]), &name))
             return -1;
         write_subject(writer, 0xff, name);
         count++;
@@ -902,38 +1162,6 @@ int ledger_convert_requests(const uint8_t *bytes, const uint32_t *sizes, size_t 
     }
     end_length(list, ARRAY_32, done);
     *output_size = (size_t)(writer.at - output);
-    return !writer.is_full;
-}
-
-/* Write a map from each name to the account's encoded state, as `states_in` returns it. A later
- * state replaces an earlier state. Returns 0 if a decision is too large for `read_decision`. */
-int ledger_list_states(const uint8_t *bytes, const uint32_t *sizes, size_t count, uint8_t *states,
-                       size_t *states_size)
-{
-    enum { MAP_32 = 0xdf };
-    Writer writer = {states, states + *states_size, 0};
-    Writer header = begin_length(&writer);
-    size_t listed = 0;
-    for (size_t i = 0; i < count; i++) {
-        Decision decision;
-        if (!read_decision(next_input(&bytes, sizes[i]), &decision))
-            return 0;
-        for (size_t part = 1; part < decision.count; part++) {
-            const Text state = unsalted(decision.parts[part]);
-            Reader reader = reader_of(state);
-            Text name;
-            if (!SKIP(&reader, ACCOUNT_STATE) && !SKIP(&reader, ACCOUNT_STATE_WITH_SIGNERS))
-                continue;
-            if (!read_name(&reader, &name, MAX_USER_ID))
-                return 0;
-            write_optional(&writer, name);
-            write_number(&writer, BIN_32, 4, state.size);
-            write_text(&writer, state);
-            listed++;
-        }
-    }
-    end_length(header, MAP_32, listed);
-    *states_size = (size_t)(writer.at - states);
     return !writer.is_full;
 }
 

@@ -45,6 +45,8 @@ class AppendHandler:
         self._dropped = dropped
         self.check_state: Callable[[Block], bool] = lambda _block: True
         """Checks a block's ids and decisions. Returns False if it cannot check the block yet."""
+        self.is_busy: Callable[[], bool] = lambda: False
+        """Returns True if `check_state` would postpone any block, so that hashing it can wait."""
         self.is_postponed = False
         """True if the last call stopped at a block that must be offered again later."""
         self.rejected: RejectedBlock | None = None
@@ -129,6 +131,9 @@ class AppendHandler:
         log = self._log
         if index <= log.last_index and log.hash_at(index) == block.hash:
             return True
+        self.is_postponed = self.is_busy()
+        if self.is_postponed:
+            return False
         parent = log.tip_at(index - 1)
         sealers = log.roster.sealers(block)
         tip = verify_block(parent, block, cluster_id=self.cluster_id, sealers=sealers)

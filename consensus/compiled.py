@@ -8,6 +8,7 @@ works for every Python version.
 from __future__ import annotations
 
 import ctypes
+import os
 from array import array
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -15,9 +16,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-INTERFACE_VERSION: Final = 5
+INTERFACE_VERSION: Final = 6
 """The required `ledger_interface_version()`. A stale build may export the same function names."""
 _HASH_BYTES: Final = 32
+_HASH_KEY_BYTES: Final = 16
 _ID_BYTES: Final = 16
 _NUMBER_BYTES: Final = 4
 _new_bytearray: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
@@ -34,7 +36,7 @@ def _load() -> ctypes.CDLL | None:
     bodies = (ctypes.c_char_p, ctypes.c_size_t, ctypes.c_size_t)
     data, size = ctypes.c_char_p, ctypes.c_size_t
     output = (ctypes.c_void_p, ctypes.POINTER(size))
-    accounts = (data, size, data, data)
+    tables = (ctypes.c_void_p, size)
     try:
         library = ctypes.CDLL(spec.origin)
         if library.ledger_interface_version() != INTERFACE_VERSION:
@@ -45,14 +47,14 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_read_heads.argtypes = (*bodies, *(ctypes.c_char_p,) * 3)
         library.ledger_hash_slices.argtypes = (*messages, ctypes.c_char_p)
         library.ledger_hash_decisions.argtypes = (*messages, size, data)
-        library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *output)
-        library.ledger_post_transfers.argtypes = (*messages, *accounts, data, size, *output)
-        library.ledger_list_states.argtypes = (*messages, *output)
+        library.ledger_scan_transfers.argtypes = (*messages, ctypes.c_int, *tables, *output)
+        library.ledger_post_transfers.argtypes = (*messages, *tables, data, *output)
         library.ledger_list_subjects.argtypes = (*messages, data, *output)
         library.ledger_convert_requests.argtypes = (*messages, ctypes.c_int, data, size, *output)
         library.ledger_describe_transfers.argtypes = (*messages, data, data, data, *output)
     except (OSError, AttributeError):  # built for another platform or from other sources
         return None
+    library.ledger_set_hash_key(os.urandom(_HASH_KEY_BYTES))
     library.ledger_find_users.restype = size
     library.ledger_scan_transfers.restype = library.ledger_post_transfers.restype = size
     return library
@@ -124,13 +126,6 @@ def list_subjects(library: ctypes.CDLL, decisions: Sequence[bytes]) -> tuple[byt
     subjects = Output(len(inputs[0]))
     library.ledger_list_subjects(*inputs, counts, *subjects.arguments)
     return bytes(subjects.written), counts.raw
-
-
-def list_states(library: ctypes.CDLL, decisions: Sequence[bytes]) -> memoryview | None:
-    """Return a msgpack map of the accounts' final states, or None if Python must list them."""
-    inputs = packed(decisions)
-    states = Output(len(inputs[0]))
-    return states.written if library.ledger_list_states(*inputs, *states.arguments) else None
 
 
 def hash_slices(library: ctypes.CDLL, joined: bytes, borders: bytes) -> bytes:

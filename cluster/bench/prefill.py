@@ -20,6 +20,7 @@ from bitnexus.cluster.bench.stage import BATCH
 from bitnexus.consensus.accounts.blocks import decide_block
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.accounts.results import decode_account
+from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import FORMAT_VERSION, Sealer, tip_after
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import CHAIN_DIRECTORY, IDENTITY_FILE
@@ -99,7 +100,7 @@ class _Leader:
     def __init__(self, sealer: Sealer, tip: Tip) -> None:
         self._sealer = sealer
         self._tip = tip
-        self._states: dict[str, bytes] = {}
+        self._states = AccountTable()
 
     def blocks(self, term: int, *loads: Iterator[bytes]) -> Iterator[Block]:
         """Yield the format switch, and then blocks with the operations of each load."""
@@ -112,10 +113,10 @@ class _Leader:
                     timestamp_us=self._tip.timestamp_us,
                     due_holds=(),
                     salts=self._sealer.salts(self._tip, term),
-                    cache=lambda names: list(map(self._states.get, names)),
+                    cache=[self._states],
                 )
                 assert len(changes.decisions) == len(operations), "a batch fits in a block"
-                self._states.update(changes.states)
+                self._states.merge(changes.states)
                 yield self._seal(term, tuple(changes.decisions.values()), FORMAT_VERSION)
 
     def _seal(self, term: int, transactions: Sequence[bytes], version: int) -> Block:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from functools import cached_property, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.fast_path import accept_transfers, remaining
 from bitnexus.consensus.accounts.operations import (
@@ -32,8 +32,10 @@ from bitnexus.consensus.accounts.results import (
     decode_account,
     decode_decision,
     encode_result,
+    states_in,
 )
 from bitnexus.consensus.accounts.rules import Declined, decide
+from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import (
     MAX_BLOCK_BYTES,
     MAX_BLOCK_TRANSACTIONS,
@@ -56,15 +58,15 @@ from bitnexus.consensus.transaction import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import Decision, Result
     from bitnexus.consensus.accounts.rules import Books
     from bitnexus.consensus.block import Block
 
-    Cache = Callable[[Sequence[str]], Sequence[bytes | None]]
-    """Returns the encoded state of each account, or None if the state is not in memory."""
+    Cache = Sequence[AccountTable]
+    """The accounts that are in memory. An account's state is in the first table that has it."""
 
 _RECORD_START: Final = RECORD_MARK + bytes((0xC4, TRANSACTION_ID_BYTES))
 """The msgpack headers of a plain record's array and id."""
@@ -80,8 +82,6 @@ class BlockChanges:
         self.records = records
         self.decisions: dict[bytes, bytes] = {}
         """The encoded decisions by id, in the block's order."""
-        self.states: dict[str, bytes] = {}
-        """The encoded final state of each changed account."""
         self.status_changes: dict[bytes, StatusChange] = {}
         self.declined = 0
         """The number of declines. The fast path only accepts, so it need not count."""
@@ -95,10 +95,16 @@ class BlockChanges:
             changes.add(raw, decision.operation, decision.results, is_accepted=is_accepted)
         return changes
 
+    @cached_property
+    def states(self) -> AccountTable:
+        """The final state of each changed account. A block without decisions needs no table."""
+        return AccountTable()
+
     @property
     def accounts(self) -> dict[str, AccountState]:
-        """The final state of each changed account. Each access decodes all of them."""
-        return {name: decode_account(state) for name, state in self.states.items()}
+        """The final state of each changed account. Each access decodes all decisions."""
+        states = states_in(list(self.decisions.values()))
+        return {name: decode_account(state) for name, state in states.items()}
 
     @cached_property
     def ids(self) -> list[bytes]:
@@ -118,7 +124,7 @@ class BlockChanges:
         self.declined += not is_accepted
         for result, part in zip(results, decode_stored(raw).parts[1:], strict=True):
             if isinstance(result, AccountState):
-                self.states[result.name] = part[SALT_BYTES:]
+                self.states.put(result.name, part[SALT_BYTES:])
             elif isinstance(result, StatusChange) and result.status is not TransferStatus.HELD:
                 self.status_changes[result.transfer] = result
         if is_accepted and isinstance(operation.terms, RecordTerms):
@@ -169,26 +175,13 @@ class BlockState:
         """Add the leading transfers that `fast_path.accept_transfers` accepts, and count them."""
         if self._cache is None:
             return 0
-        states_of = partial(self._states_of, self._cache)
-        decisions, states = accept_transfers(
-            run, states_of, salts=salts, free_bytes=self.free_bytes
+        tables = self.changes.states, *self._cache
+        decisions = accept_transfers(
+            run, tables, self._before.account, salts=salts, free_bytes=self.free_bytes
         )
         self.changes.decisions.update(zip(transaction_ids(decisions), decisions, strict=True))
-        self.changes.states.update(states)
         self.free_bytes -= sum(map(len, decisions)) + len(decisions) * TRANSACTION_OVERHEAD_BYTES
         return len(decisions)
-
-    def _states_of(self, cache: Cache, names: list[str]) -> Sequence[bytes]:
-        states = cache(names)
-        if self.changes.states:
-            states = list(map(self.changes.states.get, names, states))
-        if all(states):
-            return cast("Sequence[bytes]", states)
-        return [state or self._read_state(name) for name, state in zip(names, states, strict=True)]
-
-    def _read_state(self, name: str) -> bytes:
-        account = self._before.account(name)
-        return b"" if account is None else encode_result(account)
 
 
 def decide_block(

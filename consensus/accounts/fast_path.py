@@ -8,16 +8,21 @@ Accounts stay in their encoded form, because decoding them costs more than decid
 from __future__ import annotations
 
 from array import array
-from itertools import count, islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from ctypes import addressof
+from itertools import islice
+from struct import pack
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.consensus.accounts.results import count_plain, states_in
-from bitnexus.consensus.compiled import LIBRARY, Output, list_states, packed
+from bitnexus.consensus.accounts.results import encode_result
+from bitnexus.consensus.accounts.table import AccountTable
+from bitnexus.consensus.compiled import LIBRARY, Output, packed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from bitnexus.consensus.accounts.results import AccountState
 
 FEW: Final = 4
 """Below this many transactions, the library is not called."""
@@ -27,22 +32,15 @@ GAP: Final = b"\0"
 _GAPS: Final = 8
 _MIN_RUN: Final = 16
 _MAX_SKIPPED: Final = 64
+_HEADER_BYTES: Final = 5
+"""The size of the header of a list, and of each of its elements, in an output."""
 _LIST_BYTES: Final = 16
 """An upper bound on the list headers in an output."""
 _GROWTH_BYTES: Final = 128
-"""An upper bound on the bytes that a posting adds to an output, in addition to its old state."""
-_NAMES: Final = msgspec.msgpack.Decoder(list[str])
+"""An upper bound on the bytes that converting a request adds to it."""
+_SCANNED: Final = msgspec.msgpack.Decoder(tuple[int, list[str]])
 _OPERATIONS: Final = msgspec.msgpack.Decoder(list[bytes])
-_STATES: Final = msgspec.msgpack.Decoder(dict[str, bytes])
-_POSTED: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[bytes]])
 _DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[bytes | tuple[Any, bytes] | None])
-
-
-class Accepted(NamedTuple):
-    """The decisions of consecutive transfers, and the final state of each changed account."""
-
-    decisions: Sequence[bytes]
-    states: Iterable[tuple[str, bytes]]
 
 
 def remaining(
@@ -90,36 +88,37 @@ def convert_requests(
 
 def accept_transfers(
     transactions: Sequence[bytes],
-    states_of: Callable[[list[str]], Sequence[bytes]],
+    tables: Sequence[AccountTable],
+    read_account: Callable[[str], AccountState | None],
     *,
     salts: Iterator[bytes] | None = None,
     free_bytes: int = 0,
-) -> Accepted:
-    """Accept the leading simple transfers, or none if the library is missing.
+) -> Sequence[bytes]:
+    """Accept the leading simple transfers if the library exists, and return their decisions.
 
     With `salts`, the transactions are operations, whose decisions may take `free_bytes` of a block.
-    Without, they are decisions to verify. `states_of` returns the encoded state of each account,
-    which is empty if the account does not exist.
+    Without, they are decisions to verify. An account's state is in the first of the `tables` that
+    has it, or else comes from `read_account`. The first table receives the new states.
     """
+    if LIBRARY is None:
+        return ()
     joined, sizes, _ = inputs = packed(transactions)
-    simple, names = _scan(inputs, are_decided=salts is None)
-    if LIBRARY is None or not simple:
-        return Accepted((), ())
-    firsts: dict[str, int] = {}
-    numbers = array("I", map(firsts.setdefault, names, count())).tobytes()
-    old = states_of(list(firsts))
-    states, state_sizes, _ = packed(old)
-    drawn = None if salts is None else b"".join(islice(salts, simple + len(names)))
-    results_bytes = (max(map(len, old)) + _GROWTH_BYTES) * (len(old) + len(names))
-    output = Output(len(joined) + results_bytes + _LIST_BYTES)
-    accounts = numbers, len(names), states, state_sizes
-    taken = LIBRARY.ledger_post_transfers(
-        joined, sizes, simple, *accounts, drawn, max(free_bytes, 0), *output.arguments
+    simple, postings, missing = _scan(inputs, tables, are_decided=salts is None)
+    if missing:
+        tables = *tables, AccountTable()
+        for name in dict.fromkeys(missing):
+            if (account := read_account(name)) is not None:
+                tables[-1].put(name, encode_result(account))
+    drawn = None if salts is None else b"".join(islice(salts, simple + postings))
+    # A decision's header in the output is as large as its overhead in a block.
+    output = Output(
+        _HEADER_BYTES + (len(joined) + _HEADER_BYTES if salts is None else max(free_bytes, 0))
     )
-    if not taken:
-        return Accepted((), ())
-    decisions, changed = _POSTED.decode(output.written)
-    return Accepted(decisions or transactions[:taken], zip(firsts, changed, strict=False))
+    taken = LIBRARY.ledger_post_transfers(
+        joined, sizes, simple, *_pointers(tables), drawn, *output.arguments
+    )
+    tables[0].check()
+    return transactions[:taken] if salts is None else _OPERATIONS.decode(output.written)
 
 
 def describe_transfers(
@@ -142,17 +141,19 @@ def describe_transfers(
     return _DESCRIPTIONS.decode(output.written)
 
 
-def final_states(transactions: Sequence[bytes]) -> dict[str, bytes]:
-    """Return `results.states_in`, computed by the library if possible."""
-    decisions = transactions[count_plain(transactions) :]
-    listed = list_states(LIBRARY, decisions) if LIBRARY is not None and decisions else None
-    return states_in(decisions) if listed is None else _STATES.decode(listed)
-
-
-def _scan(inputs: tuple[bytes, bytes, int], *, are_decided: bool) -> tuple[int, list[str]]:
-    """Return the number of leading simple transfers, and the account of each of their postings."""
+def _scan(
+    inputs: tuple[bytes, bytes, int], tables: Sequence[AccountTable] = (), *, are_decided: bool
+) -> tuple[int, int, list[str]]:
+    """Count the leading simple transfers and their postings. List the accounts in no table."""
     if LIBRARY is None:
-        return 0, []
+        return 0, 0, []
     output = Output(len(inputs[0]) + _LIST_BYTES)
-    simple = LIBRARY.ledger_scan_transfers(*inputs, are_decided, *output.arguments)
-    return simple, _NAMES.decode(output.written) if simple else []
+    simple = LIBRARY.ledger_scan_transfers(
+        *inputs, are_decided, *_pointers(tables), *output.arguments
+    )
+    return (simple, *_SCANNED.decode(output.written)) if simple else (0, 0, [])
+
+
+def _pointers(tables: Sequence[AccountTable]) -> tuple[bytes, int]:
+    """Return the arguments that pass tables to the library. The caller must keep the tables."""
+    return pack(f"{len(tables)}P", *map(addressof, tables)), len(tables)

@@ -7,17 +7,17 @@ rebuilt from the blocks' results if they differ. A truncation therefore needs no
 from __future__ import annotations
 
 from collections import Counter, deque
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from uuid import UUID
 
 from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
-from bitnexus.consensus.accounts.fast_path import final_states
 from bitnexus.consensus.accounts.results import (
     count_plain,
     decode_account,
     decode_decision,
 )
 from bitnexus.consensus.accounts.rules import Books
+from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import InvalidBlockError, Rule
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored, has_decisions
 from bitnexus.consensus.fast_codec import are_plain
@@ -31,12 +31,16 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.log import Log
 
+_SPARE_ACCOUNTS: Final = 20_000
+"""About this many accounts of applied blocks stay in the tail, because removing one is slow."""
+
 
 class AppliedBooks(Books, Protocol):
     """The books as of the last applied block."""
 
-    def cached_states(self, names: Sequence[str]) -> Sequence[bytes | None]:
-        """Return the encoded state of each account, or None if the state is not in memory."""
+    @property
+    def cache(self) -> Sequence[AccountTable]:
+        """The accounts in memory. An account's state is in the first table that has it."""
 
     def first_recorded(self, ids: Sequence[bytes]) -> bytes | None:
         """Return the first id that is in an applied block, or None."""
@@ -58,17 +62,18 @@ class Tail:
         self._applied_index = log.applied_index
         self._blocks: deque[_Unapplied] = deque()
         self._ids: set[bytes] = set()
-        self._accounts: dict[str, bytes] = {}
-        """The encoded state of each account that an unapplied block changes."""
+        self._accounts = AccountTable()
+        """The newest state of each account that an unapplied block changes, and of some others."""
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
         state = self._accounts.get(name)
         return self._applied.account(name) if state is None else decode_account(state)
 
-    def cached_states(self, names: Sequence[str]) -> Sequence[bytes | None]:
-        """See `AppliedBooks.cached_states`."""
-        return list(map(self._accounts.get, names, self._applied.cached_states(names)))
+    @property
+    def cache(self) -> Sequence[AccountTable]:
+        """See `AppliedBooks.cache`."""
+        return self._accounts, *self._applied.cache
 
     def decision(self, operation_id: bytes) -> Decision | None:
         """See `Books.decision`."""
@@ -107,7 +112,7 @@ class Tail:
     def verify(self, block: Block) -> None:
         """Check the next block's transactions, and append it. Raises InvalidBlockError."""
         chain_format = self._log.roster.format_at(block.index - 1)
-        changes = check_decisions(block, self, chain_format=chain_format, cache=self.cached_states)
+        changes = check_decisions(block, self, chain_format=chain_format, cache=self.cache)
         _check_records(changes.records)
         ids = unique_ids(changes.ids, len(block.transactions))
         shared = ids & self._ids
@@ -122,31 +127,39 @@ class Tail:
         assert block.index == self._applied_index + len(self._blocks) + 1, "the tail has no gaps"
         self._blocks.append(_Unapplied(block, changes))
         self._ids.update(changes.ids)
-        self._accounts.update(changes.states)
+        if changes.decisions:
+            self._accounts.merge(changes.states)
 
-    def take_applied(self, block: Block) -> tuple[list[bytes], dict[str, bytes]]:
+    def take_applied(self, block: Block) -> tuple[list[bytes], AccountTable | None]:
         """Remove the block that is being applied. Return its ids and the accounts it changes."""
         assert block.index == self._applied_index + 1, "blocks are applied in order"
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
             if not has_decisions(block.transactions):
-                return transaction_ids(block.transactions), {}
+                return transaction_ids(block.transactions), None
             decisions = block.transactions[count_plain(block.transactions) :]
             declined = sum(decode_stored(raw).verdict != ACCEPTED for raw in decisions)
             self._count(len(decisions), declined)
-            return transaction_ids(block.transactions), final_states(block.transactions)
+            states = AccountTable()
+            states.put_results(block.transactions)
+            return transaction_ids(block.transactions), states
         changes = self._blocks.popleft().changes
-        if changes.decisions:
-            self._count(len(changes.decisions), changes.declined)
-        if not self._blocks:
+        if self._blocks:
+            self._ids.difference_update(changes.ids)
+        else:
             self._clear()
-            return changes.ids, changes.states
-        self._ids.difference_update(changes.ids)
-        for name, state in changes.states.items():
-            if self._accounts[name] is state:
-                del self._accounts[name]
+        if not changes.decisions:
+            return changes.ids, None
+        self._count(len(changes.decisions), changes.declined)
+        if len(self._accounts) > _SPARE_ACCOUNTS + 2 * len(self._ids):
+            self._drop_applied_accounts()
         return changes.ids, changes.states
+
+    def _drop_applied_accounts(self) -> None:
+        self._accounts = AccountTable()
+        for _, changes in self._blocks:
+            self._accounts.merge(changes.states)
 
     def _count(self, operations: int, declined: int) -> None:
         self.applied_operations["accepted"] += operations - declined
@@ -155,7 +168,8 @@ class Tail:
     def _clear(self) -> None:
         self._blocks.clear()
         self._ids.clear()
-        self._accounts.clear()
+        if self._accounts:
+            self._accounts = AccountTable()
 
 
 def _check_records(records: Sequence[bytes]) -> None:

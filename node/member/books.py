@@ -5,18 +5,19 @@ cache holds recently used accounts. A read that misses the cache blocks the even
 has a budget for such reads. When the budget is spent or a block is damaged, the work is postponed
 and nothing is decided. Damage is therefore never mistaken for a missing account.
 
-After a restart, the member scans its chain backwards, which loads accounts up to fifty times faster
+The cache has two generations. When the newer generation is full, it replaces the older generation,
+so the accounts that have not changed since the previous replacement are evicted together.
+
+After a restart, the member scans its chain backwards, which loads accounts up to 200 times faster
 than such reads. Once the cache holds every account, nothing is read any more.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from itertools import islice, repeat
-from typing import TYPE_CHECKING, Final
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.accounts.blocks import decide_block
-from bitnexus.consensus.accounts.fast_path import final_states
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.accounts.results import (
     decode_account,
@@ -24,11 +25,13 @@ from bitnexus.consensus.accounts.results import (
     encode_result,
 )
 from bitnexus.consensus.accounts.signatures import maybe_signed
+from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.block import InvalidBlockError, Rule, transaction_id
 from bitnexus.consensus.decisions import OPERATION_MARK, has_decisions, is_decision
 from bitnexus.node.member.signature_checks import SignatureChecks
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
+from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import ACCOUNT, HOLD_KEY, TRANSFER
 
 if TYPE_CHECKING:
@@ -38,29 +41,29 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.log import Log
     from bitnexus.consensus.raft import Raft
-    from bitnexus.storage.index.recent import Lookup, Place
+    from bitnexus.storage.index.recent import Lookup
 
 CACHED_ACCOUNTS: Final = 1_100_000
-"""The capacity of the cache, in accounts of `_ACCOUNT_BYTES`. Larger accounts use more of it."""
-_ACCOUNT_BYTES: Final = 210
-_ENTRY_BYTES: Final = 125
-"""The memory of a cache entry, without the characters of its name and the bytes of its state."""
-_EVICTED_BYTES: Final = 256 << 10
-"""The space that an eviction frees in advance."""
+_CACHED_BYTES: Final = 128 << 20
+"""The capacity of each of the cache's two generations, in accounts and in bytes."""
 READS_PER_PUMP: Final = 100
-"""The budget of a pump, in reads that miss the cache. Each takes about 0.1 ms."""
+"""The budget of a pump, in reads that miss the cache."""
+_READ_US: Final = 150
+"""The usual duration of a read. A read that waits for the disk costs more of the budget."""
 DECISIONS_PER_READ: Final = 8
 """The number of decisions that cost as much of the budget as one read."""
+DECISIONS_PER_BLOCK: Final = 1_000
+"""The limit on requests in a block with operations. Twice as many would stall the event loop."""
 EXPIRIES_PER_BLOCK: Final = 200
 SLOW_DECISIONS_PER_BLOCK: Final = 400
 """The limit on operations that do not take the fast path. Deciding each takes about 30 µs."""
-SCANNED_PER_READ: Final = 50
+SCANNED_PER_READ: Final = 200
 """The number of transactions that take as long to scan as one read of an account.
 
 The scan earns this much credit for each account that it finds and for each read of an account. It
 therefore continues as long as it loads accounts faster than reads would.
 """
-_MAX_SCAN_CREDIT: Final = 50_000
+_MAX_SCAN_CREDIT: Final = 200_000
 SCANNED_PER_PUMP: Final = 3_000
 _SCANNED_PER_BLOCK: Final = 25
 """The number of transactions that take as long to scan as an empty block."""
@@ -71,9 +74,13 @@ LONG_CHAIN_BLOCKS: Final = 1_000
 """With this many blocks, the scan begins after a restart without waiting for a read."""
 
 
-def _size_of(names: Collection[str]) -> int:
-    """Return the memory of the cache entries with these names, without their states."""
-    return len(names) * _ENTRY_BYTES + len("".join(names).encode())
+class DiskReads(NamedTuple):
+    """Fast paths for reading the chain. Each returns None if it cannot verify what it has read."""
+
+    row: Callable[[Place], bytes | None] = lambda _place: None
+    transactions: Callable[[int], Sequence[bytes] | None] = lambda _index: None
+    clock_us: Callable[[], int] = lambda: 0
+    """Only measures the duration of reads."""
 
 
 class _BudgetSpentError(Exception):
@@ -90,19 +97,22 @@ class IndexedBooks:
         *,
         read: Callable[[Place], bytes],
         read_block: Callable[[int], Sequence[bytes]],
+        clock_us: Callable[[], int],
     ) -> None:
         """`read` returns one verified transaction, and `read_block` all those of a block."""
         self.budget = self.reads_per_pump = READS_PER_PUMP
         self.max_cached = CACHED_ACCOUNTS
         self._lookup = lookup
         self._read = read
+        self._clock_us = clock_us
         self._read_block = read_block
-        self._accounts: dict[str, bytes] = {}
-        """The cache of encoded accounts, in the order in which they were added."""
-        self._size_bytes = 0
+        self.cache = AccountTable(), AccountTable()
+        """The accounts that were changed or read recently, and the generation before them."""
         self._log = log
-        self._unscanned: int | None = log.applied_index
-        """The cache has every account that changed after this block. None after an eviction."""
+        self._unscanned = log.applied_index
+        """The cache has every account that changed after this block."""
+        self._older_through = log.applied_index
+        """The newer generation has every account that changed after this block."""
         self._scan_credit = _MAX_SCAN_CREDIT if log.applied_index >= LONG_CHAIN_BLOCKS else 0
         self._pauses = 0
         """The number of pumps that postponed work leaves to a scan that finds many accounts."""
@@ -111,24 +121,20 @@ class IndexedBooks:
 
     def cached_account(self, name: str) -> AccountState | None:
         """Return an account if it is in the cache. None does not mean that it does not exist."""
-        state = self._accounts.get(name)
+        state = self.cache[0].get(name) or self.cache[1].get(name)
         return None if state is None else decode_account(state)
-
-    def cached_states(self, names: Sequence[str]) -> Sequence[bytes | None]:
-        """See `AppliedBooks.cached_states`."""
-        return list(map(self._accounts.get, names))
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
         account = self.cached_account(name)
         if account is not None or self._has_all_accounts:
             return account
-        if (raw := self._find(ACCOUNT + name)) is not None:
+        if (raw := self._find(ACCOUNT + name, before=Place(self._unscanned + 1, 0))) is not None:
             changed = decode_decision(raw).accounts if is_decision(raw) else []
             account = next((one for one in changed if one.name == name), None)
             if account is None:
                 raise IndexMismatchError(f"the index lists a wrong entry for account {name!r}")
-            self._store({name: encode_result(account)})
+            self.cache[0].put(name, encode_result(account))
         return account
 
     def decision(self, operation_id: bytes) -> Decision | None:
@@ -158,87 +164,73 @@ class IndexedBooks:
         places = self._lookup.places(ids)
         return ids[places.index(next(filter(None, places)))] if any(places) else None
 
-    def apply(self, states: Mapping[str, bytes]) -> None:
-        """Advance by one block that gives some accounts new encoded `states`.
+    def apply(self, states: AccountTable | None) -> None:
+        """Advance by one block, which may give some accounts new `states`.
 
         Only this method evicts accounts, so postponed work never loses what it has read.
         """
         self._found.clear()
-        if states:
-            self._store(states)
-        if self._size_bytes > (limit := self.max_cached * _ACCOUNT_BYTES):
-            self._unscanned = None
-            kept = limit - min(limit // 16, _EVICTED_BYTES)
-            oldest = []
-            for name, state in self._accounts.items():
-                if self._size_bytes <= kept:
-                    break
-                oldest.append(name)
-                self._size_bytes -= _size_of([name]) + len(state)
-            for name in oldest:
-                del self._accounts[name]
+        if states is None:
+            return
+        self.cache[0].merge(states)
+        if self._is_full:
+            if self.cache[1]:
+                self._unscanned = self._older_through
+            self.cache = AccountTable(), self.cache[0]
+            self._older_through = self._log.applied_index
 
     @property
     def is_scanning(self) -> bool:
         """True if the next call of `scan` will read a block."""
-        if self._scan_credit <= 0 or self._unscanned is None or self._has_all_accounts:
+        if self._scan_credit <= 0 or self.cache[1] or self._has_all_accounts:
             return False
-        return self._size_bytes < self.max_cached * _ACCOUNT_BYTES
+        return not self._is_full
 
     def scan(self) -> None:
         """Cache the accounts of the newest blocks not yet scanned. Raises DamagedBlockError.
 
         While the scan finds many accounts, postponed work is retried only in every few pumps.
         """
-        scanned, known = 0, len(self._accounts)
+        accounts = self.cache[0]
+        scanned, known = 0, len(accounts)
         while scanned < SCANNED_PER_PUMP and self.is_scanning:
-            assert self._unscanned is not None
             credit, self._scan_credit = self._scan_credit, 0  # damage ends the scan
             transactions = self._read_block(self._unscanned)
-            added = self._store_missing(final_states(transactions))
+            states, added = AccountTable(), -len(accounts)
+            states.put_results(transactions)
+            accounts.merge(states, replaces=False)
+            added += len(accounts)
             self._unscanned -= 1
             cost = _SCANNED_PER_BLOCK + len(transactions)
             scanned += cost
             self._scan_credit = min(credit - cost + added * SCANNED_PER_READ, _MAX_SCAN_CREDIT)
-        if self._pauses and (len(self._accounts) - known) * _SCANNED_PER_FIND > scanned:
+        if self._pauses and (len(accounts) - known) * _SCANNED_PER_FIND > scanned:
             self._pauses, self.budget = self._pauses - 1, 0
 
     @property
     def _has_all_accounts(self) -> bool:
-        unscanned = self._unscanned
-        return unscanned is not None and self._log.roster.format_at(unscanned) < ACCOUNTS_FORMAT
+        return self._log.roster.format_at(self._unscanned) < ACCOUNTS_FORMAT
 
-    def _store(self, states: Mapping[str, bytes]) -> None:
-        known = len(self._accounts)
-        replaced = map(self._accounts.get, states, repeat(b""))
-        self._size_bytes += sum(map(len, states.values())) - sum(map(len, replaced))
-        self._accounts.update(states)
-        if added := len(self._accounts) - known:
-            self._size_bytes += _size_of(list(islice(reversed(self._accounts), added)))
+    @property
+    def _is_full(self) -> bool:
+        return len(self.cache[0]) > self.max_cached or self.cache[0].size_bytes > _CACHED_BYTES
 
-    def _store_missing(self, states: Mapping[str, bytes]) -> int:
-        """Cache the accounts that are not cached yet, and return their number."""
-        accounts, known = self._accounts, len(self._accounts)
-        deque(map(accounts.setdefault, states, states.values()), maxlen=0)
-        added = len(accounts) - known
-        self._size_bytes += _size_of(list(islice(reversed(accounts), added)))
-        self._size_bytes += sum(map(len, islice(reversed(accounts.values()), added)))
-        return added
-
-    def _find(self, key: str | bytes) -> bytes | None:
+    def _find(self, key: str | bytes, before: Place | None = None) -> bytes | None:
         """Return the newest transaction of a subject, or the transaction with an id."""
         if key not in self._found:
             if self.budget <= 0:
                 self._pauses = _PUMPS_PER_RETRY - 1
                 raise _BudgetSpentError
             self.budget -= 1
+            started_us = self._clock_us()
             if isinstance(key, bytes):
                 (place,) = self._lookup.places([key])
             else:
-                places = self._lookup.history(key, after=None, limit=1, newest_first=True)
+                places = self._lookup.history(key, after=before, limit=1, newest_first=True)
                 place = places[0] if places else None
             self._found[key] = None if place is None else self._read(place)
-            if isinstance(key, str) and key.startswith(ACCOUNT):
+            self.budget -= (self._clock_us() - started_us) // _READ_US
+            if before is not None:
                 self._scan_credit += SCANNED_PER_READ
         return self._found[key]
 
@@ -250,24 +242,22 @@ class MemberBooks:
         self,
         raft: Raft,
         lookup: Lookup,
+        reads: DiskReads,
         *,
-        read_row: Callable[[Place], bytes | None],
-        read_body: Callable[[int], Sequence[bytes] | None],
         on_damage: Callable[[DamagedBlockError], None],
     ) -> None:
-        """`read_row` and `read_body` are fast paths that return None if they cannot verify a read.
-
-        They return one transaction and all transactions of a block.
-        """
         self._raft = raft
         self._lookup = lookup
-        self._read_row = read_row
+        self._read_row = reads.row
         self._on_damage = on_damage
         self.applied = IndexedBooks(
             lookup,
             raft.log,
             read=self._read,
-            read_block=lambda index: read_body(index) or raft.log.block(index).transactions,
+            read_block=lambda index: (
+                reads.transactions(index) or raft.log.block(index).transactions
+            ),
+            clock_us=reads.clock_us,
         )
         self.signatures = SignatureChecks(raft.appends.cluster_id)
         self._tail = Tail(raft.log, self.applied)
@@ -334,12 +324,12 @@ class MemberBooks:
             return None
         try:
             changes = decide_block(
-                list(requests.values()),
+                list(islice(requests.values(), DECISIONS_PER_BLOCK)),
                 self._tail,
                 timestamp_us=raft.next_timestamp_us,
                 due_holds=[HOLD_KEY.unpack(key)[1] for key in due],
                 salts=raft.salts(),
-                cache=self._tail.cached_states,
+                cache=self._tail.cache,
                 max_slow=SLOW_DECISIONS_PER_BLOCK,
             )
         except _BudgetSpentError:

@@ -5,8 +5,9 @@ The caller validates the transactions and excludes ids that are in the chain or 
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from dataclasses import dataclass
-from itertools import repeat
+from itertools import accumulate, islice, repeat
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import (
@@ -76,14 +77,10 @@ class Mempool:
         """Return the oldest transactions that fit in one block, keyed by id."""
         if self._fits_block:
             return self._queue
-        taken: dict[bytes, bytes] = {}
-        room_bytes = MAX_BLOCK_BYTES - TRANSACTION_OVERHEAD_BYTES
-        for transaction_id, raw in self._queue.items():
-            room_bytes -= len(raw) + TRANSACTION_OVERHEAD_BYTES
-            if room_bytes < 0 or len(taken) == MAX_BLOCK_TRANSACTIONS:
-                break
-            taken[transaction_id] = raw
-        return taken
+        sizes = map(len, islice(self._queue.values(), MAX_BLOCK_TRANSACTIONS))
+        ends = list(accumulate(map(TRANSACTION_OVERHEAD_BYTES.__add__, sizes)))
+        count = bisect_right(ends, MAX_BLOCK_BYTES - TRANSACTION_OVERHEAD_BYTES)
+        return dict(islice(self._queue.items(), count))
 
     def remove(self, ids: Iterable[bytes]) -> None:
         """Remove the transactions that were sealed. Ids that are not queued are ignored."""

@@ -27,7 +27,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.apply import BlockApplier
-from bitnexus.node.member.books import MemberBooks
+from bitnexus.node.member.books import DiskReads, MemberBooks
 from bitnexus.node.member.build_outcome import no_space, queue_full, unavailable
 from bitnexus.node.member.channel import Channel, channel_of
 from bitnexus.node.member.deduplication import Deduplicator
@@ -86,13 +86,11 @@ class Replica:
         seeds: Mapping[MemberId, Member] | None = None,
         seeds_index: int = 0,
         decoding: Callable[[], int] = lambda: 0,
-        read_row: Callable[[Place], bytes | None] = lambda _place: None,
-        read_body: Callable[[int], Sequence[bytes] | None] = lambda _index: None,
+        reads: DiskReads | None = None,
     ) -> None:
         """`lookup` must cover every applied block. For `seeds`, see `find_members`.
 
         `decoding` estimates the transactions that are about to be submitted; see `SealingPace`.
-        For `read_row` and `read_body`, see `MemberBooks`.
         """
         self.raft = raft
         self.dropped: Counter[str] = Counter()
@@ -123,10 +121,9 @@ class Replica:
         self._barriers = ReadBarriers(timeout_us=raft.config.election_min_us)
         self.fetching = BlockFetcher(raft, seeds or {}, seeds_index)
         self.block_repair = self.fetching.block_repair
-        self.books = MemberBooks(
-            raft, lookup, read_row=read_row, read_body=read_body, on_damage=self._on_damage
-        )
+        self.books = MemberBooks(raft, lookup, reads or DiskReads(), on_damage=self._on_damage)
         raft.appends.check_state = self.books.verify
+        raft.appends.is_busy = lambda: self.books.is_out_of_budget
         self._appends: deque[tuple[MemberId, Append]] = deque()
         """The leader's messages whose blocks cannot be verified yet, oldest first."""
         self._batches = OrderedBatches(RESEND_US)

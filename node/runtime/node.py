@@ -37,6 +37,7 @@ from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
 from bitnexus.node.log import current_queue
 from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.books import DiskReads
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import PIPELINE_BLOCKS, Replica
@@ -73,7 +74,7 @@ from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.format_switch import switch_format
 from bitnexus.node.runtime.histogram import Histogram
-from bitnexus.node.runtime.loop import MemberLoop
+from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
 from bitnexus.node.runtime.members_watch import MemberMonitor
 from bitnexus.node.runtime.queries import QueryService
 from bitnexus.node.runtime.reader_alarms import ReaderAlarms
@@ -647,8 +648,11 @@ class Node(AccountMethods):
             seeds=self._bootstrap.seeds,
             seeds_index=self._bootstrap.seeds_index,
             decoding=lambda: self.decoding,
-            read_row=lambda place: self._queries.stored_transaction(place),  # noqa: PLW0108 - set below
-            read_body=lambda index: self._queries.stored_transactions(index),  # noqa: PLW0108 - set below
+            reads=DiskReads(
+                row=lambda place: self._queries.stored_transaction(place),  # noqa: PLW0108 - set below
+                transactions=lambda index: self._queries.stored_transactions(index),  # noqa: PLW0108 - set below
+                clock_us=lambda: time.monotonic_ns() // NANOS_PER_MICRO,
+            ),
         )
         self._disk_space = ChainDiskSpace(self._chain, config)
         self._loop = MemberLoop(

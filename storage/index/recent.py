@@ -462,8 +462,8 @@ class Lookup:
             return stored(after=after, limit=limit)
         border = Place(first_index, 0)
         if newest_first:
-            page = recent(after=after, limit=limit)
             below = border if after is None else min(after, border)
+            page = [] if below == after else recent(after=after, limit=limit)
             return page + stored(after=below, limit=limit - len(page))
         # The store may already contain blocks of the window. Read those rows from memory only.
         page = [place for place in stored(after=after, limit=limit) if place < border]

@@ -37,7 +37,7 @@ class Comparison:
     def seal(self, requests, due_holds=()):
         """Returns the requests that did not fit into the block."""
         # A cache enables the C library. The leader and the follower take turns to use it.
-        caches = [None, lambda names: [None] * len(names)]
+        caches = [None, ()]
         leader, follower = caches if self.index % 2 else caches[::-1]
         transactions = self.books.decide(*requests, due_holds=due_holds, cache=leader)
         self.books.follow(transactions, cache=follower)

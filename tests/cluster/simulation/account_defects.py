@@ -15,6 +15,7 @@ from bitnexus.consensus.accounts import rules
 from bitnexus.consensus.accounts.blocks import BlockState
 from bitnexus.consensus.accounts.operations import Reverse
 from bitnexus.consensus.accounts.results import AccountState, TransferStatus
+from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.block import decode_transaction, transaction_id
 from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is_decision
@@ -78,12 +79,12 @@ SKIPS_THE_CHECK = (MemberBooks, "verify", replaced(lambda _self, _block: True))
 
 def keeps_truncated_accounts(right):
     def move_to(self, index):
-        before = dict(self._accounts)
+        before = self._accounts
         last = self._blocks[-1].block if self._blocks else None
         is_truncated = last and (last.index > index or self._log.hash_at(last.index) != last.hash)
         has_moved = right(self, index)
         if is_truncated:
-            self._accounts.update(before)
+            self._accounts = before
         return has_moved
 
     return move_to
@@ -93,12 +94,14 @@ def resumes_with_old_cache(right):
     """A member that leads again continues with the cache that it had when it last led."""
 
     def note_leader(self):
-        led, cache = self._leadership, self.books.applied._accounts
+        led, cache = self._leadership, self.books.applied.cache
         right(self)
         if led is not None and self._leadership is None:
-            self.old_cache = dict(cache)
+            self.old_cache = AccountTable()
+            for table in reversed(cache):
+                self.old_cache.merge(table)
         elif led is not self._leadership:
-            cache.update(getattr(self, "old_cache", {}))
+            cache[0].merge(getattr(self, "old_cache", AccountTable()))
 
     return note_leader
 

@@ -7,8 +7,9 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from msgspec import structs
 
-from bitnexus.consensus.accounts import blocks, fast_path, results
+from bitnexus.consensus.accounts import blocks, fast_path
 from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
 from bitnexus.consensus.accounts.operations import (
     Posting,
@@ -19,8 +20,9 @@ from bitnexus.consensus.accounts.operations import (
 )
 from bitnexus.consensus.accounts.results import AccountState, encode_result
 from bitnexus.consensus.accounts.signatures import with_signatures
+from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import InvalidBlockError, encode_transaction
-from bitnexus.consensus.compiled import LIBRARY, hash_decisions, list_states
+from bitnexus.consensus.compiled import LIBRARY, hash_decisions
 from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
@@ -112,14 +114,22 @@ def make_requests(random):
 
 def cache_of(books):
     """Returns a cache that misses the account "b"."""
-    states = {name: encode_result(one) for name, one in books.accounts.items() if name != "b"}
-    return lambda names: list(map(states.get, names))
+    newer, older = AccountTable(), AccountTable()
+    for number, (name, account) in enumerate(books.accounts.items()):
+        if name != "b":
+            older.put(name, encode_result(structs.replace(account, version=0)))
+            (newer if number % 2 else older).put(name, encode_result(account))
+    return newer, older
+
+
+def states_of(changes):
+    return {name: changes.states.get(name) for name in NAMES}
 
 
 def decided(requests, books, cache=None, salts=None):
     salts = salts or repeat(b"s" * 16)
     changes = decide_block(requests, books, timestamp_us=0, due_holds=(), salts=salts, cache=cache)
-    return [*changes.records, *changes.decisions.values()], changes.states
+    return [*changes.records, *changes.decisions.values()], states_of(changes)
 
 
 def verified(transactions, books, cache=None):
@@ -128,7 +138,7 @@ def verified(transactions, books, cache=None):
         changes = check_decisions(block, books, chain_format=2, cache=cache)
     except InvalidBlockError as error:
         return str(error)
-    return changes.decisions, changes.states
+    return changes.decisions, states_of(changes)
 
 
 def mutated(random, raw):
@@ -234,7 +244,6 @@ def test_both_ways_index_the_same(seed, monkeypatch):
         columns = read.id_records.tolist(), read.user_records.tolist()
         return read.ids, columns, read.names, read.holds, list(map(listings_of, bodies))
 
-    assert list(map(fast_path.final_states, bodies)) == list(map(results.states_in, bodies))
     compiled = indexed()
     monkeypatch.setattr(subjects, "LIBRARY", None)
     monkeypatch.setattr(records, "LIBRARY", None)
@@ -266,4 +275,3 @@ def test_simple_transfers_bypass_python_and_fill_a_block_with_distinct_salts(mon
     assert len(salts) == 3 * len(transactions)
     assert hash_decisions(LIBRARY, transactions) is not None
     assert set(subjects.transfer_subjects(transactions)[1]) == {2}
-    assert list_states(LIBRARY, transactions) is not None

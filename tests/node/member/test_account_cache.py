@@ -1,10 +1,12 @@
-"""The cache of accounts after a restart or an eviction, and the limit on slow decisions."""
+"""The cache of accounts after a restart or an eviction, and the limits on a pump's work."""
 
 from contextlib import ExitStack
+from itertools import count
 
 import pytest
 from nacl.signing import SigningKey
 
+from bitnexus.consensus import append_entries
 from bitnexus.node.input.operations import open_operation, update_operation
 from bitnexus.node.member import books
 from bitnexus.storage.errors import DamagedBlockError
@@ -41,8 +43,9 @@ def test_an_evicted_account_is_read_again_and_never_scanned_from_an_older_block(
     assert bank.balances("bank") == {(0, 0)}
 
 
-def test_a_block_ends_after_the_limit_of_slow_decisions(bank, monkeypatch):
-    monkeypatch.setattr(books, "SLOW_DECISIONS_PER_BLOCK", 2)
+@pytest.mark.parametrize("limit", ["SLOW_DECISIONS_PER_BLOCK", "DECISIONS_PER_BLOCK"])
+def test_a_block_ends_after_the_limit_of_decisions(bank, monkeypatch, limit):
+    monkeypatch.setattr(books, limit, 2)
     before = bank.leader.applied_index
     assert bank.decide(*(open_operation(name, currency="EUR") for name in "abcde")) == ["ok"] * 5
     assert bank.leader.applied_index == before + 3
@@ -67,15 +70,52 @@ def test_a_member_with_a_long_chain_fills_its_cache_without_a_request(bank, monk
         assert not replica.books.has_work
 
 
-def test_the_cache_counts_the_growth_of_an_account_against_its_capacity(bank):
-    names = ("bank", "ada", "shop")
-    for replica in bank.running:
-        replica.books.applied.max_cached = 3
+def test_the_cache_counts_the_growth_of_an_account_against_its_capacity(bank, monkeypatch):
+    cache = bank.leader.books.applied.cache
+    monkeypatch.setattr(books, "_CACHED_BYTES", cache[0].size_bytes + 300)
     bank.decide(pay("bank", "ada", "1"))
-    assert all(bank.leader.books.applied.cached_states(names))
+    assert bank.leader.books.applied.cache is cache
     keys = [bytes(SigningKey(bytes([number]) * 32).verify_key) for number in range(10)]
     assert bank.decide(update_operation("shop", keys=keys, threshold=1)) == ["ok"]
-    assert not all(bank.leader.books.applied.cached_states(names))
+    assert bank.leader.books.applied.cache[1] is cache[0]
+
+
+def test_only_the_second_overflow_evicts_and_reads_find_the_newest_states(bank, monkeypatch):
+    for replica in bank.running:
+        replica.books.applied.max_cached = 1
+    with monkeypatch.context() as patch:
+        patch.setattr(IndexStore, "history", None)
+        assert bank.decide(pay("bank", "shop", "3")) == ["ok"]
+        assert bank.decide(pay("bank", "nobody", "1")) == ["unknown_account"]
+    for _ in range(2):
+        assert bank.decide(pay("bank", "ada", "1")) == ["ok"]
+        assert bank.leader.books.applied.cached_account("shop") is None
+        assert bank.decide(pay("shop", "bank", "1")) == ["ok"]
+    assert bank.balances("shop") == {(100, 0)}
+
+
+def test_a_read_that_waits_for_the_disk_spends_the_budget_of_its_pump(bank, monkeypatch):
+    monkeypatch.setattr(books, "SCANNED_PER_READ", 0)
+    bank.restart_all()
+    applied = bank.leader.books.applied
+    monkeypatch.setattr(applied, "_clock_us", count(step=20_000).__next__)
+    assert applied.account("ada").name == "ada"
+    assert bank.leader.books.is_out_of_budget
+    assert bank.decide(pay("bank", "shop", "1")) == ["ok"]
+
+
+def test_a_follower_without_budget_does_not_hash_a_block_that_it_would_postpone(bank, monkeypatch):
+    follower = next(one for one in bank.running if one is not bank.leader)
+    follower.books.applied.reads_per_pump = follower.books.applied.budget = 0
+    hashed, verify = [], append_entries.verify_block
+    monkeypatch.setattr(
+        append_entries, "verify_block", lambda *a, **k: hashed.append(1) or verify(*a, **k)
+    )
+    bank.submit(bank.leader, pay("bank", "ada", "1"))
+    follower.books.applied.reads_per_pump = books.READS_PER_PUMP
+    bank.run_for(200_000)
+    assert follower.applied_index == bank.leader.applied_index
+    assert len(hashed) == 2
 
 
 def test_a_damaged_block_ends_the_scan_and_hides_no_account(bank, monkeypatch):

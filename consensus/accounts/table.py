@@ -1,0 +1,133 @@
+"""Tables of encoded accounts by name: the changes of a block, the tail's state and the cache.
+
+The C library decides transfers directly on `CompiledTable`. Compared with a dictionary, it creates
+no Python objects, needs half the memory and grows without a long pause. `PythonTable` is its
+counterpart without the library. Neither can remove an account, and neither is thread-safe.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from bitnexus.consensus.accounts.results import count_plain, states_in
+from bitnexus.consensus.compiled import LIBRARY, packed
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+_DICTIONARY_ENTRY_BYTES: Final = 125
+"""The memory of a dictionary entry, without the bytes of its name and its state."""
+_SLOT_BYTES: Final = 8
+_SIZE_BITS: Final = 32
+
+
+class PythonTable:
+    """Maps names to the output of `encode_result` for their accounts."""
+
+    def __init__(self) -> None:
+        self._states: dict[str, bytes] = {}
+        self.size_bytes = 0
+        """The memory that the table uses."""
+
+    def __len__(self) -> int:
+        """Return the number of accounts."""
+        return len(self._states)
+
+    def get(self, name: str) -> bytes | None:
+        """Return an account's state, or None if the table lacks the account."""
+        return self._states.get(name)
+
+    def put(self, name: str, state: bytes) -> None:
+        """Store the state of the account `name`."""
+        old = self._states.get(name)
+        self.size_bytes += len(state) + (-len(old) if old else _DICTIONARY_ENTRY_BYTES + len(name))
+        self._states[name] = state
+
+    def put_results(self, transactions: Sequence[bytes]) -> None:
+        """Store the final state of each account that a verified block changes."""
+        for name, state in states_in(transactions).items():
+            self.put(name, state)
+
+    def merge(self, other: Self, *, replaces: bool = True) -> None:
+        """Store the accounts of another table. Without `replaces`, store only the new accounts."""
+        for name, state in other._states.items():
+            if replaces or name not in self._states:
+                self.put(name, state)
+
+
+class CompiledTable(ctypes.Structure):
+    """The `Table` of `consensus/_accounts.c`. See `PythonTable`. Writes can raise MemoryError."""
+
+    _fields_ = (
+        ("_entries", ctypes.POINTER(ctypes.c_char)),
+        ("_slots", ctypes.c_void_p),
+        *((name, ctypes.c_size_t) for name in ("_size", "_capacity", "_count", "_slot_count")),
+        ("_has_failed", ctypes.c_size_t),
+    )
+    _library: Any = None
+    """The library, loaded so that its calls keep the GIL. Most take less than a microsecond."""
+
+    def __del__(self) -> None:
+        """Free the memory that the library has allocated."""
+        self._library.ledger_table_free(self)
+
+    def __len__(self) -> int:
+        """Return the number of accounts."""
+        return int(self._count)
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the table uses."""
+        return int(self._size + self._slot_count * _SLOT_BYTES)
+
+    def get(self, name: str) -> bytes | None:
+        """See `PythonTable.get`."""
+        if not self._count:
+            return None
+        key = name.encode(errors="surrogatepass")
+        start, size = divmod(self._library.ledger_table_get(self, key, len(key)), 1 << _SIZE_BITS)
+        return self._entries[start : start + size] if size else None
+
+    def put(self, _name: str, state: bytes) -> None:
+        """See `PythonTable.put`. The library reads the name from the state."""
+        self._library.ledger_table_put(self, state, len(state))
+        self.check()
+
+    def put_results(self, transactions: Sequence[bytes]) -> None:
+        """See `PythonTable.put_results`."""
+        decisions = transactions[count_plain(transactions) :]
+        taken = self._library.ledger_table_put_results(self, *packed(decisions))
+        self.check()
+        for name, state in states_in(decisions[taken:]).items():
+            self.put(name, state)
+
+    def merge(self, other: Self, *, replaces: bool = True) -> None:
+        """See `PythonTable.merge`."""
+        assert other is not self, "the library would read entries that it has moved"
+        self._library.ledger_table_merge(self, other, replaces)
+        self.check()
+
+    def check(self) -> None:
+        """Raise MemoryError if the library has failed to store a state."""
+        if self._has_failed:
+            raise MemoryError
+
+    @classmethod
+    def bind(cls, path: str) -> type[Self]:
+        """Load the functions from the library at `path`, and return this class."""
+        library = cls._library = ctypes.PyDLL(path)
+        table, data, size = ctypes.POINTER(cls), ctypes.c_char_p, ctypes.c_size_t
+        library.ledger_table_get.argtypes = library.ledger_table_put.argtypes = (table, data, size)
+        library.ledger_table_put_results.argtypes = (table, data, data, size)
+        library.ledger_table_merge.argtypes = (table, table, ctypes.c_int)
+        library.ledger_table_free.argtypes = (table,)
+        library.ledger_table_get.restype = ctypes.c_uint64
+        library.ledger_table_put_results.restype = size
+        return cls
+
+
+if TYPE_CHECKING:
+    AccountTable = CompiledTable
+else:
+    AccountTable = PythonTable if LIBRARY is None else CompiledTable.bind(LIBRARY._name)  # noqa: SLF001 - documented

@@ -1,0 +1,69 @@
+"""Both account tables behave like a dictionary, for any names and sizes of states."""
+
+from random import Random
+
+import pytest
+
+from bitnexus.consensus.accounts.operations import Signers
+from bitnexus.consensus.accounts.results import AccountState, encode_result, states_in
+from bitnexus.consensus.accounts.table import AccountTable, PythonTable
+from tests.consensus.accounts.test_fast_path import (
+    KEYS,
+    NAMES,
+    SEEDS,
+    decided,
+    make_books,
+    make_requests,
+)
+
+pytestmark = pytest.mark.parametrize("kind", [PythonTable, AccountTable], ids=["python", "default"])
+
+
+def state_of(name, balance=0, signers=None):
+    return encode_result(AccountState(name, "EUR", 2, 1, 0, balance, 0, 0, 0, False, signers))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_puts_and_merges_give_the_states_of_a_dictionary(kind, seed):
+    random = Random(seed)
+    names = [*NAMES, *("n" * size for size in range(1, 40)), *map(str, range(150))]
+    pairs = [(kind(), {}) for _ in range(3)]
+    for _ in range(600):
+        (table, model), (other, other_model) = random.sample(pairs, 2)
+        name, choice = random.choice(names), random.random()
+        if choice < 0.02:
+            table.merge(other)
+            model |= other_model
+        elif choice < 0.04:
+            table.merge(other, replaces=False)
+            model |= other_model | model
+        else:
+            signers = random.choice([None, None, Signers(1, KEYS[: random.randrange(1, 11)])])
+            model[name] = state_of(name, 10 ** random.randrange(38), signers)
+            table.put(name, model[name])
+        assert (len(table), table.get(name)) == (len(model), model.get(name))
+    for table, model in pairs:
+        assert list(map(table.get, names)) == list(map(model.get, names))
+        assert table.get("") is table.get("\udcff") is None
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_blocks_results_give_its_final_states(kind, seed):
+    random, table = Random(seed), kind()
+    transactions, _ = decided(make_requests(random), make_books(random))
+    table.put_results(transactions)
+    assert {name: state for name in NAMES if (state := table.get(name))} == states_in(transactions)
+
+
+def test_many_accounts_stay_distinct_and_updates_take_no_more_memory(kind):
+    """Among 250,000 names, several pairs have the same 32-bit hash."""
+    table, template = kind(), state_of("000000").replace(b"000000", b"%b")
+    names = [f"{number:06}" for number in range(250_000)]
+    for name in names:
+        table.put(name, template % name.encode())
+    assert len(table) == len(names)
+    assert all(table.get(name) == template % name.encode() for name in names)
+    size_bytes = table.size_bytes
+    for name in names[:1_000]:
+        table.put(name, state_of(name, 7))
+    assert table.size_bytes == size_bytes > len(names) * len(template)
