@@ -6,14 +6,21 @@ without a traceback.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import signal
 import sys
+
+_COLLECTED_OBJECTS = 50_000
+"""Garbage is collected rarely, because modules and file imports create few reference cycles."""
 
 
 def main() -> None:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:  # a background job of a script ignores SIGINT
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    gc.set_threshold(_COLLECTED_OBJECTS)
+    atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
     from bitnexus.node.cli.app import app
     from bitnexus.node.cli.group import with_single_command
 

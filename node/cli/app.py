@@ -205,7 +205,8 @@ def _verify_copy(
     as_json: bool,
 ) -> None:
     """Verify an export or a backup repository, and print the result."""
-    from bitnexus.node.cli.verify import show_verdicts, verify_export
+    from bitnexus.node.cli.verify import show_verdicts
+    from bitnexus.node.cli.verify_export import verify_export
     from bitnexus.node.cli.verify_repository import verify_repository
 
     if export_file is None:

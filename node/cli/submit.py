@@ -10,7 +10,6 @@ completed. Results are printed in file order.
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import re
 import shlex
@@ -89,7 +88,6 @@ Refused = LedgerClientError | InvalidTransactionError
 
 _PLACE: Final = re.compile(r"\$\.transactions\[(\d+)\]")
 """Extracts a transaction's position in its batch from an error path."""
-_COLLECTED_OBJECTS: Final = 50_000
 _SENDING_S: Final = 0.001
 """The pause before a batch is prepared. It lets a worker send the previous batch first, so that
 the preparation overlaps with the nodes' work instead of delaying it."""
@@ -191,7 +189,6 @@ def submit_file(
         open_input(file, is_whole=is_whole) as stream,
         open_scratch_file() as scratch,
         open_scratch_file() as digests,
-        _rare_collections(),
     ):
         if isinstance(stream, Pipe):
             run = Run(nodes, request.in_flight, "line")
@@ -279,17 +276,6 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
         if stopped:
             sys.exit(stopped[-1])
         raise
-
-
-@contextmanager
-def _rare_collections() -> Iterator[None]:
-    """Collect garbage rarely, because an import creates millions of objects without cycles."""
-    thresholds = gc.get_threshold()
-    gc.set_threshold(_COLLECTED_OBJECTS)
-    try:
-        yield
-    finally:
-        gc.set_threshold(*thresholds)
 
 
 def _version_of(file: Path) -> tuple[int, int] | None:

@@ -1,7 +1,6 @@
-"""`bitnexus verify`: checks a stored chain, its index, an export, a node or PostgreSQL.
+"""`bitnexus verify`: checks a stored chain, its index and PostgreSQL, and prints the results.
 
-For a node, the canonical bytes, hashes, roots and signatures are recomputed from its JSON
-responses. Verification stops at the first failure.
+Verification stops at the first failure.
 """
 
 from __future__ import annotations
@@ -12,14 +11,11 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.node.allocator import keep_freed_memory
 from bitnexus.node.api.serializers import time_text
-from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.files import read_genesis
 from bitnexus.node.cli.output import counted, print_line, print_table, progress_bar, write_json
-from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
-from bitnexus.node.client.http import hide_passwords
-from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,
@@ -30,15 +26,11 @@ from bitnexus.node.config import (
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.offline.audit import (
     AuditFailure,
-    ChainAuditor,
     MemberChange,
     audit_index,
     audit_store,
-    check_served_block,
 )
 from bitnexus.node.offline.backup import MANIFEST_MISMATCH, head_at, is_backup, open_to_read
-from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
-from bitnexus.node.offline.export_proof import ExportProofError, proof_path
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
     DamagedBlockError,
@@ -49,17 +41,13 @@ from bitnexus.storage.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
 
     from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.api.shapes import BlockDetail
     from bitnexus.node.offline.audit import Step
     from bitnexus.node.offline.chain_builder import ChainEnd
-    from bitnexus.node.offline.export_audit import ProvedExport
 
-_AHEAD: Final = 16
-"""The number of blocks that are requested concurrently."""
 _NUMBERS: Final = "blocks transactions"
 
 
@@ -92,8 +80,11 @@ def verify_all(
     """Verify the data directory and then the nodes, stopping at the first failure."""
     verdicts: list[VerifyResult] = []
     if data_dir is not None:
+        keep_freed_memory()
         verdicts += verify_directory(data_dir, genesis_file=genesis_file, postgres_dsn=postgres_dsn)
     if urls and not any(verdict.finding for verdict in verdicts):
+        from bitnexus.node.cli.verify_nodes import verify_nodes
+
         genesis = None if genesis_file is None else read_genesis(genesis_file)
         verdicts += asyncio.run(verify_nodes(urls, genesis=genesis, timeout_s=timeout_s))
     return verdicts
@@ -271,139 +262,3 @@ async def _verify_postgres(chain: ChainStore, dsn: str) -> VerifyResult:
         note=f"{counted(behind, 'block')} behind" if behind > 0 else "",
         finding=finding,
     )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ExportResult(VerifyResult):
-    """The result of verifying an export. Hashes are in hex."""
-
-    cluster_id: str = ""
-    lines: int = 0
-    block_hash: str = ""
-    """The hash of the last block."""
-    sealer: str | None = None
-    """The member that signed the last block."""
-    signer: str | None = None
-    """The member that signed the head in the proof, if there is one."""
-    head: str | None = None
-    """The signed head, in the format of `bitnexus head verify`."""
-
-
-@cleaning_up()
-def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportResult:
-    """Verify an export. A verification failure is returned, not raised."""
-    try:
-        with progress_bar(f"verify {file.name}", total=file.stat().st_size) as move:
-            proved = audit_export(file, cluster_id=cluster_id, on_bytes=move)
-    except ExportFaultError as error:
-        finding = AuditFailure(error.index, f"line {error.line}: {error.what}")
-        return _refused(file, finding)
-    except ExportProofError as error:
-        return _refused(file, AuditFailure(0, str(error)))
-    except FileNotFoundError as error:
-        if error.filename != str(proof_path(file)):
-            raise CommandError(f"{file}: {error.strerror}", ExitCode.INPUT) from error
-        detail = f"{file} has no .proof file: create it with `bitnexus export --resume`"
-        raise CommandError(detail, ExitCode.INPUT) from error
-    except OSError as error:
-        raise CommandError(f"{error.filename or file}: {error.strerror}", ExitCode.INPUT) from error
-    return _verdict(file, proved, is_known=cluster_id is not None)
-
-
-def _refused(file: Path, finding: AuditFailure) -> ExportResult:
-    through = finding.index - 1
-    return ExportResult(subject="export", where=str(file), through=through, finding=finding)
-
-
-def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportResult:
-    last, cluster_id = proved.chain.last, proved.chain.cluster_id.hex()
-    note = "its last block is the genesis"
-    if proved.signer is not None:
-        note = f"signed by {proved.signer.name}"
-    elif proved.sealer is not None:
-        note = f"its last block is signed by {proved.sealer.name}"
-    if not is_known:
-        note += f"; check the cluster id: {cluster_id}"
-    return ExportResult(
-        subject="export",
-        where=str(file),
-        through=last.index,
-        transactions=proved.transactions,
-        cluster_records=proved.chain.cluster_records,
-        note=note,
-        cluster_id=cluster_id,
-        lines=proved.lines,
-        block_hash=last.hash.hex(),
-        sealer=None if proved.sealer is None else proved.sealer.name,
-        signer=None if proved.signer is None else proved.signer.name,
-        head=proved.head,
-    )
-
-
-async def verify_nodes(
-    urls: Sequence[str], *, genesis: Genesis | None, timeout_s: float
-) -> list[VerifyResult]:
-    """Verify the chain that each node serves, and check that the chains agree."""
-    verdicts: list[VerifyResult] = []
-    longest: list[str] = []
-    for url in urls:
-        auditor = ChainAuditor(genesis)
-        hashes: list[str] = []
-        async with open_client([url], timeout_s=timeout_s) as ledger:
-            last_index = (await ledger.cluster()).applied_index
-            with progress_bar(f"verify {hide_passwords(url)}", total=last_index + 1) as move:
-                finding = await _walk_node(ledger, last_index, auditor, hashes, longest, move)
-        verdicts.append(
-            VerifyResult(
-                subject="node",
-                where=hide_passwords(url),
-                through=auditor.next_index - 1,
-                transactions=auditor.transactions,
-                finding=finding,
-                changes=tuple(auditor.changes),
-                cluster_records=1 + len(auditor.changes) if hashes else 0,
-            )
-        )
-        if finding is not None:
-            break
-        longest = max(longest, hashes, key=len)
-    return verdicts
-
-
-async def _walk_node(
-    ledger: LedgerClient,
-    last_index: int,
-    auditor: ChainAuditor,
-    hashes: list[str],
-    others: Sequence[str],
-    move: Callable[[int], None],
-) -> AuditFailure | None:
-    """Verify a node's blocks and return the first failure. `others` has another node's hashes."""
-    try:
-        async for served in _served_blocks(ledger, last_index):
-            finding = check_served_block(auditor, served)
-            if finding is not None:
-                return finding
-            hashes.append(served.hash)
-            known = others[served.index] if served.index < len(others) else served.hash
-            if known != served.hash:
-                detail = f"fork: the hash is {served.hash} here, but {known} on another node"
-                return AuditFailure(served.index, detail)
-            move(served.index + 1)
-    except AccessError:
-        raise  # an access error is not a fault of the chain
-    except NotFoundError:
-        return AuditFailure(auditor.next_index, "the node does not serve this block")
-    except RejectedError as error:
-        return AuditFailure(
-            auditor.next_index, f"the node rejected the request for this block: {error}"
-        )
-    return None
-
-
-async def _served_blocks(ledger: LedgerClient, last_index: int) -> AsyncIterator[BlockDetail]:
-    """Yield blocks 0 to `last_index` in order, fetching several concurrently."""
-    for first in range(0, last_index + 1, _AHEAD):
-        indexes = range(first, min(first + _AHEAD, last_index + 1))
-        for detail in await asyncio.gather(*(ledger.block(index) for index in indexes)):
-            yield detail

@@ -191,6 +191,8 @@ class IndexedBooks:
 
         While the scan finds many accounts, postponed work is retried only in every few pumps.
         """
+        if not self.is_scanning:
+            return
         accounts = self.cache[0]
         scanned, known = 0, len(accounts)
         while scanned < SCANNED_PER_PUMP and self.is_scanning:

@@ -78,8 +78,8 @@ class Heads(NamedTuple):
     names: set[str]
 
 
-def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
-    """Return the index records for all transactions in `blocks`."""
+def records_of(blocks: Sequence[Block | StoredBody], *, needs_names: bool = True) -> Records:
+    """Return the index records for `blocks`. Without `needs_names`, the names may be missing."""
     counts = np.array(list(map(count_of, blocks)), np.int64)
     count = int(counts.sum())
     # A place is the transaction's position in the batch plus an offset for its block.
@@ -89,7 +89,7 @@ def records_of(blocks: Sequence[Block | StoredBody]) -> Records:
     if LIBRARY is not None and count > FEW:
         heads = read_heads(LIBRARY, [block.body for block in blocks], count)
         if heads is not None:
-            return _plain_records(read_columns(heads), places)
+            return _plain_records(read_columns(heads, needs_names=needs_names), places)
     bodies = [block.transactions for block in blocks]
     if any(map(has_decisions, bodies)):
         return _records_with_decisions(bodies, places)
@@ -173,7 +173,7 @@ def read_in_python(transactions: Sequence[bytes]) -> Heads:
     )
 
 
-def read_columns(heads: CompiledHeads) -> Heads:
+def read_columns(heads: CompiledHeads, *, needs_names: bool = True) -> Heads:
     """Convert the C library's output to columns."""
     user_keys = _key_columns(heads.user_hashes)
     kinds = np.frombuffer(heads.kind_sums, np.uint32)
@@ -182,7 +182,7 @@ def read_columns(heads: CompiledHeads) -> Heads:
         columns_of_keys([heads.ids]),
         user_keys,
         (kinds & np.uint32(TAG_MASK)).astype(np.uint64),
-        _names_of(heads.users, user_keys),
+        _names_of(heads.users, user_keys) if needs_names else set(),
     )
 
 

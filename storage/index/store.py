@@ -340,7 +340,7 @@ class IndexStore:
         applied = [block for block in blocks if block.index <= applied_index]
         if not applied:
             return ()
-        read = records_of(applied)
+        read = records_of(applied, needs_names=False)
         self._check_ids(read, in_bulk=has_unique_ids and len(read.ids) > _SAMPLED_IDS)
         self._check_users(applied, in_order(read.user_records))
         self._lookup(self._environment.read, lambda txn: self._check_holds(txn, read.holds))
