@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from bitnexus.consensus.block import HASH_BYTES, MAX_BLOCK_TRANSACTIONS
+from bitnexus.consensus.block import HASH_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
 from bitnexus.consensus.compiled import LIBRARY, find_starts
 from bitnexus.storage.chain.rows import NUMBER, count_of
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY, SUM_BYTES, keyed_sum
@@ -38,12 +38,14 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.index.recent import Place
-    from bitnexus.storage.lmdb.environment import Environment
+    from bitnexus.storage.lmdb.environment import BufferTransaction, Environment
 
 PIECE_BYTES: Final = 4096
 
 _FEW: Final = 16
 """Up to this many transactions, computing offsets in Python is faster than in C."""
+_LARGE_PIECES: Final = 16
+"""With about this many pieces, reading one from the file is faster than loading the body."""
 _POSITION_BYTES: Final = 2
 _OFFSET_BYTES: Final = 4
 _NUMBERS_BYTES: Final = _POSITION_BYTES + _OFFSET_BYTES
@@ -131,17 +133,26 @@ def starts_in_python(transactions: Sequence[bytes]) -> list[int]:
 def read_row(environment: Environment, place: Place, table: bytes) -> StoredRow | None:
     """Read one transaction through its block's offset table. Return None on any mismatch.
 
-    `table` is prefixed with its key, as `row_offsets_of` returns it.
+    `table` is prefixed with its key, as `row_offsets_of` returns it. Raises the same errors as
+    `Environment.read`.
     """
     key, table = table[:KEY_BYTES], table[KEY_BYTES:]
     end = table[-_END.size :]
     piece = _find(table, place.position)
     if piece is None:
         return None
-    raw = environment.read_slice("bodies", NUMBER.pack(place.index), piece.start, piece.end)
-    places = _PLACES.pack(place.index, *piece[:-1])
-    if keyed_sum(key, places + end + raw) != piece.sum:
-        return None
+    block_key, covered = NUMBER.pack(place.index), _PLACES.pack(place.index, *piece[:-1]) + end
+
+    def work(txn: BufferTransaction) -> bytes:
+        body = txn.get(block_key, b"", db=environment.databases["bodies"])
+        return bytes(body[piece.start : piece.end])
+
+    is_large = len(table) > _LARGE_PIECES * _ENTRY_BYTES and piece.end <= MAX_BLOCK_BYTES
+    raw = environment.read_slice("bodies", block_key, piece.start, piece.end) if is_large else b""
+    if not raw or keyed_sum(key, covered + raw) != piece.sum:
+        raw = environment.read_buffers(work)
+        if keyed_sum(key, covered + raw) != piece.sum:
+            return None
     count = piece.next_first - piece.first
     transactions = _TRANSACTIONS.decode(_ARRAY_16.pack(_ARRAY_16_MARK, count) + raw)
     return StoredRow(transactions[place.position - piece.first], *_END.unpack(end))

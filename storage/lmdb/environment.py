@@ -22,7 +22,7 @@ import shutil
 import struct
 import threading
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, Protocol, TypeVar
 
 import lmdb
@@ -37,7 +37,7 @@ from bitnexus.storage.errors import (
     StoreMissingError,
 )
 from bitnexus.storage.lmdb.free_space import free_bytes_at
-from bitnexus.storage.lmdb.pages import read_slice
+from bitnexus.storage.lmdb.pages import locate_large_value
 from bitnexus.storage.lmdb.readers import find_old_readers
 
 if TYPE_CHECKING:
@@ -63,6 +63,7 @@ _SUFFIX: Final = ".new"
 # Pages that a write may need beyond its data, for B-tree branches and the free list.
 _SPARE_PAGES: Final = 64
 _WRITES_PER_CHECK: Final = 64
+_LOCATED_VALUES: Final = 32_768  # about 10 MB of cached offsets
 _OLD_DATABASES: Final = 8  # extra sub-databases that migrations may open
 # LMDB 0.9, 64 bit: a page header of 16 bytes, then magic, version, address, map size, two records
 # of 48 bytes (the first begins with the page size), the last page's number, the transaction's id.
@@ -167,6 +168,7 @@ class Environment:
         self._remap = threading.Lock()
         self._failure: StorageFailedError | None = None
         self._writes = 0
+        self._locate = lru_cache(_LOCATED_VALUES)(locate_large_value)
         self.migrated_from: int | None = None  # the format version before migration
         self.on_write: Callable[[Transaction], None] | None = None
         """Hook that runs at the end of every write transaction."""
@@ -191,13 +193,10 @@ class Environment:
             self._page_bytes = self._lmdb.stat()["psize"]
             self.databases = self._open_databases(layout)
             self._file = os.open(path / _FILE, os.O_RDONLY)
-        except OSError as error:
-            self._lmdb.close()
-            raise StorageFailedError(path, error) from error
         except StorageError:
             self._lmdb.close()
             raise
-        except lmdb.Error as error:
+        except (lmdb.Error, OSError) as error:
             self._lmdb.close()
             raise _typed(path, error) from error
 
@@ -229,8 +228,17 @@ class Environment:
                 raise _typed(self.path, error) from error
 
     def read_slice(self, database: str, key: bytes, start: int, end: int) -> bytes:
-        """Return part of a value, which the caller must verify. See `pages.read_slice`."""
-        return read_slice(self._file, self._page_bytes, (database.encode(), key), start, end)
+        """Read part of a large value directly from the file. Thread-safe.
+
+        The LMDB binding loads every page of a value that it returns, which is slow on a cold disk.
+        The caller must verify the result. It can be empty or wrong, for example if the value is
+        small or was rewritten since an earlier call.
+        """
+        try:
+            offset = self._locate(self._file, self._page_bytes, database.encode(), key)
+            return b"" if offset is None else os.pread(self._file, end - start, offset + start)
+        except (OSError, OverflowError):
+            return b""
 
     def write(
         self, work: Callable[[Transaction], _Result], *, needed_bytes: int, may_use_reserve: bool
@@ -439,8 +447,8 @@ def create_environment(
         raise StorageFailedError(path, error) from error
 
 
-def _typed(path: Path, error: lmdb.Error) -> StorageError:
-    """Convert an LMDB error to DamagedStoreError or StorageFailedError."""
+def _typed(path: Path, error: lmdb.Error | OSError) -> StorageError:
+    """Convert an error to DamagedStoreError or StorageFailedError."""
     if is_damage(error):
         return DamagedStoreError(path, str(error))
     return StorageFailedError(path, error)

@@ -2,7 +2,7 @@
 
 LMDB trusts its pages, and a damaged page can cause an error, wrong data or a fatal signal. Files
 that may be damaged are therefore read here, and the caller verifies the results. Only the LMDB 0.9
-format of 64-bit little-endian machines is supported. `read_slice` also reads part of a large value.
+format of 64-bit little-endian machines is supported.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bitnexus.storage.errors import DamagedStoreError, StorageFailedError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
     from pathlib import Path
 
 BRANCH: Final = 0x01
@@ -204,31 +204,27 @@ class PageFile:
         return 4096
 
 
-def read_slice(file: int, page_bytes: int, path: Sequence[bytes], start: int, end: int) -> bytes:
-    """Return `value[start:end]` for a `path` as in `PageFile.find`, or b"" after any failure.
+def locate_large_value(file: int, page_bytes: int, *path: bytes) -> int | None:
+    """Return the file offset of the large value at `path` (see `PageFile.find`), or None.
 
-    The LMDB binding loads all pages of a value, which for a block is up to 250 times more than a
-    transaction needs. This function takes no lock and uses no transaction, so a concurrent write
-    can make the result wrong. The caller must verify it.
+    This function takes no lock and uses no transaction, so a concurrent write can make the result
+    wrong. The caller must verify the bytes that it reads there. Raises OSError.
     """
     try:
-        metas = [os.pread(file, _META.size, at + _PAGE.size) for at in (0, page_bytes)]
-        root = max(map(_META.unpack, metas), key=lambda meta: meta[-1])[-3]
+        start_of_file = os.pread(file, page_bytes + _PAGE.size + _META.size, 0)
+        metas = (_META.unpack_from(start_of_file, at + _PAGE.size) for at in (0, page_bytes))
+        *_, root, _, _ = max(metas, key=lambda meta: meta[-1])
         for name in path[:-1]:
             (root,) = _ROOT.unpack_from(_search(file, page_bytes, root, name).value)
         item = _search(file, page_bytes, root, path[-1])
-        if not item.is_large:
-            return item.value[start:end]
-        offset = _NUMBER.unpack(item.value)[0] * page_bytes + _PAGE.size
-        return os.pread(
-            file, max(0, min(end, item.size_bytes, _LARGEST_BYTES) - start), offset + start
-        )
-    except (OSError, LookupError, OverflowError, struct.error):
-        return b""
+        first: int = _NUMBER.unpack(item.value)[0]
+    except (LookupError, OverflowError, struct.error):
+        return None
+    return first * page_bytes + _PAGE.size if item.is_large else None
 
 
 def _search(file: int, page_bytes: int, number: int, key: bytes) -> Item:
-    """Find a key in the tree whose root is page `number`. Raises what `read_slice` catches."""
+    """Find a key in the tree whose root is page `number`. Damage can raise various errors."""
     for _ in range(_DEEPEST):
         page = os.pread(file, page_bytes, number * page_bytes)
         _, _, kind, lower, _ = _PAGE.unpack_from(page)

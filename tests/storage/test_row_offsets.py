@@ -15,6 +15,7 @@ from bitnexus.storage.index.keyed_sums import KEY_BYTES
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.row_offsets import PIECE_BYTES, StoredRow, row_offsets_of
 from bitnexus.storage.index.store import IndexStore
+from bitnexus.storage.lmdb.environment import Environment
 from tests.storage.builders import RESERVE_BYTES, Author, make_transaction
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store
 
@@ -61,6 +62,18 @@ def test_a_small_block_has_a_table_and_an_empty_one_has_none(tmp_path):
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:
         append(chain, empty, small)
         assert expected_rows(small) == rows_by_table(chain, small, table_of(small))
+
+
+def test_rows_of_a_large_block_bypass_lmdb_unless_the_direct_read_is_wrong(tmp_path, monkeypatch):
+    author = Author()
+    block = author.seal([make_transaction(author.random, memo="m" * 3_000) for _ in range(60)])
+    with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:
+        append(chain, block)
+        with monkeypatch.context() as patch:
+            patch.setattr(Environment, "read_buffers", None)
+            assert rows_by_table(chain, block, table_of(block)) == expected_rows(block)
+        monkeypatch.setattr(Environment, "read_slice", lambda *_: bytes(PIECE_BYTES))
+        assert rows_by_table(chain, block, table_of(block)) == expected_rows(block)
 
 
 @settings(max_examples=25, deadline=None)
