@@ -124,6 +124,13 @@ class IndexedBooks:
         state = self.cache[0].get(name) or self.cache[1].get(name)
         return None if state is None else decode_account(state)
 
+    def queried_account(self, name: str) -> AccountState | None:
+        """Like `cached_account`, for a client's query. A miss lets the scan continue."""
+        account = self.cached_account(name)
+        if account is None:
+            self._scan_credit = min(self._scan_credit + SCANNED_PER_READ, _MAX_SCAN_CREDIT)
+        return account
+
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
         account = self.cached_account(name)

@@ -738,7 +738,7 @@ class Node(AccountMethods):
         )
         self._books = AccountReader(
             self._queries,
-            cached=self._replica.books.applied.cached_account,
+            cached=self._replica.books.applied.queried_account,
             applied_index=lambda: self.applied_index,
         )
         self.applied_blocks = AppliedBlocks(self._loop, self._chain, on_damage=self._loop.damaged)

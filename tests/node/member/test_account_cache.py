@@ -32,6 +32,14 @@ def test_a_restarted_member_scans_the_newest_states_and_then_stops_reading(bank,
     assert bank.decide(pay("bank", "nobody", "1")) == ["unknown_account"]
 
 
+def test_balance_queries_alone_fill_the_cache_after_a_restart(bank):
+    bank.restart_all()
+    applied = bank.leader.books.applied
+    assert applied.queried_account("ada") is None
+    bank.run_for(200_000)
+    assert applied.queried_account("ada").version == 1
+
+
 def test_an_evicted_account_is_read_again_and_never_scanned_from_an_older_block(bank):
     bank.restart_all()
     for replica in bank.running:
