@@ -11,6 +11,7 @@ import ctypes
 import os
 from array import array
 from importlib.util import find_spec
+from struct import pack
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -54,7 +55,6 @@ def _load() -> ctypes.CDLL | None:
         library.ledger_describe_transfers.argtypes = (*messages, data, data, data, *output)
     except (OSError, AttributeError):  # built for another platform or from other sources
         return None
-    library.ledger_set_hash_key(os.urandom(_HASH_KEY_BYTES))
     library.ledger_find_users.restype = size
     library.ledger_scan_transfers.restype = library.ledger_post_transfers.restype = size
     return library
@@ -62,6 +62,39 @@ def _load() -> ctypes.CDLL | None:
 
 LIBRARY: Final = _load()
 """The C library, or None if it is not available."""
+
+
+class Table(ctypes.Structure):
+    """The `Table` of `_accounts.c`. `consensus.accounts.table` adds its methods."""
+
+    _fields_ = (
+        ("_entries", ctypes.POINTER(ctypes.c_char)),
+        ("_slots", ctypes.c_void_p),
+        *((name, ctypes.c_size_t) for name in ("_size", "_capacity", "_count", "_slot_count")),
+        ("_has_failed", ctypes.c_size_t),
+    )
+
+
+def _load_tables(loaded: ctypes.CDLL) -> ctypes.CDLL:
+    library = ctypes.PyDLL(loaded._name)  # noqa: SLF001 - a documented attribute
+    table, data, size = ctypes.POINTER(Table), ctypes.c_char_p, ctypes.c_size_t
+    library.ledger_set_hash_key(os.urandom(_HASH_KEY_BYTES))
+    library.ledger_table_get.argtypes = library.ledger_table_put.argtypes = (table, data, size)
+    library.ledger_table_put_results.argtypes = (table, data, data, size)
+    library.ledger_table_merge.argtypes = (table, table, ctypes.c_int)
+    library.ledger_table_free.argtypes = (table,)
+    library.ledger_table_get.restype = ctypes.c_uint64
+    library.ledger_table_put_results.restype = size
+    return library
+
+
+TABLE_LIBRARY: Final = None if LIBRARY is None else _load_tables(LIBRARY)
+"""The library's functions for tables. They keep the GIL, because most calls are very short."""
+
+
+def pointers_to(tables: Sequence[Table]) -> tuple[bytes, int]:
+    """Return the arguments that pass tables to the library. The caller must keep the tables."""
+    return pack(f"{len(tables)}P", *map(ctypes.addressof, tables)), len(tables)
 
 
 class Users(NamedTuple):

@@ -8,16 +8,14 @@ Accounts stay in their encoded form, because decoding them costs more than decid
 from __future__ import annotations
 
 from array import array
-from ctypes import addressof
 from itertools import islice
-from struct import pack
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from bitnexus.consensus.accounts.results import encode_result
 from bitnexus.consensus.accounts.table import AccountTable
-from bitnexus.consensus.compiled import LIBRARY, Output, packed
+from bitnexus.consensus.compiled import LIBRARY, Output, packed, pointers_to
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -115,7 +113,7 @@ def accept_transfers(
         _HEADER_BYTES + (len(joined) + _HEADER_BYTES if salts is None else max(free_bytes, 0))
     )
     taken = LIBRARY.ledger_post_transfers(
-        joined, sizes, simple, *_pointers(tables), drawn, *output.arguments
+        joined, sizes, simple, *pointers_to(tables), drawn, *output.arguments
     )
     tables[0].check()
     return transactions[:taken] if salts is None else _OPERATIONS.decode(output.written)
@@ -149,11 +147,6 @@ def _scan(
         return 0, 0, []
     output = Output(len(inputs[0]) + _LIST_BYTES)
     simple = LIBRARY.ledger_scan_transfers(
-        *inputs, are_decided, *_pointers(tables), *output.arguments
+        *inputs, are_decided, *pointers_to(tables), *output.arguments
     )
     return (simple, *_SCANNED.decode(output.written)) if simple else (0, 0, [])
-
-
-def _pointers(tables: Sequence[AccountTable]) -> tuple[bytes, int]:
-    """Return the arguments that pass tables to the library. The caller must keep the tables."""
-    return pack(f"{len(tables)}P", *map(addressof, tables)), len(tables)

@@ -7,11 +7,10 @@ counterpart without the library. Neither can remove an account, and neither is t
 
 from __future__ import annotations
 
-import ctypes
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from bitnexus.consensus.accounts.results import count_plain, states_in
-from bitnexus.consensus.compiled import LIBRARY, packed
+from bitnexus.consensus.compiled import TABLE_LIBRARY, Table, packed
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -56,17 +55,11 @@ class PythonTable:
                 self.put(name, state)
 
 
-class CompiledTable(ctypes.Structure):
-    """The `Table` of `consensus/_accounts.c`. See `PythonTable`. Writes can raise MemoryError."""
+class CompiledTable(Table):
+    """A table in the C library. See `PythonTable`. Writes can raise MemoryError."""
 
-    _fields_ = (
-        ("_entries", ctypes.POINTER(ctypes.c_char)),
-        ("_slots", ctypes.c_void_p),
-        *((name, ctypes.c_size_t) for name in ("_size", "_capacity", "_count", "_slot_count")),
-        ("_has_failed", ctypes.c_size_t),
-    )
-    _library: Any = None
-    """The library, loaded so that its calls keep the GIL. Most take less than a microsecond."""
+    _library: Any = TABLE_LIBRARY
+    """A class attribute, because `__del__` can run after the module's globals are cleared."""
 
     def __del__(self) -> None:
         """Free the memory that the library has allocated."""
@@ -113,21 +106,8 @@ class CompiledTable(ctypes.Structure):
         if self._has_failed:
             raise MemoryError
 
-    @classmethod
-    def bind(cls, path: str) -> type[Self]:
-        """Load the functions from the library at `path`, and return this class."""
-        library = cls._library = ctypes.PyDLL(path)
-        table, data, size = ctypes.POINTER(cls), ctypes.c_char_p, ctypes.c_size_t
-        library.ledger_table_get.argtypes = library.ledger_table_put.argtypes = (table, data, size)
-        library.ledger_table_put_results.argtypes = (table, data, data, size)
-        library.ledger_table_merge.argtypes = (table, table, ctypes.c_int)
-        library.ledger_table_free.argtypes = (table,)
-        library.ledger_table_get.restype = ctypes.c_uint64
-        library.ledger_table_put_results.restype = size
-        return cls
-
 
 if TYPE_CHECKING:
     AccountTable = CompiledTable
 else:
-    AccountTable = PythonTable if LIBRARY is None else CompiledTable.bind(LIBRARY._name)  # noqa: SLF001 - documented
+    AccountTable = PythonTable if TABLE_LIBRARY is None else CompiledTable
