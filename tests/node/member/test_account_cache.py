@@ -2,11 +2,14 @@
 
 from contextlib import ExitStack
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 from nacl.signing import SigningKey
 
 from bitnexus.consensus import append_entries
+from bitnexus.consensus.accounts import tail
+from bitnexus.consensus.accounts.blocks import BlockChanges
 from bitnexus.node.input.operations import open_operation, update_operation
 from bitnexus.node.member import books
 from bitnexus.storage.errors import DamagedBlockError
@@ -114,16 +117,34 @@ def test_a_read_that_waits_for_the_disk_spends_the_budget_of_its_pump(bank, monk
 
 def test_a_follower_without_budget_does_not_hash_a_block_that_it_would_postpone(bank, monkeypatch):
     follower = next(one for one in bank.running if one is not bank.leader)
-    follower.books.applied.reads_per_pump = follower.books.applied.budget = 0
+    receive = follower.receive
+
+    def receive_without_budget(*given):
+        follower.books.applied.budget = 0
+        receive(*given)
+
+    monkeypatch.setattr(follower, "receive", receive_without_budget)
     hashed, verify = [], append_entries.verify_block
     monkeypatch.setattr(
         append_entries, "verify_block", lambda *a, **k: hashed.append(1) or verify(*a, **k)
     )
     bank.submit(bank.leader, pay("bank", "ada", "1"))
-    follower.books.applied.reads_per_pump = books.READS_PER_PUMP
     bank.run_for(200_000)
     assert follower.applied_index == bank.leader.applied_index
     assert len(hashed) == 2
+
+
+def test_the_tail_drops_applied_accounts_and_keeps_unapplied_states(bank, monkeypatch):
+    monkeypatch.setattr(tail, "_SPARE_ACCOUNTS", -1_000)
+    log, first = bank.leader.raft.log, bank.leader.applied_index + 1
+    for payment in (pay("bank", "ada", "1"), pay("bank", "shop", "2"), pay("bank", "shop", "3")):
+        bank.decide(payment)
+    own = tail.Tail(SimpleNamespace(applied_index=first - 1), SimpleNamespace(cache=()))
+    for block in map(log.block, range(first, first + 3)):
+        own.append(block, BlockChanges.of(block))
+    own.take_applied(log.block(first))
+    assert own.cache[0].get("ada") is None
+    assert (own.account("bank").balance, own.account("shop").balance) == (-600, 500)
 
 
 def test_a_damaged_block_ends_the_scan_and_hides_no_account(bank, monkeypatch):
