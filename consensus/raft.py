@@ -61,8 +61,8 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import MemberId, RaftMessage
     from bitnexus.consensus.ready import HardState, Save
 
-MAX_APPLY_BYTES: Final = 1 << 20
-"""Limit on the committed blocks returned by one `ready`, so that catch-up is applied in batches."""
+MAX_APPLY_BYTES: Final = 384 << 10
+"""Limit on the committed blocks returned by one `ready`. It fits one full block of transfers."""
 
 
 class Raft:
