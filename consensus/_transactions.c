@@ -38,10 +38,22 @@ static int read_number(Reader *reader, size_t size, uint64_t least, uint64_t *nu
     return *number >= least;
 }
 
+/* Return true if 8 bytes are ASCII without NUL. Subtracting 1 from NUL sets its high bit. */
+static int is_ascii_word(const uint8_t *bytes)
+{
+    uint64_t word;
+    memcpy(&word, bytes, sizeof word);
+    return !((word | (word - 0x0101010101010101)) & 0x8080808080808080);
+}
+
 /* Return true for valid UTF-8 (RFC 3629) without NUL. */
 static int is_text(const uint8_t *at, const uint8_t *end)
 {
     while (at < end) {
+        if (end - at >= 8 && is_ascii_word(at)) {
+            at += 8;
+            continue;
+        }
         const uint8_t first = *at++;
         if (first && first < 0x80)
             continue;
@@ -166,7 +178,7 @@ static int read_head(Reader *reader, Text *user, Text *kind)
 }
 
 /* Count the leading transactions in `bytes` that are canonical and have no reserved kind.
- * `borders` receives the start and end offset of each user id. */
+ * `borders` receives the start and end offset of each user id, unless it is NULL. */
 size_t ledger_find_users(const uint8_t *bytes, const uint32_t *sizes, size_t count,
                          uint32_t (*borders)[2])
 {
@@ -177,8 +189,10 @@ size_t ledger_find_users(const uint8_t *bytes, const uint32_t *sizes, size_t cou
         if (sizes[i] > MAX_TRANSACTION || !read_head(&reader, &user, &kind) || is_reserved(&kind) ||
             !read_value(&reader, MAX_DEPTH) || left(&reader))
             return i;
-        borders[i][0] = (uint32_t)(user.bytes - bytes);
-        borders[i][1] = borders[i][0] + (uint32_t)user.size;
+        if (borders) {
+            borders[i][0] = (uint32_t)(user.bytes - bytes);
+            borders[i][1] = borders[i][0] + (uint32_t)user.size;
+        }
         next = reader.end;
     }
     return count;

@@ -21,7 +21,7 @@ from bitnexus.consensus.block import (
     RESERVED_KINDS,
     TRANSACTION_ID_BYTES,
 )
-from bitnexus.consensus.compiled import LIBRARY, find_users
+from bitnexus.consensus.compiled import LIBRARY, find_users, packed
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER, MAX_PAYLOAD_DEPTH
 
 if TYPE_CHECKING:
@@ -74,7 +74,8 @@ def are_plain(transactions: Sequence[bytes]) -> bool:
     """
     if LIBRARY is None:
         return plain_user_ids_in_python(transactions) is not None
-    return find_users(LIBRARY, transactions) is not None
+    count: int = LIBRARY.ledger_find_users(*packed(transactions), None)
+    return count == len(transactions)
 
 
 def plain_user_ids(transactions: Sequence[bytes]) -> list[str] | None:

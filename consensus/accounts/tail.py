@@ -111,9 +111,12 @@ class Tail:
 
     def verify(self, block: Block) -> None:
         """Check the next block's transactions, and append it. Raises InvalidBlockError."""
-        chain_format = self._log.roster.format_at(block.index - 1)
-        changes = check_decisions(block, self, chain_format=chain_format, cache=self.cache)
-        _check_records(changes.records)
+        if not has_decisions(block.transactions) and are_plain(block.transactions):
+            changes = BlockChanges(block.transactions)
+        else:
+            chain_format = self._log.roster.format_at(block.index - 1)
+            changes = check_decisions(block, self, chain_format=chain_format, cache=self.cache)
+            _check_records(changes.records)
         ids = unique_ids(changes.ids, len(block.transactions))
         shared = ids & self._ids
         reused = min(shared) if shared else self._applied.first_recorded(changes.ids)

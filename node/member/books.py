@@ -189,7 +189,7 @@ class IndexedBooks:
     @property
     def is_scanning(self) -> bool:
         """True if the next call of `scan` will read a block."""
-        if self._scan_credit <= 0 or self.cache[1] or self._has_all_accounts:
+        if self._scan_credit <= 0 or self._has_all_accounts or self.cache[1]:
             return False
         return not self._is_full
 
@@ -198,8 +198,6 @@ class IndexedBooks:
 
         While the scan finds many accounts, postponed work is retried only in every few pumps.
         """
-        if not self.is_scanning:
-            return
         accounts = self.cache[0]
         scanned, known = 0, len(accounts)
         while scanned < SCANNED_PER_PUMP and self.is_scanning:
@@ -284,14 +282,14 @@ class MemberBooks:
     @property
     def has_work(self) -> bool:
         """True if the next pump must follow immediately."""
-        return self.is_out_of_budget or (self._raft.leader is not None and self.applied.is_scanning)
+        return self.is_out_of_budget or (self.applied.is_scanning and self._raft.leader is not None)
 
     def begin_pump(self) -> None:
         """Renew the budget, and continue to fill the cache unless that could delay an election."""
         self.applied.budget = self.applied.reads_per_pump
         self.signatures.begin_pump()
         try:
-            if self._raft.leader is not None:
+            if self.applied.is_scanning and self._raft.leader is not None:
                 self.applied.scan()
         except DamagedBlockError as error:
             self._on_damage(error)
@@ -373,10 +371,11 @@ class MemberBooks:
         Only indexed holds are found, so an expiry can be a second late. Correctness does not depend
         on it, because the rules decline a capture from the deadline on.
         """
-        log = self._raft.log
-        if log.roster.format_at(log.applied_index) < ACCOUNTS_FORMAT:
-            return []
         if self._next_holds is None:
+            log = self._raft.log
+            if log.roster.format_at(log.applied_index) < ACCOUNTS_FORMAT:
+                self._next_holds = []  # the index cannot have a hold before `rescan_holds`
+                return []
             after = self._expired_through
             self._next_holds = self._lookup.open_holds(after=after, limit=EXPIRIES_PER_BLOCK)
         if not self._next_holds:

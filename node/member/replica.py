@@ -456,7 +456,8 @@ class Replica:
         """Do all work that is possible without waiting, and return the I/O to perform."""
         self._pumped_us = self._now_us
         self.books.begin_pump()
-        self._step_appends()
+        if self._appends:
+            self._step_appends()
         self._note_leader()
         self._send_batches()
         has_more = self._seal() or self._send_forwards()

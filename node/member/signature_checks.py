@@ -45,7 +45,8 @@ class SignatureChecks:
     def begin_pump(self) -> None:
         """Renew the budget, and continue with the operations that `faults` has postponed."""
         self.budget = self.per_slice
-        self._work()
+        if self._backlog:
+            self._work()
 
     def faults(self, operations: Sequence[bytes]) -> dict[bytes, str] | None:
         """Return the invalid operations with the reasons, or None if the caller must ask again."""

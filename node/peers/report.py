@@ -47,7 +47,8 @@ class Report(Message, frozen=True):
     """True if the sender is configured as a read replica."""
 
 
-_KIND_OFFSETS: Final = (1, 3)
+_SHORT_HEADER: Final = 1
+_LONG_HEADER: Final = 3
 """The size of a msgpack array's header, for up to 15 elements and for more."""
 _REPORT: Final = b"\xa6Report"
 """The msgpack-encoded report tag. Checking it first avoids decoding other messages twice."""
@@ -62,7 +63,7 @@ def encode_report(report: Report) -> bytes:
 
 def decode_report(raw: bytes) -> Report | None:
     """Decode a report. Return None if `raw` is not a valid report."""
-    if not any(raw.startswith(_REPORT, offset) for offset in _KIND_OFFSETS):
+    if not (raw.startswith(_REPORT, _SHORT_HEADER) or raw.startswith(_REPORT, _LONG_HEADER)):
         return None
     try:
         return _decoder.decode(raw)

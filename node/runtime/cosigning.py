@@ -122,6 +122,8 @@ class Cosigner:
     def receive(self, peer: MemberId, raw: bytes) -> bool:
         """Process a peer's message about signatures. Return False for any other message."""
         match message := decode_signing(raw):
+            case None:
+                return False
             case SignRequest() if self._open_requests[peer] >= _MAX_REQUESTS_PER_PEER:
                 self._reply(peer, SignReply(message.subject, "too many open requests"))
             case SignRequest():
@@ -131,7 +133,7 @@ class Cosigner:
                 self._on_reply(peer, message)
             case SignedChanges():
                 self._approvals.receive(peer, message)
-        return message is not None
+        return True
 
     async def run(self) -> None:
         """Respond to the peers' requests until cancelled."""

@@ -154,6 +154,14 @@ def test_each_fault_is_seen(raw):
     assert not is_taken([raw])
 
 
+@pytest.mark.parametrize("byte", [0x00, 0x80, 0xFF])
+def test_an_invalid_byte_is_seen_at_every_position_of_an_ascii_text(byte):
+    raw = msgspec.msgpack.encode([b"i" * 16, "u", "k", "\x01\x7f" * 13])
+    assert is_taken([raw])
+    for at in range(len(raw) - 26, len(raw)):
+        assert not is_taken([raw[:at] + bytes([byte]) + raw[at + 1 :]])
+
+
 def test_pieces_that_only_together_are_lawful_are_not_plain():
     """A border in the wrong place, between two transactions, is no border."""
     joined = transaction() + transaction()
