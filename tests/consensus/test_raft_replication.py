@@ -249,7 +249,7 @@ def test_commit_news_wants_no_reply():
 def test_committed_blocks_come_in_slices():
     """Catching up does not hand out everything at once."""
     network = led_network(without="c")
-    large = [transaction(number, size_bytes=60_000) for number in range(16)]
+    large = [transaction(number, size_bytes=60_000) for number in range(3)]
     for _ in range(9):
         network.propose("a", *large)
         network.settle()

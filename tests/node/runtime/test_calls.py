@@ -103,8 +103,9 @@ async def test_a_caller_that_fails_keeps_none_from_its_end():
     desk.begin(1, timeout_s=0)
     desk.calls.begin(raws, wait=Wait.COMMITTED, timeout_s=0, on_done=fail)
     desk.begin(2, timeout_s=0)
-    await asyncio.wait_for(desk.answered.wait(), 5)
-    await asyncio.sleep(0)
+    while len(desk.answers) < 2:  # the deadlines can fall into different timer ticks
+        desk.answered.clear()
+        await asyncio.wait_for(desk.answered.wait(), 5)
     loop.set_exception_handler(None)
     assert [ZeroDivisionError] == [type(fault) for fault in faults]
     assert [[RefusalReason.UNKNOWN]] * 2 == [reasons(one) for one in desk.answers]
