@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from bitnexus.cluster.bench.figures import BenchError, Growth
+from bitnexus.cluster.bench.figures import BenchError, Growth, Workload
 from bitnexus.cluster.bench.ratios import compare, headlines, peers_of, shares_of
 from bitnexus.cluster.drawing import WIDTH, Axis, Bar, Chart
 from bitnexus.node.cli.output import print_fields, print_line, print_table
@@ -163,6 +163,10 @@ def _print_peers(result: Result) -> None:
     headers = ("workload", "measure", "ours", "peer", "theirs", "ratio", "conditions")
     print_table(headers, rows, right="ours theirs ratio")
     print_line("A ratio above 1 means that this ledger is better, for both throughput and latency.")
+    if {Workload.FAILOVER, Workload.FAILOVER_TUNED}.isdisjoint(
+        one.workload for one in result.figures
+    ):
+        return
     print_line(
         "Failover kills a process, which this ledger detects at once from the closed connections."
     )
