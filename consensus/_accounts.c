@@ -698,7 +698,7 @@ static int reserve(Table *table, size_t size)
     return 1;
 }
 
-/* Store an account's state, which contains `name`. An existing state is kept unless `replaces` is set. */
+/* Store a state, which contains `name`. An existing state is kept unless `replaces` is set. */
 static void store(Table *table, Text state, Text name, uint32_t hash, int replaces)
 {
     /* The spare bytes let the numbers grow. An entry that moves at least doubles in size. */
