@@ -50,7 +50,8 @@ class Journal:
             self.outcomes[line.outcome] += 1
             if isinstance(line, Write) and line.outcome is Outcome.OK:
                 self.commits_us.append(self.now_us)
-                if line.verdict is None:
+                # A line without a user can be a signed record, which has only a decision proof.
+                if line.verdict is None and line.user:
                     self._note_acknowledged(line.id)
             self.highest_reported = max(self.highest_reported, highest_index(line) or 0)
         self._writer.append(line)
