@@ -203,10 +203,10 @@ class IndexedBooks:
         while scanned < SCANNED_PER_PUMP and self.is_scanning:
             credit, self._scan_credit = self._scan_credit, 0  # damage ends the scan
             transactions = self._read_block(self._unscanned)
-            states, added = AccountTable(), -len(accounts)
+            states, before = AccountTable(), len(accounts)
             states.put_results(transactions)
             accounts.merge(states, replaces=False)
-            added += len(accounts)
+            added = len(accounts) - before
             self._unscanned -= 1
             cost = _SCANNED_PER_BLOCK + len(transactions)
             scanned += cost
@@ -223,7 +223,7 @@ class IndexedBooks:
         return len(self.cache[0]) > self.max_cached or self.cache[0].size_bytes > _CACHED_BYTES
 
     def _find(self, key: str | bytes, before: Place | None = None) -> bytes | None:
-        """Return the newest transaction of a subject, or the transaction with an id."""
+        """Return a subject's newest transaction (`before` a place), or the one with an id."""
         if key not in self._found:
             if self.budget <= 0:
                 self._pauses = _PUMPS_PER_RETRY - 1
