@@ -19,7 +19,7 @@ def import_file(
     request: TransfersRequest,
     nodes: SigningOptions,
 ) -> None:
-    """Import a list of transfers, or the bank statement of an account, in file order.
+    """Import a list of transfers, or the bank statement of an account, oldest row first.
 
     If a row is invalid, nothing is recorded. Recorded rows are skipped, so the same command resumes
     an interrupted import. --json prints one object per row.

@@ -1,11 +1,12 @@
-"""Decides which rows `bitnexus import` records as transfers, and records them in file order."""
+"""Decides which rows `bitnexus import` records as transfers, and records them oldest first."""
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import replace
 from decimal import Decimal
-from functools import partial, reduce
+from functools import partial
+from itertools import chain, groupby
 from typing import TYPE_CHECKING, BinaryIO, Final
 from uuid import UUID
 
@@ -24,13 +25,16 @@ from bitnexus.node.cli.submit import Summary
 from bitnexus.node.cli.submit_report import ImportReport, reading
 from bitnexus.node.cli.submit_table import TableImport
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.imports.balances import rounded
+from bitnexus.node.imports.balances import exact_sum
 from bitnexus.node.imports.entries import Fault, batches
+from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.formats import open_table
 from bitnexus.node.imports.lookups import for_each, read_rights
 from bitnexus.node.imports.matching import Match, Matches, doubt_undated
 from bitnexus.node.imports.options import CONSTANT, TransferOptions, file_options
+from bitnexus.node.imports.reconciliation import History, Plan, Reconciliation
 from bitnexus.node.imports.tables import Record, Skipped
+from bitnexus.node.imports.totals import Totals
 from bitnexus.node.imports.transfers import (
     Attempt,
     PostedEntries,
@@ -78,7 +82,7 @@ def import_transfers(nodes: SigningOptions, file: Path, request: TransfersReques
             rows.preview(nodes)
         else:
             nodes.call(rows.compare)
-            if not rows.declined:
+            if not (rows.declined or rows.moves_opening):
                 rows.refuse_if_recorded()
             try:
                 nodes.call(partial(rows.record, signatures=len(nodes.key_files or ())))
@@ -133,11 +137,23 @@ class TransferImport(TableImport):
         self._days: set[str] = set()
         self._currencies: dict[str, str] = {}
         self._missing: list[str] = []
-        self._opening: Row | None = None
+        self._is_descending = True
+        """Whether no row has a later date than the row above it."""
+        self._ends = "", ""
+        """The dates of the file's first and last row."""
+        self._history: History | None = None
+        self._plan: Plan | None = None
+        self._results: list[tuple[int, object]] = []
+        """The --json results that are not printed yet, because they appear in file order."""
         if not table.columns.has_amount:
             detail = "no column contains the amount. Pass `--amount COLUMN`"
             raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
         super().__init__(table, scratch, request, report)
+
+    @property
+    def moves_opening(self) -> bool:
+        """Whether a later opening balance must be cancelled, even if no row is new."""
+        return self._plan is not None and bool(self._plan.after)
 
     async def compare(self, ledger: LedgerClient) -> None:
         """Check the rows against the accounts and their entries. Raises CommandError."""
@@ -165,25 +181,29 @@ class TransferImport(TableImport):
             currency = self._currencies[name]
             await ledger.open_account(name, currency=currency, floor=self._floor)
             self._report.note(f"opened {name} in {currency}")
-        if self._opening is not None:
-            new = self._opening.transfer(self._currencies[self._opening.account])
-            await ledger.transfer(
-                *(new.source, new.target, new.amount, new.currency),
-                date=new.date,
-                memo="Opening balance",
-                if_version={self._opening.account: 1},  # a concurrent import must not repeat it
-            )
+        if self._plan is not None and self._history is not None:
+            for row in self._plan.before:
+                await self._record_opening(ledger, row, self._history.version)
         known = deque(sorted(self.matches.known))
         self.summary.known = len(self.matches.known.keys() - self.declined.keys())
         self.summary.skipped = len(self.staging.skipped)
-        with progress_bar("import", total=self.new_count) as move:
-            for batch in batches(self._new_entries(), _BATCH_BYTES // (1 + signatures)):
-                transfers = await ledger.transfers(map(self._document, batch))
-                for entry, transfer in zip(batch, transfers, strict=True):
-                    self._show_known(known, entry.line)
-                    self._note(entry.line, transfer)
-                move(self.summary.recorded)
-        self._show_known(known, None)
+        entries = (one.entry for one in self._oldest_first() if one.row not in self.matches.known)
+        try:
+            with progress_bar("import", total=self.new_count) as move:
+                for batch in batches(entries, _BATCH_BYTES // (1 + signatures)):
+                    transfers = await ledger.transfers(map(self._document, batch))
+                    for entry, transfer in zip(batch, transfers, strict=True):
+                        self._show_known(known, entry.line)
+                        self._note(entry.line, transfer)
+                    move(self.summary.recorded)
+                    if not self._is_newest_first:
+                        self._print_results()
+            self._show_known(known, None)
+        finally:
+            self._print_results()
+        # Until the rows are recorded, the account may lack the funds for this step.
+        for row in self._plan.after if self._plan else ():
+            await self._record_opening(ledger, row, None)
 
     def end(self) -> None:
         """List the declined rows of this run and of earlier runs. Raises CommandError if any."""
@@ -192,6 +212,8 @@ class TransferImport(TableImport):
         self._report.note_rows(notes, "would retry declined" if is_retried else "declined")
         if not (self._wanted.dry_run or self._report.as_json):
             print_line(f"{self.summary}{f', {len(notes):,} declined' * bool(notes)}")
+        for line in self._totals(0 if is_retried else len(notes)).lines():
+            self._report.note(line)
         if notes and not is_retried:
             detail = f"the ledger declined {counted(len(notes), 'row')}"
             advice = "Remove the cause, and run the command again with `--retry-declined`."
@@ -200,6 +222,20 @@ class TransferImport(TableImport):
     @property
     def _floor(self) -> str | None:
         return None if self._wanted.floor.lower() == "none" else self._wanted.floor
+
+    @property
+    def _is_newest_first(self) -> bool:
+        first, last = self._ends
+        if self._statement_of is None:
+            return first > last and self._is_descending
+        return first > last or (first == last and self._table.direction < 0)
+
+    def _oldest_first(self) -> Iterator[StagedRow]:
+        rows = self.staging.rows(self._copy, is_reversed=self._is_newest_first)
+        if self._is_newest_first and self._table.direction > 0:  # Only the days are reversed.
+            days = groupby(rows, lambda one: Row.of(one.entry).date)
+            return chain.from_iterable(reversed(list(day)) for _, day in days)
+        return rows
 
     def _outcomes(self) -> Iterator[Record | Skipped | Fault]:
         for outcome in self._table.read():
@@ -217,7 +253,10 @@ class TransferImport(TableImport):
             encode_transfer(row.transfer(_NO_CURRENCY))
         except InvalidTransactionError as error:
             return Fault(record.row, str(error))
-        self._days.update([row.date] if row.date else [])
+        if row.date:
+            self._days.add(row.date)
+            self._is_descending &= row.date <= (self._ends[1] or row.date)
+            self._ends = self._ends[0] or row.date, row.date
         return staged
 
     def _rows(self) -> Iterator[Row]:
@@ -359,45 +398,72 @@ class TransferImport(TableImport):
     async def _reconcile(
         self, ledger: LedgerClient, posted: PostedEntries, *, is_readable: bool
     ) -> None:
-        """Check that the account will end with the file's closing balance. Raises CommandError."""
-        name, openings, source = self._statement_of, self._table.openings, self._wanted.opening_from
-        if name is None or not openings or not (is_readable or name in self._missing):
-            if source is not None and self.staging.count:
-                detail = "--opening-from needs a bank statement with a running balance"
-                raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
+        """Check the statement against the account's history. Raises CommandError."""
+        name, periods, source = self._statement_of, self._table.periods, self._wanted.opening_from
+        is_known = name is not None and (is_readable or name in self._missing)
+        if source is not None and self.staging.count and not (is_known and periods):
+            detail = "--opening-from needs a bank statement with a running balance"
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
+        if name is None or not is_known:
             return
-        last_day, known = max(self._days, default=None), self.matches.known
-        account = await ledger.account(name, at=last_day, by="date") if is_readable else None
-        total = _sum(row.amount for row in self._rows())
-        rows = (row for row in self._rows() if known.get(row.line, _DECLINED) == _DECLINED)
-        expected = _sum([account.balance if account else Decimal(0), *(row.amount for row in rows)])
-        is_empty = account is None or account.version == 1
-        if source is not None and openings[0] and is_empty:
-            first_day, amount = min(self._days, default=None), rounded(openings[0]).normalize(EXACT)
-            self._opening = Row(account=name, other=source, amount=amount, date=first_day)
-            currency = self._currencies[name]
-            shown = EXACT.add(amount, Decimal(0).scaleb(-DECIMALS.get(currency, 0)))
-            self._report.note(f"opening balance: {shown:f} {currency} from {source}")
-            expected = EXACT.add(expected, amount)
-        # A download can end in the middle of a day that the ledger has in full.
-        ends = {
-            rounded(expected),
-            rounded(EXACT.subtract(expected, _sum(posted.amounts_on(last_day)))),
-        }
-        closings = [EXACT.add(opening, total) for opening in openings]
-        if ends.isdisjoint(map(rounded, closings)):
-            advice = (
-                "Pass `--opening-from ACCOUNT` to record the file's opening balance"
-                if is_empty
-                else "Import the missing periods first"
-            )
-            raise CommandError(
-                f"{self._report.file}: the file ends with a balance of {closings[0]:f}, but {name} "
-                f"would have {expected:f}; nothing was recorded. "
-                f"{advice}, or pass `--balance none`.",
-                ExitCode.INPUT,
-            )
-        self._report.note(f"balance check: {name} matches the file once every row is recorded")
+        currency, known = self._currencies[name], self.matches.known
+        days = min(self._days, default=None), max(self._days, default=None)
+        self._history = history = History(*days, decimals=DECIMALS.get(currency) or 0)
+        if is_readable:
+            await history.read(ledger, name)
+
+        def rows() -> Iterator[tuple[Row, bool]]:
+            for one in self._oldest_first():
+                yield Row.of(one.entry), known.get(one.row, _DECLINED) == _DECLINED
+
+        unmatched = exact_sum(posted.amounts_on(history.last))
+        try:
+            self._plan = Reconciliation(name, history, rows, unmatched, source).plan(periods)
+        except TableError as error:
+            detail = f"{error}; nothing was recorded"
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT) from error
+        for row in self._plan.before:
+            self._report.note(f"opening balance: {row.amount:f} {currency} from {row.other}")
+        for row in self._plan.after:
+            self._report.note(f"opening balance of {row.date}: moved back to {history.first}")
+
+    async def _record_opening(self, ledger: LedgerClient, row: Row, version: int | None) -> None:
+        """Record or cancel an opening balance, so that a concurrent import cannot repeat it."""
+        new = row.transfer(self._currencies[row.account])
+        await ledger.transfer(
+            *(new.source, new.target, new.amount, new.currency),
+            date=new.date,
+            memo=new.memo,
+            if_version={row.account: version or (await ledger.account(row.account)).version},
+        )
+
+    def _totals(self, declined: int) -> Totals:
+        """Return the figures of all rows that are or would be recorded."""
+        totals, name, lacking = Totals(), self._statement_of, Decimal(0)
+        for row in self._rows():
+            currency = row.currency or self._currencies.get(row.account)
+            if declined and row.line in self.declined:
+                lacking = EXACT.add(lacking, row.amount)
+                continue
+            totals.add(row.amount, currency)
+            if name is None:
+                totals.add(row.amount.copy_negate(), currency)
+        totals.closing, totals.check = self._table.totals.closing, self._table.totals.check
+        if name is None or self._plan is None or self._history is None:
+            totals.check += "; no account was compared with it" * bool(self._table.periods)
+            return totals
+        closing, history = EXACT.subtract(self._plan.closing, lacking), self._history
+        currency, day = self._currencies[name], f" on {history.last}" if history.last else ""
+        totals.closing = f"{closing:f} {currency} in {name}{day}"
+        moved = (row.amount for row in self._plan.after if (row.date or "") > (history.last or ""))
+        if later := exact_sum([history.later, *moved]):
+            totals.closing += f", and {EXACT.add(closing, later):f} {currency} with later entries"
+        if self._table.periods and declined:
+            totals.check = f"failed, because {name} lacks {counted(declined, 'declined row')}"
+        elif self._table.periods:
+            pending = " once every row is recorded" * self._wanted.dry_run
+            totals.check = f"{name} matches the file{pending}"
+        return totals
 
     def _note(self, line: int, transfer: Transfer) -> None:
         earlier = self.declined.pop(line, None)
@@ -406,7 +472,12 @@ class TransferImport(TableImport):
         else:
             self.summary.count(transfer.index)
         if self._report.as_json:
-            write_json({"line": line, "id": transfer.id, "transfer": transfer})
+            self._results.append((line, {"line": line, "id": transfer.id, "transfer": transfer}))
+
+    def _print_results(self) -> None:
+        for _, result in sorted(self._results, key=lambda pair: pair[0]):
+            write_json(result)
+        self._results.clear()
 
     def _show_known(self, lines: deque[int], before: int | None) -> None:
         while self._report.as_json and lines and (before is None or lines[0] < before):
@@ -414,13 +485,9 @@ class TransferImport(TableImport):
             identifier, result = self.matches.known[line].identifier, {"line": line, "known": True}
             if identifier is None:
                 transfer = self.declined[line].transfer
-                write_json({**result, "id": transfer.id, "transfer": transfer})
+                self._results.append((line, {**result, "id": transfer.id, "transfer": transfer}))
             else:
-                write_json({**result, "id": UUID(bytes=identifier)})
-
-
-def _sum(amounts: Iterable[Decimal]) -> Decimal:
-    return reduce(EXACT.add, amounts, Decimal(0))
+                self._results.append((line, {**result, "id": UUID(bytes=identifier)}))
 
 
 def _decline_text(transfer: Transfer) -> str:

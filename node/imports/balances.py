@@ -5,17 +5,25 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from functools import reduce
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.node.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Mapping
+    from collections.abc import Hashable, Iterable, Mapping
 
 _DECIMALS: Final = 8
 """Balances are compared at this precision, because a workbook computes them in floating point."""
 _UNRELATED_STEPS: Final = 5
 """A column is not a running balance if this many changes or more all differ from the amounts."""
+
+
+class Period(NamedTuple):
+    """The balances before and after the rows of a statement, with all their decimals."""
+
+    opening: Decimal
+    closing: Decimal
 
 
 @dataclass(slots=True)
@@ -28,6 +36,8 @@ class _Account:
     ends: Counter[Decimal] = field(default_factory=Counter)
     """Counts +1 for the balance after each row and -1 for the balance before it. Whatever the row
     order, all balances cancel out except the opening and the closing balance."""
+    exact: dict[Decimal, Decimal] = field(default_factory=dict)
+    """The unrounded value of each key of `ends`."""
     total: Decimal = Decimal(0)
     first: tuple[Decimal, Decimal] | None = None
     """The opening balance if the oldest row is first, and the closing balance if it is last."""
@@ -73,8 +83,9 @@ class BalanceCheck:
             key = rounded(end)
             self._stated.pop(key, None)
             account.ends[key] += count
+            account.exact[key] = end
             if not account.ends[key]:
-                del account.ends[key]
+                del account.ends[key], account.exact[key]
         if account.balance is not None:
             self.steps += 1
             change = EXACT.subtract(balance, account.balance)
@@ -94,18 +105,29 @@ class BalanceCheck:
         """True if the balance never changes by a row's amount, even ignoring the sign."""
         return self.steps >= _UNRELATED_STEPS and not self._related
 
-    def openings(self) -> list[Decimal]:
-        """Return the possible opening balances of a table of one account, the likeliest first."""
+    @property
+    def direction(self) -> int:
+        """1 if the balances fit best with the oldest row first, -1 with it last, and else 0."""
+        forward, backward = self._misses
+        return (forward < backward) - (backward < forward)
+
+    def periods(self) -> list[Period]:
+        """Return the possible periods of a table of one account, the likeliest first."""
         accounts = list(self._accounts.values())
         if len(accounts) != 1 or (account := accounts[0]).first is None:
             return []
-        ends = [balance for balance, count in account.ends.items() if count < 0]
-        both = account.first[0], EXACT.subtract(account.first[1], account.total)
+        assert account.balance is not None, "a row states a balance"
+        before_last = EXACT.subtract(account.balance, EXACT.add(account.amount, account.between))
+        both = (
+            Period(account.first[0], EXACT.add(account.balance, account.between)),
+            Period(before_last, account.first[1]),
+        )
         ordered = [one for one, misses in zip(both, self._misses, strict=True) if not misses]
         first_day, last_day = account.days
         if first_day != last_day:
             ordered = ordered[-1:] if first_day > last_day else ordered[:1]
-        return ordered or ends
+        ends = [account.exact[key] for key in sorted(account.ends, key=account.ends.__getitem__)]
+        return ordered or ([Period(ends[0], ends[-1])] if ends else [])
 
     def mismatch(self) -> tuple[int, str] | None:
         """Return the first row whose balance contradicts the amounts, and a description."""
@@ -120,6 +142,11 @@ class BalanceCheck:
         if is_chain and self.steps > 1:
             return None
         return self._first_miss[self._misses.index(min(self._misses))]
+
+
+def exact_sum(amounts: Iterable[Decimal]) -> Decimal:
+    """Add amounts without rounding."""
+    return reduce(EXACT.add, amounts, Decimal(0))
 
 
 def rounded(value: Decimal) -> Decimal:

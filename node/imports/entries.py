@@ -153,7 +153,13 @@ class Spool(Generic[_Item]):
         self._parts.append((start, self._scratch.write(msgspec.msgpack.encode(items))))
 
     def __iter__(self) -> Iterator[list[_Item]]:
-        for start, size in self._parts:
+        return self._groups(self._parts)
+
+    def __reversed__(self) -> Iterator[list[_Item]]:
+        return self._groups(reversed(self._parts))
+
+    def _groups(self, parts: Iterable[tuple[int, int]]) -> Iterator[list[_Item]]:
+        for start, size in parts:
             self._scratch.seek(start)
             yield self._decoder.decode(self._scratch.read(size))
 

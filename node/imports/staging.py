@@ -93,14 +93,17 @@ class Staging:
     def __iter__(self) -> Iterator[StagedRow]:
         return chain.from_iterable(self._spool)
 
-    def rows(self, copy: int) -> Iterator[StagedRow]:
+    def rows(self, copy: int, *, is_reversed: bool = False) -> Iterator[StagedRow]:
         """Yield the rows. A nonzero `copy` selects the ids for that repeated import (`--again`)."""
         prefix = f"{KEY_PREFIX}{self._whole.hexdigest()[:32]}:{copy}:"
-        position = 0
-        for row in self:
+        rows, positions = iter(self), iter(range(self.derived_count))
+        if is_reversed:
+            rows = chain.from_iterable(map(reversed, reversed(self._spool)))
+            positions = reversed(range(self.derived_count))
+        for row in rows:
             if copy and not row.has_own_id:
-                yield StagedRow.of(row.entry.with_key(f"{prefix}{position}"), has_own_id=False)
-                position += 1
+                entry = row.entry.with_key(f"{prefix}{next(positions)}")
+                yield StagedRow.of(entry, has_own_id=False)
             else:
                 yield row
 

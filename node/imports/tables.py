@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from bitnexus.node.amounts import EXACT, Amount
-from bitnexus.node.imports.balances import BalanceCheck
+from bitnexus.node.imports.balances import BalanceCheck, Period
 from bitnexus.node.imports.columns import Columns
 from bitnexus.node.imports.dates import DateColumn, split_date
 from bitnexus.node.imports.entries import Fault
@@ -28,7 +28,9 @@ from bitnexus.node.imports.header import (
 )
 from bitnexus.node.imports.money import MoneyColumns
 from bitnexus.node.imports.names import UNSETTLED_WORDS, fold, summary_labels
+from bitnexus.node.imports.options import NO_COLUMN
 from bitnexus.node.imports.rows import DELIMITERS, ErrorCell
+from bitnexus.node.imports.totals import Totals
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -96,8 +98,12 @@ class Table:
         """For CSV, returns the rows that a given delimiter produces."""
         self.warnings: list[str] = []
         """Set by `read`."""
-        self.openings: list[Decimal] = []
-        """The possible balances before the first transaction. Set by `read`."""
+        self.periods: list[Period] = []
+        """The possible opening and closing balances, the likeliest first. Set by `read`."""
+        self.direction = 0
+        """The row order that the balances show, as in `BalanceCheck`. Set by `read`."""
+        self.totals = Totals()
+        """Set by `read`."""
         self._rows = rows
         self._skip = _row_ranges("--skip-rows", options.skip_rows)
         self._keep = _row_ranges("--keep-rows", options.keep_rows)
@@ -162,6 +168,7 @@ class Table:
         stated = self._stated_balances()
         by_currency, by_user = BalanceCheck(stated), BalanceCheck(stated)
         total, count, is_valid = Decimal(0), 0, True
+        self.totals = Totals()
         for row, cells in self.body():
             padded = self._padded(cells)
             if reason := self._reasons.get(row):
@@ -177,6 +184,7 @@ class Table:
                         row, padded, summed=count if amount == total != 0 else 0
                     )
                 total, count = EXACT.add(total, amount), count + 1
+                self.totals.add(amount, currency)
                 if "balance" in self.columns.roles and self.columns.has_amount:
                     balance = self._money.balance(padded)
                     by_currency.add(row, currency, amount, balance, record.day)
@@ -233,9 +241,16 @@ class Table:
                 "amount, pass `--amount COLUMN`."
             )
         mismatch = by_currency.mismatch()
-        self.openings = [] if mismatch else by_currency.openings()
+        self.periods = [] if mismatch else by_currency.periods()
+        self.direction = by_currency.direction
         is_per_user = 2 * by_user.steps >= by_currency.steps and by_user.steps
         if mismatch is None or (is_per_user and by_user.mismatch() is None):
+            if self.periods:
+                self.totals.closing = f"{self.periods[0].closing:f}"
+            if by_currency.steps:
+                self.totals.check = "the file's balances match its amounts"
+            elif self.options.balance == NO_COLUMN:
+                self.totals.check = "not run, because it is turned off"
             return
         if by_currency.is_unrelated and self.options.balance is None:
             self.warnings.append(
@@ -243,7 +258,7 @@ class Table:
                 "is not a running balance and the amounts could not be checked."
             )
             return
-        advice = "Check the amounts, their signs and missing rows, or pass `--balance none`"
+        advice = "Check the amounts, their signs and missing rows"
         yield Fault(mismatch[0], f"{mismatch[1]}. {advice}")
 
     def _preamble(self) -> Iterator[Skipped | Fault]:

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from bitnexus.node.imports.entries import Entry
     from bitnexus.node.imports.tables import Record, Table
 
+OPENING_MEMO: Final = "Opening balance"
+"""The start of the memo that marks a transfer as an opening balance."""
 _SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
 
 
@@ -181,7 +183,7 @@ class PostedEntries:
         return [one.amount for one in self._entries.values() if one.date == day]
 
     def _add(self, account: str, row: StatementRow) -> None:
-        if not row.amount or row.transfer is None:
+        if not row.amount or row.transfer is None or (row.memo or "").startswith(OPENING_MEMO):
             return
         parts = (row.date, f"{row.amount:f}", *row.counterparties[:1], row.memo)
         text = f"{' | '.join(filter(None, parts)):.100} (block {row.index})"

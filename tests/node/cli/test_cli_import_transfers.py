@@ -65,8 +65,7 @@ def test_overlapping_bank_statements_reconcile(served, load, bank, step):
     assert ["2026-03-14", "Miete", {"IBAN": "DE3"}] == [
         rent[n] for n in ("date", "memo", "metadata")
     ]
-    earlier, later = ["2500.00", "-4.50", "-4.50"][::step], ["-800.00", "0.09"][::step]
-    assert ["1000.00", *earlier, *later] == amounts(served, bank)
+    assert ["1000.00", "2500.00", "-4.50", "-4.50", "-800.00", "0.09"] == amounts(served, bank)
 
 
 def test_a_declined_row_is_reported_until_a_retry_succeeds(served, command, load, monkeypatch):
@@ -83,7 +82,9 @@ def test_a_declined_row_is_reported_until_a_retry_succeeds(served, command, load
     results = load(lines, "--json", ExitCode.DECLINED).documents
     assert "declined" == results[0]["transfer"]["status"]
     assert "1 recorded" in load(lines, "--retry-declined").stdout
-    assert "0 recorded, 4 known\n" == load(lines, "--retry-declined").stdout
+    assert load(lines, "--retry-declined").stdout.startswith(
+        "0 recorded, 4 known\nmoney in: 366 EUR\n"
+    )
     load(lines, code=ExitCode.ALREADY_THERE)
     assert ["155.00", "1.00", "150.00"] == amounts(served, shop)
 

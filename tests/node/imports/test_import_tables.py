@@ -208,17 +208,7 @@ QUESTIONS = {
         ["--keep-rows 2"],
         "-2.00",
     ),
-    "wrong closing balance": (
-        "Date,Text,Amount,Balance\n2026-03-02,a,-3,97\n2026-03-31,Closing balance,,50\n",
-        ["--balance none"],
-        "-3",
-    ),
     "three digits": ("Text,Amount\na,1.659\n", ["--decimal comma"], "1659"),
-    "wrong balance": (
-        "Date,Amount,Balance\n2026-03-01,10.00,110.00\n2026-03-02,3.00,107.00\n",
-        ["--balance none"],
-        "10.00, 3.00",
-    ),
 }
 
 
@@ -234,6 +224,11 @@ def test_error_suggests_the_option_that_settles_it(text, answers, expected, dry_
 @pytest.mark.parametrize(
     ("text", "words"),
     [
+        ("Text,Amount,Balance\na,-3,97\nClosing balance,,50\nb,1,90\n", "the balance is 90"),
+        (
+            "Date,Text,Amount,Balance\n2026-03-02,a,-3,97\n2026-03-31,Closing balance,,50\n",
+            "row 3: the balance is 50, but no transaction starts or ends with it",
+        ),
         ("Text,Amount\na,12 50\n", "row 2: Amount: '12 50' is not an amount"),
         ('Text,Amount\n"two\nlines",1\n\nb,x\n', "row 4: Amount: 'x' is not an amount"),
         ("Date,Text,Amount\n2026-03-01,a,1,250.00\n", "row 2: the row has 4 cells"),
