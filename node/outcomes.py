@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum, unique
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -13,6 +13,9 @@ from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
+
+Settings: TypeAlias = dict[str, str | int | list[str]]
+"""Values of node.toml by key."""
 
 
 @unique
@@ -159,6 +162,7 @@ class MemberHealth:
     version: str | None = None
     max_chain_format: int | None = None
     read_replica: bool = False
+    settings: Settings | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -313,9 +313,10 @@ async def read_blocks(api: ApiContext, request: ApiRequest) -> Reply:
         return json_reply(_OK, BlockPage(blocks=blocks, last_index=last_index))
 
 
-def read_cluster(api: ApiContext, _request: ApiRequest) -> Reply:
+def read_cluster(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with this node's view of the cluster status."""
-    return json_reply(_OK, cluster_shape(api.node.status()))
+    is_administrator = Right.ADMINISTER in request.client.rights
+    return json_reply(_OK, cluster_shape(api.node.status(), with_settings=is_administrator))
 
 
 def read_members(api: ApiContext, _request: ApiRequest) -> Reply:

@@ -188,13 +188,13 @@ def recorded_transaction(raw: bytes, signers: Sequence[str] = ()) -> shapes.Reco
     )
 
 
-def cluster_shape(status: ClusterStatus) -> shapes.Cluster:
-    """Convert the cluster status to its JSON struct."""
+def cluster_shape(status: ClusterStatus, *, with_settings: bool = False) -> shapes.Cluster:
+    """Convert the cluster status to its JSON struct, optionally with the members' settings."""
     fields = {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
     fields |= {
         "cluster_id": status.cluster_id.hex(),
         "incarnation": status.incarnation.hex(),
-        "members": [_member(member) for member in status.members],
+        "members": [_member(member, with_settings=with_settings) for member in status.members],
         "alarms": list(status.alarms),
         "recovery_key": None if status.recovery_key is None else status.recovery_key.hex(),
         "checkpoint": _checkpoint(status.checkpoint),
@@ -264,8 +264,10 @@ def _header_members(block: Block) -> dict[str, Any]:
     }
 
 
-def _member(status: MemberStatus) -> shapes.MemberState:
+def _member(status: MemberStatus, *, with_settings: bool = False) -> shapes.MemberState:
     health = {} if status.health is None else dataclasses.asdict(status.health)
+    if not with_settings:
+        health.pop("settings", None)
     if status.role != "learner":
         health.pop("read_replica", None)  # the setting has no effect after a promotion
     return shapes.MemberState(

@@ -324,6 +324,13 @@ class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
     read_replica: Annotated[
         bool, Meta(description="True for a learner that is not promoted automatically")
     ] = False
+    settings: (
+        Annotated[
+            dict[str, Any],
+            Meta(description="Backup, PostgreSQL and witness settings. Only for administrators"),
+        ]
+        | None
+    ) = None
 
 
 class MemberList(Shape, frozen=True, kw_only=True):

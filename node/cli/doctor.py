@@ -24,6 +24,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.access import STRICT_IDS, format_time
 from bitnexus.node.api.shapes import Cluster, Problem
 from bitnexus.node.bootstrap import load_bootstrap, lost_chain
+from bitnexus.node.cli.doctor_settings import differences
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.local_node import NoResponseError, certifies, get
 from bitnexus.node.cli.output import counted, print_result
@@ -243,6 +244,7 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
                 *_answer(cluster),
                 _versions(cluster),
                 *_chain(cluster),
+                *_settings(cluster),
                 *_address(config, cluster),
             ]
         other = f"the node {cluster.node}"
@@ -314,6 +316,28 @@ def _chain(cluster: Cluster) -> Iterator[CheckResult]:
         yield CheckResult("recovery key", Severity.ADVICE, NO_RECOVERY_KEY)
     else:
         yield CheckResult("recovery key", Severity.WELL, f"{cluster.recovery_key} is registered")
+
+
+def _settings(cluster: Cluster) -> Iterator[CheckResult]:
+    """Report members whose shared settings differ, and a cluster without backups."""
+    reported = [one.settings for one in cluster.members if one.settings is not None]
+    if cluster.backup is None and not any("backup_repository" in one for one in reported):
+        text = (
+            f"{'no member has a' if reported else 'this node has no'} backup_repository. Set it in "
+            f"{NODE_FILE} on every node, unless you schedule `bitnexus backup`"
+        )
+        yield CheckResult("backups", Severity.ADVICE, text)
+    for topic, key, values in differences(cluster.members):
+        # Only the leader backs up, so a different repository interrupts backups after a failover.
+        severity = Severity.TROUBLE if key == "backup_repository" else Severity.ADVICE
+        text = f"{key} is {values}. Set the same value in {NODE_FILE} on every node, and restart it"
+        yield CheckResult(f"{topic} settings", severity, text)
+    if unknown := ", ".join(one.name for one in cluster.members if one.settings is None):
+        text = (
+            f"the settings of {unknown} were not compared. The comparison needs a token with the "
+            "right to administer, and running members of version 0.4 or later"
+        )
+        yield CheckResult("settings", Severity.ADVICE, text)
 
 
 def _address(config: NodeConfig, cluster: Cluster) -> Iterator[CheckResult]:

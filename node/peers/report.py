@@ -12,6 +12,7 @@ from typing import Annotated, Final
 import msgspec
 
 from bitnexus.consensus.messages import Message
+from bitnexus.node.outcomes import Settings  # noqa: TC001 - msgspec reads the annotation
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
 MAX_ALARMS: Final = 20
@@ -45,8 +46,11 @@ class Report(Message, frozen=True):
     """The newest chain format that the sender accepts."""
     is_read_replica: bool = False
     """True if the sender is configured as a read replica."""
+    settings: Settings | None = None
+    """The sender's settings that should be equal on all members, or None if it reports none."""
 
 
+_MAX_FIELDS_FOR_0_2: Final = 14
 _SHORT_HEADER: Final = 1
 _LONG_HEADER: Final = 3
 """The size of a msgpack array's header, for up to 15 elements and for more."""
@@ -55,10 +59,13 @@ _REPORT: Final = b"\xa6Report"
 _decoder: Final = msgspec.msgpack.Decoder(Report)
 
 
-def encode_report(report: Report) -> bytes:
-    """Encode a report, truncating its alarms to the limits."""
+def encode_report(report: Report, *, receiver_version: str = "") -> bytes:
+    """Encode a report, truncating its alarms to the limits, and its fields for version 0.2."""
     alarms = tuple(alarm[:MAX_TEXT] for alarm in report.alarms[:MAX_ALARMS])
-    return msgspec.msgpack.encode(msgspec.structs.replace(report, alarms=alarms))
+    fields = msgspec.structs.astuple(msgspec.structs.replace(report, alarms=alarms))
+    if receiver_version.startswith("0.2."):
+        fields = fields[:_MAX_FIELDS_FOR_0_2]
+    return msgspec.msgpack.encode((Report.__name__, *fields))
 
 
 def decode_report(raw: bytes) -> Report | None:

@@ -140,7 +140,8 @@ class MemberMonitor:
             echo_us = 0 if peer.clock_offset_us is None else now_us + peer.clock_offset_us
             peer.clock_offset_us = None
             timed = msgspec.structs.replace(report, sent_us=now_us, echo_us=echo_us)
-            self._send(key, Channel.CONTROL, encode_report(timed))
+            version = "" if peer.report is None else peer.report.version
+            self._send(key, Channel.CONTROL, encode_report(timed, receiver_version=version))
 
     def receive(self, source: MemberId, raw: bytes) -> bool:
         """Process a peer's message if it is a report. Return False for any other message."""
@@ -434,6 +435,7 @@ def _health(
         version=report.version,
         max_chain_format=report.max_chain_format,
         read_replica=report.is_read_replica,
+        settings=report.settings,
     )
 
 

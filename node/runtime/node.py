@@ -79,6 +79,7 @@ from bitnexus.node.runtime.members_watch import MemberMonitor
 from bitnexus.node.runtime.queries import QueryService
 from bitnexus.node.runtime.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.request_signatures import RequestSignatures
+from bitnexus.node.runtime.shared_settings import shared_settings
 from bitnexus.node.runtime.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.status import (
     CHECKPOINT_POLL_S,
@@ -797,6 +798,7 @@ class Node(AccountMethods):
             hello=self._key_guard.hello,
             on_failure=self.fail,
         )
+        self._settings = shared_settings(config)
         self._watch = MemberMonitor(
             self._replica,
             own_report=self._report,
@@ -916,6 +918,7 @@ class Node(AccountMethods):
             access_digest=self.access_digest,
             max_chain_format=self.config.max_chain_format,
             is_read_replica=self.config.read_replica,
+            settings=self._settings,
         )
 
     def _leave(self) -> None:

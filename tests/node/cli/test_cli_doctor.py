@@ -247,3 +247,73 @@ def test_unrestricted_and_expiring_tokens_are_named(folder):
     )
     assert loose.startswith("loose is scoped to some users but can probe")
     assert ("soon expires at" in soon, "past expired at" in past) == (True, True)
+
+
+BACKUPS = {"backup_repository": "s3://acme/ledger", "backup_interval_s": 60}
+
+
+def with_settings(node, *settings):
+    others = [
+        msgspec.structs.replace(node.member, name=f"node{n}", public_key=bytes([n]) * 32)
+        for n in range(2, len(settings) + 1)
+    ]
+    node.membership = Membership((node.member, *others))
+    health = {
+        member: MemberHealth(MemberState.IN_STEP, version=VERSION, settings=own)
+        for member, own in zip(node.membership.members, settings, strict=True)
+    }
+    node._member_status = lambda member: MemberStatus(member, "follower", None, health[member])
+    return node
+
+
+@pytest.mark.parametrize(
+    ("settings", "code", "check", "words"),
+    [
+        ((BACKUPS, BACKUPS), ExitCode.OK, None, ""),
+        (({}, {}), ExitCode.OK, "backups", "no member has a backup_repository"),
+        ((BACKUPS, None), ExitCode.OK, "settings", "the settings of node2 were not compared"),
+        (
+            (BACKUPS, {}, BACKUPS),
+            ExitCode.FAILED,
+            "backup settings",
+            'backup_repository is "s3://acme/ledger" on node1, node3 but not set on node2',
+        ),
+        (
+            (BACKUPS, BACKUPS | {"backup_interval_s": 5}),
+            ExitCode.OK,
+            "backup settings",
+            "backup_interval_s is 60 on node1 but 5 on node2",
+        ),
+        (
+            (BACKUPS | {"postgres_dsn": "host=a"}, BACKUPS | {"postgres_dsn": "host=b"}),
+            ExitCode.OK,
+            "PostgreSQL settings",
+            '"host=a" on node1 but "host=b" on node2',
+        ),
+        (
+            (BACKUPS, BACKUPS | {"witnesses": ["key http://w"]}),
+            ExitCode.OK,
+            "witness settings",
+            "witnesses is not set on node1",
+        ),
+    ],
+)
+def test_settings_that_differ_between_members_are_reported(folder, settings, code, check, words):
+    with serving(with_settings(healthy_node(), *settings)) as [url]:
+        configure(folder, http_port=int(url.rpartition(":")[2]))
+        found = findings(folder, code)
+    about_settings = [name for name in found if "settings" in name or name == "backups"]
+    assert ([check] if check else []) == about_settings
+    assert check is None or words in found[check]["text"]
+
+
+@pytest.mark.parametrize("right", ["read", "administer"])
+def test_only_administrators_receive_the_settings(tmp_path, folder, monkeypatch, right):
+    token = add_client(folder / "access.toml", "ops", frozenset({Right(right)}))
+    configure(folder, http_port=0, access_file="access.toml")
+    monkeypatch.setenv("BITNEXUS_TOKEN", token)
+    node = with_settings(healthy_node(), BACKUPS)
+    with serving(node, credentials=Credentials(load_config(folder))) as [url]:
+        configure(folder, http_port=int(url.rpartition(":")[2]))
+        assert (right == "read") == ("settings" in findings(folder, ExitCode.OK))
+        assert "acme" not in run("member", "list", "--node", url, "--json").stdout

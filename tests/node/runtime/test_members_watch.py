@@ -182,7 +182,13 @@ def test_the_core_and_older_members_drop_a_report():
 
 
 def test_a_report_has_its_tag_where_version_0_2_expects_it():
-    assert b"\xa6Report" == encode_report(REPORT)[1:8]
+    stage = Stage()
+    stage.own = msgspec.structs.replace(REPORT, settings={"backup_interval_s": 5})
+    old, new = (msgspec.structs.replace(REPORT, version=one) for one in ("0.2.0", "0.3.0"))
+    stage.pass_time(2, b=old, c=new)
+    sent = dict(stage.sent)
+    assert b"\xa6Report" == sent[B][1:8]
+    assert {"backup_interval_s": 5} == decode_report(sent[C]).settings
 
 
 def test_message_that_is_no_report_is_left_to_the_core():
