@@ -40,11 +40,23 @@ cp -p "$file" "$new"
 [ "$(owner "$file")" = "$(owner "$new")" ] || fail "cannot keep the owner, copy as root"
 cat >"$new"
 [ "$(wc -c <"$new")" -eq "$2" ] || fail "the transfer was interrupted"
+if [ "$3" != any ] && { echo "$3"; cat "$new"; echo; echo END-OF-NEW; cat "$file"; } | awk '
+    $0 == "END-OF-NEW" { old = 1 }
+    !/^[ \t]*#/ && match($0, /sha256:[0-9a-f]+/) {
+        digest = substr($0, RSTART, RLENGTH)
+        if (!old) kept[digest] = 1; else if (!(digest in kept)) lost = 1
+    }
+    END { exit !lost }'; then
+    fail "it has tokens that the local file lacks, and a copy would revoke them"
+fi
 sync "$new"
 mv -f "$new" "$file"
 sync "$(dirname "$file")"
 """
-"""A shell script that replaces the access file $1 with $2 bytes from standard input."""
+"""A shell script that replaces the access file $1 with $2 bytes from standard input.
+
+$3 lists the token digests that the copy may revoke, one per line, or is `any`.
+"""
 
 
 class _MemberFile(msgspec.Struct, frozen=True):
@@ -78,18 +90,25 @@ def expand_targets(file: Path, templates: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(targets))
 
 
-def copy_access_file(file: Path, targets: Iterable[str]) -> dict[str, str]:
-    """Copy the file to every target, even after a failure. Return the errors by target."""
+def copy_access_file(
+    file: Path, targets: Iterable[str], *, may_revoke: Iterable[bytes] | None
+) -> dict[str, str]:
+    """Copy the file to every target, even after a failure. Return the errors by target.
+
+    A target is not replaced if it would lose a token whose digest is not in `may_revoke`. None
+    allows the loss of any token.
+    """
+    revocable = "any" if may_revoke is None else "\n".join(f"sha256:{d.hex()}" for d in may_revoke)
     with naming(file, code=ExitCode.CONFIG):
         content = file.read_bytes()
-    return {target: error for target in targets if (error := _copy(content, target))}
+    return {target: error for target in targets if (error := _copy(content, target, revocable))}
 
 
-def _copy(content: bytes, target: str) -> str | None:
+def _copy(content: bytes, target: str, revocable: str) -> str | None:
     """Replace one target with `content`. Return the error, or None on success."""
     remote = _REMOTE.fullmatch(target)
     path = target if remote is None else remote[2].removeprefix("~/")
-    command = ["sh", "-c", _REPLACE, "sh", path, str(len(content))]
+    command = ["sh", "-c", _REPLACE, "sh", path, str(len(content)), revocable]
     if remote is not None:
         host = remote[1].replace("[", "").replace("]", "")
         command = ["ssh", "-o", "ConnectTimeout=10", "--", host, shlex.join(command)]

@@ -91,7 +91,7 @@ def new(
         lines.append(
             f"Copy {file} to every node. On the client, set {TOKEN_VARIABLE} to the token."
         )
-    _copy_and_report(file, targets, document, lines, as_json=as_json)
+    _copy_and_report(file, targets, document, lines, may_revoke=[], as_json=as_json)
 
 
 @token_app.command("list")
@@ -136,11 +136,12 @@ def remove(
     as_json: JsonOption = False,
 ) -> None:
     """Remove a client from the access file. Its token is revoked once every node has the file."""
-    from bitnexus.node.access import NoClientError, remove_client
+    from bitnexus.node.access import NoClientError, load_clients, remove_client
 
     targets = _targets(file, copy_to)
     try:
         with naming(file, code=ExitCode.CONFIG):
+            digests = [key for key, client in load_clients(file).items() if client.name == name]
             remove_client(file, name)
     except NoClientError as error:
         if not targets:
@@ -153,15 +154,18 @@ def remove(
     line = f"Removed {name} from {file}. Copy the file to every node to revoke the token."
     if targets:
         line = f"Removed {name} from {file}."
-    _copy_and_report(file, targets, {"client": name}, [line], as_json=as_json)
+    _copy_and_report(file, targets, {"client": name}, [line], may_revoke=digests, as_json=as_json)
 
 
 @token_app.command()
 def copy(
     *, copy_to: CopyToOption, file: FileOption = Path("access.toml"), as_json: JsonOption = False
 ) -> None:
-    """Copy the access file to the nodes, after an edit or a failed copy."""
-    _copy_and_report(file, _targets(file, copy_to), {}, [], as_json=as_json)
+    """Copy the access file to the nodes, after an edit or a failed copy.
+
+    This revokes every token that the file does not contain.
+    """
+    _copy_and_report(file, _targets(file, copy_to), {}, [], may_revoke=None, as_json=as_json)
 
 
 def _parse_expiry(text: str) -> datetime:
@@ -200,12 +204,18 @@ def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
 
 
 def _copy_and_report(
-    file: Path, targets: list[str], document: dict[str, object], lines: list[str], *, as_json: bool
+    file: Path,
+    targets: list[str],
+    document: dict[str, object],
+    lines: list[str],
+    *,
+    may_revoke: list[bytes] | None,
+    as_json: bool,
 ) -> None:
     """Copy the file and print the result. A new token is printed even if a copy fails."""
     from bitnexus.node.cli.access_copy import copy_access_file
 
-    errors = copy_access_file(file, targets)
+    errors = copy_access_file(file, targets, may_revoke=may_revoke)
     copied = [target for target in targets if target not in errors]
     document = document | {"file": str(file.absolute())}
     if targets:

@@ -122,6 +122,16 @@ def test_copy_replaces_the_file_of_every_node_and_keeps_owner_and_mode(file, rem
         assert [remote] == list(remote.parent.iterdir())
 
 
+@pytest.mark.parametrize("command", [("new", "bank", "--may", "read"), ("remove", "shop")])
+def test_outdated_local_file_revokes_no_other_token(file, remotes, command):
+    new(remotes[0], "colleague")
+    result = run("token", *command, "--file", file, "--copy-to", REMOTE)
+    assert (ExitCode.FAILED, True) == (result.code, "the local file lacks" in result.error)
+    assert (["ops", "shop", "colleague"], names(file)) == (names(remotes[0]), names(remotes[1]))
+    assert ExitCode.OK == run("token", "copy", "--file", file, "--copy-to", REMOTE).code
+    assert names(file) == names(remotes[0])
+
+
 def test_failed_copy_still_prints_the_token_and_can_be_repeated(file, remotes):
     host = remotes[0].parents[1]
     moved = host.rename(host.with_name("down"))
