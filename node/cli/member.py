@@ -87,13 +87,13 @@ def member_add(
     You can start the new node before or after this command. With --wait, --json prints the change
     first, and the member after its promotion.
     """
-    from bitnexus.node.cli.member_changes import add, change
+    from bitnexus.node.cli.member_changes import add, change, wait_promoted
 
     _check_wait(wait=wait, wait_timeout=wait_timeout)
     new = _newcomer(name, public_key, peer, http, file)
-    change(nodes, lambda ledger: add(ledger, new), f"added {new.name} as a learner")
+    made = change(nodes, lambda ledger: add(ledger, new), f"added {new.name} as a learner")
     if wait:
-        _wait(nodes, new, wait_timeout)
+        wait_promoted(nodes, new, made, wait_timeout)
 
 
 @member_app.command("promote")
@@ -150,13 +150,13 @@ def member_replace(
     quorum from growing. To replace a running node, use `member add --wait` and then `member
     remove`, so that the cluster never shrinks.
     """
-    from bitnexus.node.cli.member_changes import read_member, replace
+    from bitnexus.node.cli.member_changes import read_member, replace, wait_promoted
 
     _check_wait(wait=wait, wait_timeout=wait_timeout)
     new = read_member(file)
-    replace(nodes, old, new)
+    made = replace(nodes, old, new)
     if wait:
-        _wait(nodes, new, wait_timeout)
+        wait_promoted(nodes, new, made, wait_timeout)
 
 
 @with_options()
@@ -176,18 +176,6 @@ def transfer_leadership(
 def _check_wait(*, wait: bool, wait_timeout: float | None) -> None:
     if wait_timeout is not None and not wait:
         raise CommandError("--wait-timeout requires --wait", ExitCode.USAGE)
-
-
-def _wait(nodes: ClientOptions, new: NewMember, wait_timeout_s: float | None) -> None:
-    from bitnexus.node.cli.member_changes import wait_promoted
-
-    wait_promoted(
-        nodes.urls,
-        new.name,
-        timeout_s=nodes.timeout,
-        wait_timeout_s=wait_timeout_s,
-        as_json=nodes.as_json,
-    )
 
 
 def _newcomer(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -58,17 +60,18 @@ def show_members(nodes: ClientOptions) -> None:
 
 def change(
     nodes: ClientOptions, make: Callable[[LedgerClient], Awaitable[MembersChanged]], what: str
-) -> None:
+) -> MembersChanged:
     """Run the membership change `make`, then print the message `what` and the members."""
     made = nodes.call(make)
     if nodes.as_json:
         write_json(made)
-        return
-    print_line(f"{what} in block {made.index}")
-    _print_members(made.members)
+    else:
+        print_line(f"{what} in block {made.index}")
+        _print_members(made.members)
+    return made
 
 
-def replace(nodes: ClientOptions, old: str, new: NewMember) -> None:
+def replace(nodes: ClientOptions, old: str, new: NewMember) -> MembersChanged:
     """Replace a member. The new member is validated before the old member is removed."""
 
     async def work(ledger: LedgerClient) -> MembersChanged:
@@ -79,63 +82,88 @@ def replace(nodes: ClientOptions, old: str, new: NewMember) -> None:
         except LedgerClientError as error:
             raise CommandError(_half_done(old, new.name, error), exit_code_of(error)) from error
 
-    change(nodes, work, f"removed {old} and added {new.name} as a learner")
+    return change(nodes, work, f"removed {old} and added {new.name} as a learner")
 
 
 def wait_promoted(
-    urls: Sequence[str], name: str, *, timeout_s: float, wait_timeout_s: float | None, as_json: bool
+    nodes: ClientOptions, new: NewMember, made: MembersChanged, wait_timeout_s: float | None
 ) -> None:
-    """Wait up to `wait_timeout_s` for a learner's promotion, showing progress on stderr."""
+    """Wait up to `wait_timeout_s` for the promotion of the learner that `made` added."""
 
     async def work(ledger: LedgerClient) -> MemberState:
         async with asyncio.timeout(wait_timeout_s):
-            return await _until_promoted(ledger, name, url=urls[0])
+            return await _until_promoted(ledger, new, made, url=nodes.urls[0])
 
     try:
-        member = call(urls, work, timeout_s=timeout_s)
+        member = call(nodes.urls, work, timeout_s=nodes.timeout)
     except TimeoutError as error:
-        message = f"{name} is still a learner after {wait_timeout_s:g} s and continues to catch up"
-        raise CommandError(message, ExitCode.NOT_PROMOTED) from error
+        waited = f"{new.name} is still a learner after {wait_timeout_s:g} s"
+        raise CommandError(f"{waited} and continues to catch up", ExitCode.NOT_PROMOTED) from error
     role = "a read replica" if member.read_replica else "a voter"
-    print_result(member, f"{name} has caught up and is now {role}", as_json=as_json)
+    print_result(member, f"{new.name} has caught up and is now {role}", as_json=nodes.as_json)
+
+
+def current_status(nodes: ClientOptions) -> Cluster:
+    """Return the status of a node that has a leader, preferably the leader's own status.
+
+    Raises CommandError if no such node responds within the timeout.
+    """
+
+    async def work(ledger: LedgerClient) -> Cluster:
+        deadline_s = time.monotonic() + nodes.timeout
+        while (view := await _leaders_view(ledger, nodes.urls[0])).leader is None:
+            if time.monotonic() >= deadline_s:
+                raise CommandError(f"{view.node} has no leader", ExitCode.NO_LEADER)
+            await asyncio.sleep(POLL_S)
+        return view
+
+    return nodes.call(work)
 
 
 def _is_ready_replica(member: MemberState) -> bool:
     return member.read_replica and member.state == "in step"
 
 
-async def _until_promoted(ledger: LedgerClient, name: str, *, url: str) -> MemberState:
-    total = (await _leaders_view(ledger, url)).commit_index
-    with progress_bar(f"{name} is catching up", total=total) as move_on:
+async def _until_promoted(
+    ledger: LedgerClient, new: NewMember, made: MembersChanged, *, url: str
+) -> MemberState:
+    """Poll the learner by its key, because a stale view may list its predecessor by that name."""
+    with progress_bar(f"{new.name} is catching up", total=made.index) as move_on:
         while True:
-            view = await _leaders_view(ledger, url)
-            member = next((one for one in view.members if one.name == name), None)
+            view = await _leaders_view(ledger, url, made.members)
+            member = next((one for one in view.members if one.public_key == new.public_key), None)
             if member is not None and (member.role != _LEARNER or _is_ready_replica(member)):
                 return member
             # A lagging follower may not have the new member yet.
-            if member is None and view.leader == view.node:
-                raise CommandError(f"{name} is no longer a member", ExitCode.NOT_FOUND)
+            if member is None and view.leader == view.node and view.last_index >= made.index:
+                raise CommandError(f"{new.name} is no longer a member", ExitCode.NOT_FOUND)
             if member is not None and member.match_index is not UNSET:
-                move_on(min(member.match_index, total))
+                move_on(min(member.match_index, made.index))
             await asyncio.sleep(POLL_S)
 
 
-async def _leaders_view(ledger: LedgerClient, url: str) -> Cluster:
+async def _leaders_view(
+    ledger: LedgerClient, url: str, members: Sequence[MemberState] = ()
+) -> Cluster:
     """Return the leader's cluster status, which includes the progress of learners.
 
-    Falls back to another node's status if the leader does not respond.
+    The first node that responds may have been removed or isolated, so the other `members` (by
+    default, those that it lists) are queried too. If no leader responds, returns the newest status.
     """
-    seen = await ledger.cluster()
-    leader = next((one for one in seen.members if one.name == seen.leader), None)
-    if leader is None or leader.name == seen.node:
-        return seen
-    try:
-        async with open_client(
-            [url_of(leader.http, scheme_from=url)], timeout_s=LEADER_POLL_TIMEOUT_S
-        ) as own:
-            return await own.cluster()
-    except LedgerClientError:
-        return seen
+    views = [await ledger.cluster()]
+    first = views[0]
+    if first.leader == first.node:
+        return first
+    for member in sorted(members or first.members, key=lambda one: one.name != first.leader):
+        address = url_of(member.http, scheme_from=url)
+        with suppress(LedgerClientError):
+            async with open_client(
+                [address], timeout_s=LEADER_POLL_TIMEOUT_S, cluster_id=first.cluster_id
+            ) as own:
+                views.append(await own.cluster())
+        if views[-1].leader == views[-1].node:
+            return views[-1]
+    return max(views, key=lambda view: (view.leader is not None, view.commit_index))
 
 
 async def add(ledger: LedgerClient, new: NewMember) -> MembersChanged:

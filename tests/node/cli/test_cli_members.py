@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -11,6 +12,7 @@ from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Me
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.cli import member_changes as cli_members
 from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.cli.node_options import ClientOptions
 from bitnexus.node.outcomes import UnknownChangeError
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -178,9 +180,9 @@ def test_a_wait_asks_the_leader_how_far_the_member_is(monkeypatch, *, is_away):
         follower.name, follower.leader = "node2", "node1"
         knows = follower if is_away else leader
         knows.administration.looks_to_promote = 3
-        cli_members.wait_promoted(
-            [at_follower], "node2", timeout_s=5, wait_timeout_s=None, as_json=False
-        )
+        new = SimpleNamespace(name="node2", public_key=NODE2.public_key.hex())
+        made = SimpleNamespace(index=0, members=())
+        cli_members.wait_promoted(ClientOptions(node=[at_follower]), new, made, None)
         assert frozenset() == knows.membership.learners
 
 
