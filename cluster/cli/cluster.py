@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -21,12 +21,6 @@ from bitnexus.node.cli.node_options import (
 )
 from bitnexus.node.cli.output import print_result
 from bitnexus.node.cli.repository import LOCATION, FromBackupOption, UntilOption
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from bitnexus.cluster.new.machines import Machine
-    from bitnexus.consensus.membership.members import Member
 
 cluster_app = typer.Typer(
     no_args_is_help=True, help="Set up, upgrade and restore a secured cluster."
@@ -178,7 +172,17 @@ def restore(*, options: RestoredCluster) -> None:
 
 
 @cluster_app.command("new-authority")
-def new_authority(directory: DirectoryArgument, *, as_json: JsonOption = False) -> None:
+def new_authority(
+    directory: DirectoryArgument,
+    *,
+    replace: Annotated[
+        bool,
+        typer.Option(
+            "--replace", help="Discard an unfinished rotation, and certificates of other CAs."
+        ),
+    ] = False,
+    as_json: JsonOption = False,
+) -> None:
     """Start rotating the certificate authority, and print the next steps.
 
     Replaces authority.key and the node certificates in DIRECTORY. Afterwards ca.crt contains the
@@ -186,7 +190,7 @@ def new_authority(directory: DirectoryArgument, *, as_json: JsonOption = False) 
     """
     from bitnexus.cluster.new.directories import CA_FILE, NEW_CA_FILE, replace_authority
 
-    names = replace_authority(directory)
+    names = replace_authority(directory, may_discard=replace)
     print_result(
         {"renewed": names, "ca_file": str((directory / CA_FILE).absolute())},
         f"created a new CA and certificates for {', '.join(names)}; next:",
@@ -249,26 +253,24 @@ def add(  # noqa: PLR0913 - one parameter for each option
     ca_key: CaKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Create the directory for a node that joins the running cluster, and print the next steps."""
+    """Create the directory for a node that joins the running cluster, and print the next steps.
+
+    The node gets the backup and witness settings of the running members. With the name or the
+    address of a member that is down, it becomes that member's replacement.
+    """
     from bitnexus.cluster.new.commands import add_new_node
-    from bitnexus.cluster.new.machines import checked_host, default_ports, plan_machines
+    from bitnexus.cluster.new.joining import RequestedNode
+    from bitnexus.cluster.new.machines import checked_host
 
-    host, node_name = checked_host(node), name or _free_name(directory)
-    peer_ports = _ports(peer_port or "", "--peer-port")
-    http_ports = _ports(http_port or "", "--http-port")
-
-    def plan(members: Sequence[Member]) -> Machine:
-        peer, http = default_ports(members, name=node_name, host=host)
-        return plan_machines(
-            [host],
-            names=[node_name],
-            peer_ports=peer_ports or [peer],
-            http_ports=http_ports or [http],
-        )[0]
-
+    requested = RequestedNode(
+        host=checked_host(node),
+        name=name,
+        peer_ports=_ports(peer_port or "", "--peer-port"),
+        http_ports=_ports(http_port or "", "--http-port"),
+    )
     add_new_node(
         directory,
-        plan,
+        requested,
         postgres_dsn=postgres,
         backup=from_backup,
         is_read_replica=read_replica,
@@ -323,16 +325,30 @@ def recovery_key(
         Path, typer.Argument(metavar="FILE", help="The key file. It is created if it is missing.")
     ],
     *,
+    replace: Annotated[
+        bool,
+        typer.Option(
+            "--replace", help="Replace a registered key, which then cannot restore later backups."
+        ),
+    ] = False,
     nodes: ClientOptions,
 ) -> None:
-    """Register the key that can continue the ledger from a backup, replacing any earlier key.
+    """Register the key that can continue the ledger from a backup.
 
     Keep the file offline. This switches the chain to format 2, like `cluster upgrade`.
     """
+    from bitnexus.node.cli.member_changes import current_status
     from bitnexus.node.identity import create_key, load_identity
 
-    is_new = not file.exists()
-    key = (create_key(file) if is_new else load_identity(file)).public_key
+    existing = load_identity(file).public_key if file.exists() else None
+    registered = None if replace else current_status(nodes).recovery_key
+    if registered is not None and bytes.fromhex(registered) != existing:
+        raise CommandError(
+            f"the recovery key {registered} is already registered, and {file} does not contain it. "
+            "Nothing was changed. To retire the registered key, pass --replace",
+            ExitCode.ALREADY_THERE,
+        )
+    is_new, key = existing is None, existing or create_key(file).public_key
     index = nodes.call(lambda ledger: ledger.set_recovery_key(key)).index
     print_result(
         {"recovery_key": key.hex(), "index": index, "file": str(file.absolute())},
@@ -360,10 +376,3 @@ def _ports(text: str, option: str) -> list[int]:
         if not (word.isascii() and word.isdigit()):
             raise CommandError(f"{option}: {word!r} is not a port number", ExitCode.USAGE)
     return [int(word) for word in words]
-
-
-def _free_name(directory: Path) -> str:
-    number = 1
-    while (directory / f"node{number}").exists():
-        number += 1
-    return f"node{number}"

@@ -152,16 +152,29 @@ class Authority:
         Raises:
             CommandError: the file is unreadable or contains no certificate.
         """
-        try:
-            certificate = x509.load_pem_x509_certificate(_read(file))
-            certificate.verify_directly_issued_by(self._certificate)
-        except InvalidSignature:
-            return False
-        except (TypeError, ValueError) as error:
-            if "BEGIN CERTIFICATE" in _read(file).decode(errors="replace"):
-                return False  # the issuer has a different name or key type
-            raise CommandError(f"{file} contains no certificate", ExitCode.INPUT) from error
-        return True
+        return _is_issued_by(file, self._certificate)
+
+
+def is_issued_by(file: Path, ca_file: Path) -> bool:
+    """Return True if the first CA in `ca_file` issued the certificate. Raises CommandError."""
+    try:
+        issuer = x509.load_pem_x509_certificate(_read(ca_file))
+    except ValueError as error:
+        raise CommandError(f"{ca_file} contains no certificate", ExitCode.INPUT) from error
+    return _is_issued_by(file, issuer)
+
+
+def _is_issued_by(file: Path, issuer: x509.Certificate) -> bool:
+    try:
+        certificate = x509.load_pem_x509_certificate(_read(file))
+        certificate.verify_directly_issued_by(issuer)
+    except InvalidSignature:
+        return False
+    except (TypeError, ValueError) as error:
+        if "BEGIN CERTIFICATE" in _read(file).decode(errors="replace"):
+            return False  # the issuer has a different name or key type
+        raise CommandError(f"{file} contains no certificate", ExitCode.INPUT) from error
+    return True
 
 
 def certified_hosts(file: Path) -> list[str]:

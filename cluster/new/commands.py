@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.cluster.new.directories import (
@@ -20,37 +18,28 @@ from bitnexus.cluster.new.directories import (
     copy_host,
     load_authority,
     make_cluster,
-    member_files,
-    postgres_of,
     renew_certificates,
     service_commands,
     start_commands,
 )
-from bitnexus.consensus.membership.members import GenesisError, load_genesis
+from bitnexus.cluster.new.joining import INDIRECT_PREFIXES, inherited_settings, place_node
 from bitnexus.node.bootstrap import MEMBER_FILE
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.cli.files import naming
-from bitnexus.node.cli.init import NewNode, cluster_id, introduce, refuse_other_chain, refuse_taken
-from bitnexus.node.cli.node_options import TOKEN_VARIABLE
+from bitnexus.node.cli.export import warn
+from bitnexus.node.cli.init import NewNode, cluster_id, refuse_taken
 from bitnexus.node.cli.output import print_line, write_json
 from bitnexus.node.cli.repository import checked_location
-from bitnexus.node.cli.restore import open_source, refuse_other_cluster
-from bitnexus.node.config import GENESIS_FILE, is_loopback, split_bucket
+from bitnexus.node.cli.restore import open_source
+from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from bitnexus.cluster.cli.cluster import NewCluster
+    from bitnexus.cluster.new.joining import RequestedNode
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.cli.init import Introduction
-    from bitnexus.node.cli.restore import Source
-
-_REQUEST_TIMEOUT_S: Final = 5.0
-_TRUST_VARIABLE: Final = "SSL_CERT_FILE"
-_INDIRECT_PREFIXES: Final = ("env:", "file:/")
-"""Prefixes of connection strings that are resolved on the nodes and cannot be validated here."""
 
 
 def backup_settings(location: str | None) -> dict[str, str]:
@@ -114,7 +103,7 @@ def make_new_cluster(
 @cleaning_up()
 def add_new_node(
     directory: Path,
-    plan: Callable[[Sequence[Member]], Machine],
+    requested: RequestedNode,
     *,
     postgres_dsn: str | None,
     backup: str | None = None,
@@ -124,37 +113,30 @@ def add_new_node(
 ) -> None:
     """Create the directory of a node that joins the running cluster, and print the next steps.
 
-    `plan` returns the node's name and addresses, given the current members. A node with the name or
-    the address of a member replaces that member, which is assumed to be lost. With `backup`, the
+    A node with the name or the address of a silent member replaces that member. With `backup`, the
     directory includes the verified blocks of that backup or repository.
 
     Raises:
-        CommandError: a value is invalid or conflicts with several members, or no node responds.
+        CommandError: a value is invalid or conflicts with a running member, or no node responds.
             Nothing is created.
     """
     check_postgres(postgres_dsn)
     authority = load_authority(directory, ca_key)
-    postgres_dsn = postgres_dsn or postgres_of(directory)
     source = None if backup is None else open_source(backup)
-    cluster = _ask_cluster(directory, source)
-    machine = plan(cluster.invitation.members)
+    cluster, machine, lost = place_node(directory, requested, source)
+    assert cluster.status is not None, "a running node introduced the cluster"
+    settings, missing = inherited_settings(directory, cluster.status, postgres_dsn)
+    settings |= {"read_replica": True} if is_read_replica else {}
     new = NewNode(
         data_dir=directory / machine.name, name=machine.name, peer=machine.peer, http=machine.http
     )
-    lost = _member_in_place_of(machine, cluster)
     if lost is not None:
         others = tuple(one for one in cluster.invitation.members if one != lost)
         cluster = replace(cluster, invitation=replace(cluster.invitation, members=others))
     refuse_taken(new, cluster.invitation)
-    add_node(
-        directory,
-        machine,
-        cluster,
-        authority=authority,
-        postgres_dsn=postgres_dsn,
-        source=source,
-        is_read_replica=is_read_replica,
-    )
+    add_node(directory, machine, cluster, authority=authority, settings=settings, source=source)
+    for setting in missing:
+        warn(f"{machine.name} lacks the cluster's {setting}. Set it in {new.data_dir / NODE_FILE}")
     if as_json:
         write_json(_node_document(directory, machine))
         return
@@ -165,6 +147,10 @@ def add_new_node(
         what += f", with blocks 0 to {source.head.index} from {source.where}"
     print_line(f"{what}; next:")
     _print_joining(directory, machine, lost)
+    if "backup_repository" in settings:
+        print_line(f"the node needs access to the backups in {settings['backup_repository']}")
+    if "witnesses" in settings and not any("witness_key_file" in one for one in missing):
+        print_line(f"send each witness the output of `bitnexus witness log-key {new.data_dir}`")
 
 
 def _print_joining(directory: Path, machine: Machine, lost: Member | None) -> None:
@@ -231,70 +217,9 @@ def _copy_certificates(directory: Path, hosts: Mapping[str, str], copy_to: str) 
         raise CommandError(detail, ExitCode.FAILED)
 
 
-def _member_in_place_of(machine: Machine, cluster: Introduction) -> Member | None:
-    """Return the member with the new node's name or peer address, if exactly one matches."""
-    members = [
-        one
-        for one in cluster.invitation.members
-        if one.name == machine.name or one.peer == machine.peer
-    ]
-    return members[0] if len(members) == 1 else None
-
-
-def _ask_cluster(directory: Path, source: Source | None) -> Introduction:
-    """Fetch the current members from the first node that responds, as the administrator.
-
-    That node's chain must contain the last block of `source`.
-    """
-    try:
-        genesis = load_genesis((directory / GENESIS_FILE).read_text(encoding="utf-8"))
-    except (GenesisError, OSError, UnicodeDecodeError) as error:
-        raise CommandError(f"{directory / GENESIS_FILE}: {error}", ExitCode.CONFIG) from error
-    if source is not None:
-        refuse_other_cluster(source, cluster_id(genesis))
-    addresses = {member.http for member in genesis.members}
-    addresses |= {member.http for member in member_files(directory).values()}
-    silent = None
-    with _as_administrator(directory):
-        for address in sorted(addresses):
-            try:
-                url = f"https://{address}"
-                cluster = introduce(
-                    url, cluster_id=cluster_id(genesis), timeout_s=_REQUEST_TIMEOUT_S
-                )
-                if source is not None:
-                    refuse_other_chain(url, source.head)
-            except CommandError as error:
-                if error.exit_code != ExitCode.UNREACHABLE:
-                    raise
-                silent = error
-            else:
-                return cluster
-    raise CommandError(f"no node of the cluster responded: {silent}", ExitCode.UNREACHABLE)
-
-
-@contextmanager
-def _as_administrator(directory: Path) -> Iterator[None]:
-    """Temporarily set the token and CA variables as the cluster's client.sh does."""
-    file = directory / TOKEN_FILE
-    with naming(file):
-        token = file.read_text(encoding="utf-8").strip()
-    ours = {TOKEN_VARIABLE: token, _TRUST_VARIABLE: str(directory / CA_FILE)}
-    before = {name: os.environ.get(name) for name in ours}
-    os.environ.update(ours)
-    try:
-        yield
-    finally:
-        for name, value in before.items():
-            if value is None:
-                del os.environ[name]
-            else:
-                os.environ[name] = value
-
-
 def check_postgres(dsn: str | None) -> None:
     """Raise CommandError if the value of `--postgres` is malformed."""
-    if dsn is None or dsn.startswith(_INDIRECT_PREFIXES):
+    if dsn is None or dsn.startswith(INDIRECT_PREFIXES):
         return
     try:
         parameters_of(dsn)

@@ -16,6 +16,7 @@ A directory is created completely or not at all.
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts
+from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts, is_issued_by
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, load_genesis
 from bitnexus.node.access import add_client
 from bitnexus.node.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
@@ -80,6 +81,7 @@ _NODE_FILES: Final = (
     *(CHAIN_DIRECTORY, f"{CHAIN_DIRECTORY}.new"),
 )
 EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - clients need a token, and peers need a member's key
+_CLIENT_ADDRESS: Final = re.compile(r"(?:BITNEXUS_NODES=|,)https://([\w.:\[\]-]+:[0-9]+)")
 _PUBLIC: Final = 0o644
 _SECRET: Final = 0o600
 _SERVICE = """\
@@ -173,9 +175,8 @@ def add_node(
     cluster: Introduction,
     *,
     authority: Authority,
-    postgres_dsn: str | None,
+    settings: Mapping[str, object],
     source: Source | None = None,
-    is_read_replica: bool = False,
 ) -> Member:
     """Create the directory of a node that joins a running cluster, and return its Member.
 
@@ -190,9 +191,9 @@ def add_node(
         files = NodeFiles(
             authority=authority,
             access=access,
-            postgres_dsn=postgres_dsn,
+            postgres_dsn=None,
             shared_hosts=_shared_hosts(directory, authority),
-            settings=_backups_of(directory) | ({"read_replica": True} if is_read_replica else {}),
+            settings=settings,
         )
         if source is not None:
             with restore_errors(source):
@@ -233,6 +234,16 @@ def member_files(directory: Path) -> dict[Path, MemberFile]:
     return found
 
 
+def known_addresses(directory: Path) -> set[str]:
+    """Return the HTTP addresses in the node directories and in client.sh. Raises CommandError."""
+    addresses = {member.http for member in member_files(directory).values()}
+    script = directory / CLIENT_SCRIPT
+    if script.exists():
+        with reading(script):
+            addresses.update(_CLIENT_ADDRESS.findall(script.read_text(encoding="utf-8")))
+    return addresses
+
+
 def postgres_of(directory: Path) -> str | None:
     """Return the `postgres_dsn` of the cluster's existing nodes, if any node has one.
 
@@ -245,7 +256,7 @@ def postgres_of(directory: Path) -> str | None:
     return None
 
 
-def _backups_of(directory: Path) -> dict[str, object]:
+def backups_of(directory: Path) -> dict[str, object]:
     """Return the `backup_*` settings of the first existing node that has any."""
     for place in member_files(directory):
         settings = read_toml(place / NODE_FILE).items()
@@ -284,10 +295,14 @@ def renew_certificates(
     return hosts, others
 
 
-def replace_authority(directory: Path) -> list[str]:
+def replace_authority(directory: Path, *, may_discard: bool) -> list[str]:
     """Create a new CA, add it to `ca.crt`, and reissue the local copy of every node certificate.
 
-    Returns the names of the nodes. The old CA's key is not needed. Raises CommandError.
+    Returns the names of the nodes. The old CA's key is not needed.
+
+    Raises:
+        CommandError: a file is invalid. Without `may_discard`, also if a rotation is unfinished or
+            a node has a certificate of another CA.
     """
     _check_directory(directory)
     with reading(directory / CA_FILE, "is not a PEM certificate: "):
@@ -295,6 +310,8 @@ def replace_authority(directory: Path) -> list[str]:
     with reading(directory / GENESIS_FILE, "is not a genesis file: "):
         name = load_genesis((directory / GENESIS_FILE).read_text(encoding="utf-8")).name
     authority, members = Authority.create(name), member_files(directory)
+    if not may_discard:
+        _refuse_discarding(directory, members)
     shared = {place: certified_hosts(place / CERTIFICATE_FILE)[1:] for place in members}
     try:
         (directory / AUTHORITY_KEY).touch(mode=_SECRET)  # `write_atomically` keeps the mode
@@ -307,6 +324,24 @@ def replace_authority(directory: Path) -> list[str]:
     except OSError as error:
         raise _unusable(directory, error) from error
     return [place.name for place in members]
+
+
+def _refuse_discarding(directory: Path, places: Iterable[Path]) -> None:
+    """Raise CommandError if a new CA would discard keys that the operator still needs."""
+    if (directory / NEW_CA_FILE).exists():
+        raise CommandError(
+            f"{directory / NEW_CA_FILE} exists, so a rotation is unfinished, and clients may "
+            "already trust its CA. Finish it with `bitnexus cluster renew` and "
+            f"`mv {NEW_CA_FILE} {CA_FILE}`, or pass --replace to discard its key",
+            ExitCode.ALREADY_THERE,
+        )
+    for place in places:
+        if not is_issued_by(place / CERTIFICATE_FILE, directory / CA_FILE):
+            raise CommandError(
+                f"{place / CERTIFICATE_FILE} is from another CA. Pass --replace to overwrite that "
+                "certificate and its key",
+                ExitCode.ALREADY_THERE,
+            )
 
 
 def _check_directory(directory: Path) -> None:

@@ -88,17 +88,15 @@ def plan_machines(
     return machines
 
 
-def default_ports(members: Sequence[Member], *, name: str, host: str) -> tuple[int, int]:
+def default_ports(members: Sequence[Member], *, lost: Member | None, host: str) -> tuple[int, int]:
     """Return the peer port and the HTTP port for a node that joins these members.
 
-    A node that replaces a member, by its name or as the only member on its host, gets the ports of
-    that member. Otherwise it gets the port that all members use, or the next unused higher port.
+    A node that replaces the member `lost` gets the ports of that member. Otherwise it gets the port
+    that all members use, or the next unused higher port.
     """
+    if lost is not None:
+        return split_address(lost.peer)[1], split_address(lost.http)[1]
     on_host = [one for one in members if split_address(one.peer)[0] == host]
-    replaced = [one for one in members if one.name == name] or on_host
-    # The only member of a cluster has just responded, so it is not lost.
-    if len(replaced) == 1 and len(members) > 1:
-        return split_address(replaced[0].peer)[1], split_address(replaced[0].http)[1]
     peer_ports = {split_address(one.peer)[1] for one in members}
     http_ports = {split_address(one.http)[1] for one in members}
     used = peer_ports | http_ports

@@ -106,6 +106,8 @@ class Introduction:
 
     genesis: Genesis
     invitation: Invitation
+    status: Cluster | None = None
+    """The status that the introducing node reported. None if the cluster comes from a backup."""
 
 
 def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
@@ -317,6 +319,13 @@ def print_created(
 ) -> None:
     """Print what was created and the next steps."""
     file = new.data_dir / MEMBER_FILE
+    if cluster is not None and cluster.status is not None and cluster.status.backup is not None:
+        from bitnexus.node.cli.export import warn
+
+        warn(
+            f"{member.name} lacks the cluster's backup_repository, so backups stop while it is the "
+            f"leader. Set it in {new.data_dir / NODE_FILE}"
+        )
     if as_json:
         made: dict[str, object] = {
             "name": member.name,
@@ -433,7 +442,7 @@ def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> 
         raise CommandError(
             f"{url} belongs to cluster {found}, not {cluster_id}", ExitCode.OTHER_CLUSTER
         )
-    return Introduction(genesis, invitation)
+    return Introduction(genesis, invitation, cluster)
 
 
 def refuse_other_chain(url: str, head: ChainEnd) -> None:

@@ -12,13 +12,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from bitnexus.cluster.new import commands
 from bitnexus.cluster.new.authority import Authority, certified_hosts
-from bitnexus.cluster.new.directories import EVERYWHERE, postgres_of
-from bitnexus.node.bootstrap import Invitation
+from bitnexus.cluster.new.directories import EVERYWHERE
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.cli.files import read_genesis
-from bitnexus.node.cli.init import Introduction
 from bitnexus.node.config import load_config
 from bitnexus.node.identity import is_unused
 from tests.node.cli_stage import run
@@ -292,32 +288,26 @@ def test_only_a_cluster_folder_is_renewed_or_extended(tmp_path):
     assert [] == list(tmp_path.iterdir())
 
 
-def test_joining_node_gets_the_postgresql_of_the_others(tmp_path):
-    make(tmp_path / "one")
-    make(tmp_path / "other", "--postgres", "file:/etc/dsn")
-    assert [None, "file:/etc/dsn"] == [postgres_of(tmp_path / name) for name in ("one", "other")]
+def test_repeated_new_authority_keeps_the_unfinished_rotation(tmp_path):
+    make(tmp_path)
+    assert ExitCode.OK == run("cluster", "new-authority", tmp_path).code
+    before = text_of(tmp_path)
+    again = run("cluster", "new-authority", tmp_path)
+    assert (ExitCode.ALREADY_THERE, True) == (again.code, "rotation is unfinished" in again.error)
+    assert before == text_of(tmp_path)
+    assert ExitCode.OK == run("cluster", "new-authority", tmp_path, "--replace").code
+    assert before["authority.key"] != text_of(tmp_path)["authority.key"]
+    (tmp_path / "ca.new.crt").rename(tmp_path / "ca.crt")
+    assert ExitCode.OK == run("cluster", "new-authority", tmp_path).code
 
 
-@pytest.mark.parametrize(
-    ("nodes", "ports", "options", "expected"),
-    [
-        (NODES, ("7100", "443"), ("--node", "10.0.0.4"), (7100, 443)),
-        (NODES, ("7100", "443"), ("--node", "10.0.0.4", "--http-port", "9"), (7100, 9)),
-        (NODES, ("11,12,13", "21,22,23"), ("--node", "10.0.0.2"), (12, 22)),
-        ("::1,::1,::1", ("11,12,13", "21,22,23"), ("--node", "::1"), (14, 24)),
-        ("::1,::1,::1", ("11,12,13", "14,15,16"), ("--node", "::1"), (17, 18)),
-        ("::1", ("11", "21"), ("--node", "::1"), (12, 22)),
-    ],
-)
-def test_added_node_gets_the_ports_of_the_cluster(
-    tmp_path, monkeypatch, nodes, ports, options, expected
-):
-    make(tmp_path, "--peer-port", ports[0], "--http-port", ports[1], nodes=nodes)
-    genesis = read_genesis(tmp_path / "genesis.json")
-    running = Introduction(genesis, Invitation(bytes(32), 0, genesis.members))
-    monkeypatch.setattr(commands, "_ask_cluster", lambda _folder, _source: running)
-    added = run("cluster", "add", tmp_path, *options, "--json").document
-    assert expected == tuple(int(added[key].rpartition(":")[2]) for key in ("peer", "http"))
+def test_new_authority_keeps_a_certificate_of_another_authority(tmp_path):
+    make(tmp_path)
+    (tmp_path / "node2/tls.pem").write_text(Authority.create("other").certify("node2", "10.0.0.2"))
+    before = text_of(tmp_path)
+    refused = run("cluster", "new-authority", tmp_path)
+    assert (ExitCode.ALREADY_THERE, True) == (refused.code, "node2/tls.pem" in refused.error)
+    assert before == text_of(tmp_path)
 
 
 def test_there_is_one_unit_file():

@@ -15,6 +15,7 @@ import httpx
 import pytest
 
 from bitnexus.cluster.new.authority import certified_hosts
+from bitnexus.node.config import load_config
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
@@ -155,6 +156,27 @@ def test_member_is_replaced_by_a_new_folder(base):
         assert ["127.0.0.1", "ledger.example"] == certified_hosts(member.with_name("tls.pem"))
         assert f"https://127.0.0.1:{http}" in site.env["BITNEXUS_NODES"]
         site.run("transactions", "alice", "--node", f"https://127.0.0.1:{http}")
+
+
+def test_running_member_is_replaced_through_its_own_url(base):
+    """The removed node keeps responding, with a view that never includes its replacement."""
+    site = Site(base / "shop")
+    with (site.folder / "node2/node.toml").open("a") as file:
+        file.write(f'backup_repository = "{base / "backups"}"\n')
+    with ExitStack() as stack:
+        for name in NAMES:
+            stack.enter_context(running((site.folder / name).rename(base / name)))
+        site.run(*SUBMIT, "--timeout", TIMEOUT_S)
+        while "were not compared" in (found := run("doctor", base / "node1", env=site.env).stdout):
+            pass
+        assert "backup_repository is not set on node1, node3 but" in found
+        peer, http = free_ports(2)
+        place = ("--node", "127.0.0.1", "--peer-port", peer, "--http-port", http)
+        assert "node4" == site.run("cluster", "add", site.folder, *place, "--json").document["name"]
+        assert str(base / "backups") == load_config(site.folder / "node4").backup_repository
+        stack.enter_context(running(site.folder / "node4"))
+        member = site.folder / "node4" / "member.json"
+        site.run("member", "replace", "node1", "--file", member, "--wait", "--wait-timeout", 30)
 
 
 def test_folders_move_to_another_path_and_user(base):

@@ -38,7 +38,11 @@ def lost(tmp_path_factory):
         while (status := site.run("status", "--json").document)["recovery_key"] is None:
             assert time.monotonic() < deadline_s, status
         lost.cluster_id = status["cluster_id"]
-        lost.replaced_at = site.run("cluster", "recovery-key", lost.key, "--json").document["index"]
+        refused = run("cluster", "recovery-key", lost.key, env=site.env)
+        assert (21, False) == (refused.code, lost.key.exists())
+        replaced = site.run("cluster", "recovery-key", lost.key, "--replace", "--json")
+        lost.replaced_at = replaced.document["index"]
+        assert 21 == run("cluster", "recovery-key", lost.first_key, env=site.env).code
         assert "read the existing key" in site.run("cluster", "recovery-key", lost.key).stdout
         lost.receipt = site.run(*SUBMIT, "--json").document
         site.run("proof", "get", lost.receipt["id"], "--out", lost.proof)
@@ -74,7 +78,8 @@ def test_the_restored_cluster_keeps_its_id_and_receipts_and_shows_the_recovery(l
         assert "node2 has caught up and is now a read replica" in added.stdout
         assert "read replica" in site.run("status").stdout
         site.run("proof", "get", lost.receipt["id"], "--out", proof)
-        assert "created a new key" in site.run("cluster", "recovery-key", tmp_path / "key").stdout
+        replaced = site.run("cluster", "recovery-key", tmp_path / "key", "--replace")
+        assert "created a new key" in replaced.stdout
         opening = str(uuid4())
         site.run("account", "open", "ada", "--currency", "EUR", "--id", opening)
         decision = site.run("proof", "get", opening).stdout

@@ -1,5 +1,7 @@
 """`node init --join`: what a node that joins a running cluster is told, and what it refuses."""
 
+from dataclasses import replace
+
 import pytest
 
 from bitnexus.consensus.membership.changes import Membership
@@ -11,6 +13,7 @@ from bitnexus.consensus.membership.members import (
 from bitnexus.node.bootstrap import Invitation, load_bootstrap, load_invitation
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import load_config
+from bitnexus.node.outcomes import BackupStatus
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.builders import make_genesis
@@ -45,6 +48,13 @@ def test_the_folder_of_a_node_that_joins_is_complete(tmp_path, node, url):
     assert genesis_of(node.blocks[0]) == bootstrap.genesis
     assert Invitation(node.incarnation, node.commit_index, (node.member,)) == bootstrap.invitation
     assert ("n4", "127.0.0.1:7004") == (bootstrap.own.name, bootstrap.own.peer)
+
+
+def test_joining_a_cluster_with_backups_warns_of_the_missing_setting(tmp_path, node, url):
+    backup = BackupStatus(index=0, age_s=0, lag_blocks=0, lag_s=0, last_error=None)
+    status = replace(node.status(), backup=backup)
+    node.status = lambda: status
+    assert "n4 lacks the cluster's backup_repository" in join(tmp_path / "n4", url).stderr
 
 
 def test_people_are_told_the_id_and_the_next_commands(tmp_path, node, url):

@@ -1,0 +1,199 @@
+"""Queries the running cluster for `cluster add`, and derives the new node's place and settings.
+
+The cluster directory may lack the directories of running nodes, and its copies of node.toml may be
+outdated. Names, liveness and settings therefore come from the running members.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.new.directories import (
+    CA_FILE,
+    TOKEN_FILE,
+    backups_of,
+    known_addresses,
+    postgres_of,
+)
+from bitnexus.cluster.new.machines import default_ports, plan_machines
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.files import naming, read_genesis
+from bitnexus.node.cli.init import cluster_id, introduce, refuse_other_chain
+from bitnexus.node.cli.node_options import TOKEN_VARIABLE
+from bitnexus.node.cli.restore import refuse_other_cluster
+from bitnexus.node.config import GENESIS_FILE, join_address, split_address
+from bitnexus.node.outcomes import MemberState
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from bitnexus.cluster.new.machines import Machine
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.api.shapes import Cluster
+    from bitnexus.node.cli.init import Introduction
+    from bitnexus.node.cli.restore import Source
+
+SILENCE_WAIT_S: Final = 5.0
+"""The time within which the cluster reports a member that has just failed as silent."""
+INDIRECT_PREFIXES: Final = ("env:", "file:/")
+"""Prefixes of connection strings that are resolved on the nodes and contain no password."""
+_POLL_S: Final = 0.5
+_REQUEST_TIMEOUT_S: Final = 5.0
+_TRUST_VARIABLE: Final = "SSL_CERT_FILE"
+_COPIED: Final = ("backup_repository", "backup_interval_s", "witnesses", "witness_interval_s")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestedNode:
+    """The options that place a new node. Omitted ports are empty."""
+
+    host: str
+    name: str | None
+    peer_ports: Sequence[int]
+    http_ports: Sequence[int]
+
+
+def place_node(
+    directory: Path, requested: RequestedNode, source: Source | None
+) -> tuple[Introduction, Machine, Member | None]:
+    """Return the cluster, the new node's name and addresses, and the lost member that it replaces.
+
+    Raises:
+        CommandError: no node responds, or the name or the address belongs to a running member.
+    """
+    cluster = _ask_cluster(directory, source)
+    lost = _addressed_member(requested, cluster.invitation.members)
+    deadline_s = time.monotonic() + SILENCE_WAIT_S
+    while lost is not None and not _is_silent(lost, cluster):
+        if time.monotonic() < deadline_s:
+            time.sleep(_POLL_S)
+            cluster = _ask_cluster(directory, source)
+        elif lost.name == requested.name or requested.peer_ports:
+            raise CommandError(
+                f"{lost.name} at {lost.peer} is a running member. Choose another name and address. "
+                f"To replace it, first stop it or run `bitnexus member remove {lost.name}`",
+                ExitCode.ALREADY_THERE,
+            )
+        else:
+            lost = None  # the new node only shares that member's host
+    members = cluster.invitation.members
+    peer_port, http_port = default_ports(members, lost=lost, host=requested.host)
+    (machine,) = plan_machines(
+        [requested.host],
+        names=[requested.name or _default_name(directory, members, lost)],
+        peer_ports=requested.peer_ports or [peer_port],
+        http_ports=requested.http_ports or [http_port],
+    )
+    return cluster, machine, lost
+
+
+def inherited_settings(
+    directory: Path, status: Cluster, postgres_dsn: str | None
+) -> tuple[dict[str, object], list[str]]:
+    """Return the new node's backup, PostgreSQL and witness settings, and warnings about the rest.
+
+    Each setting comes from the leader, or from another member if the leader lacks it. Nodes of
+    version 0.3 report no settings, so the local node directories are the fallback.
+    """
+    members = sorted(status.members, key=lambda one: one.name == status.leader)
+    reported = [one.settings for one in members if one.settings is not None]
+    running = {key: value for settings in reported for key, value in settings.items()}
+    settings = backups_of(directory) | {key: running[key] for key in _COPIED if key in running}
+    running_dsn = str(running.get("postgres_dsn", ""))
+    if postgres_dsn is None:
+        is_indirect = running_dsn.startswith(INDIRECT_PREFIXES)
+        postgres_dsn = running_dsn if is_indirect else postgres_of(directory)
+    if postgres_dsn is not None:
+        settings["postgres_dsn"] = postgres_dsn
+    warnings = []
+    if status.backup is not None and "backup_repository" not in settings:
+        warnings.append("backup_repository, so backups stop while it is the leader")
+    if postgres_dsn is None and (running_dsn or status.checkpoint is not None):
+        warnings.append("postgres_dsn, which may contain a password")
+    if "witness_key_file" in running:
+        warnings.append("witness_key_file, which names a secret key")
+    return settings, warnings
+
+
+def _addressed_member(requested: RequestedNode, members: Sequence[Member]) -> Member | None:
+    """Return the member that has the requested name or peer address, or is alone on the host."""
+    named = [one for one in members if one.name == requested.name]
+    if requested.peer_ports:
+        peer = join_address(requested.host, requested.peer_ports[0])
+        located = [one for one in members if one.peer == peer]
+    elif len(members) > 1:  # the only member of a cluster has just responded
+        located = [one for one in members if split_address(one.peer)[0] == requested.host]
+    else:
+        located = []
+    found = named or located
+    return found[0] if len(found) == 1 else None
+
+
+def _is_silent(member: Member, cluster: Introduction) -> bool:
+    assert cluster.status is not None, "a running node introduced the cluster"
+    states = {one.public_key: one.state for one in cluster.status.members}
+    return states.get(member.public_key.hex()) == MemberState.SILENT
+
+
+def _default_name(directory: Path, members: Sequence[Member], lost: Member | None) -> str:
+    if lost is not None and not (directory / lost.name).exists():
+        return lost.name
+    taken = {one.name for one in members}
+    names = (f"node{number}" for number in count(1))
+    return next(name for name in names if name not in taken and not (directory / name).exists())
+
+
+def _ask_cluster(directory: Path, source: Source | None) -> Introduction:
+    """Fetch the members as the administrator, from a node whose chain contains `source`.
+
+    A node that has a leader is preferred, because the view of a removed or isolated node is stale.
+    """
+    genesis = read_genesis(directory / GENESIS_FILE)
+    if source is not None:
+        refuse_other_cluster(source, cluster_id(genesis))
+    responses: dict[str, Introduction] = {}
+    failure = None
+    with _as_administrator(directory):
+        for address in sorted({one.http for one in genesis.members} | known_addresses(directory)):
+            url = f"https://{address}"
+            try:
+                found = introduce(url, cluster_id=cluster_id(genesis), timeout_s=_REQUEST_TIMEOUT_S)
+            except CommandError as error:
+                if error.exit_code != ExitCode.UNREACHABLE:
+                    raise
+                failure = error
+                continue
+            responses[url] = found
+            if found.status is not None and found.status.leader is not None:
+                break
+        if not responses:
+            raise CommandError(f"no node of the cluster responded: {failure}", ExitCode.UNREACHABLE)
+        url, cluster = responses.popitem()
+        if source is not None:
+            refuse_other_chain(url, source.head)
+    return cluster
+
+
+@contextmanager
+def _as_administrator(directory: Path) -> Iterator[None]:
+    """Temporarily set the token and CA variables as the cluster's client.sh does."""
+    file = directory / TOKEN_FILE
+    with naming(file):
+        token = file.read_text(encoding="utf-8").strip()
+    ours = {TOKEN_VARIABLE: token, _TRUST_VARIABLE: str(directory / CA_FILE)}
+    before = {name: os.environ.get(name) for name in ours}
+    os.environ.update(ours)
+    try:
+        yield
+    finally:
+        for name, value in before.items():
+            if value is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = value
