@@ -15,6 +15,10 @@ class NotARepositoryError(RepositoryError):
     """The location contains no repository, or a repository in an unsupported format."""
 
 
+class MissingManifestError(NotARepositoryError):
+    """The location contains objects, but no manifest."""
+
+
 class OtherChainError(RepositoryError):
     """The repository contains another cluster, or another branch of the chain."""
 

@@ -22,8 +22,11 @@ _OWNER_ONLY: Final = 0o700
 class Objects(Protocol):
     """An object store. Every method is thread-safe and may raise RepositoryUnavailableError."""
 
-    def names(self, directory: str) -> Iterator[str]:
-        """Yield the full names of the objects under `directory`, lazily and in ascending order."""
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
+        """Yield the full names under `directory` that sort after `after`, lazily.
+
+        Most stores yield them in ascending order, but some do not.
+        """
         ...
 
     def read(self, name: str) -> bytes | None:
@@ -41,8 +44,8 @@ class DirectoryObjects:
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    def names(self, directory: str) -> Iterator[str]:
-        """Yield the names of the files under `directory`, except unfinished files."""
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
+        """Yield the names of the files under `directory` in order, except unfinished files."""
         with self._errors():
             try:
                 entries = sorted(names_in(self._root / directory))
@@ -50,8 +53,10 @@ class DirectoryObjects:
                 return
             for entry in entries:
                 name = f"{directory}/{entry}".removeprefix("/")
+                if name <= after and not after.startswith(f"{name}/"):
+                    continue
                 if (self._root / name).is_dir():
-                    yield from self.names(name)
+                    yield from self.names(name, after)
                 elif not entry.endswith(PARTIAL_SUFFIX):
                     yield name
 

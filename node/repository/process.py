@@ -2,19 +2,24 @@
 
     python -m bitnexus.node.repository.process CHAIN_DIRECTORY LOCATION THROUGH write|check
 
-After each segment it prints the index and the timestamp of the repository's last block, or "-1 0"
-for an empty repository. After a failure it prints one line on stderr and exits with 1. If the node
-is killed, the process ends at its next line of output.
+It prints these lines, and ends at its next line if the node was killed:
+
+    INDEX TIMESTAMP                     the repository's last block after each step, or "-1 0"
+    checked REWRITTEN UNCHECKED IS_DUE  the result of the check, which ends the run
+
+After a failure it prints one line on stderr and exits with 1.
 """
 
 from __future__ import annotations
 
 import os
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.repository.check import RepositoryCheck
 from bitnexus.node.repository.errors import RepositoryError
 from bitnexus.node.repository.repository import open_repository
 from bitnexus.node.repository.writer import append_blocks, newest_block
@@ -28,14 +33,28 @@ _NICENESS: Final = 10
 
 
 def main(chain_dir: Path, location: str, through: int, *, may_write: bool) -> None:
-    """Report the end of the repository. With `may_write`, append the blocks up to `through`."""
+    """With `may_write`, append the blocks up to `through`. Then check part of the repository."""
     repository = open_repository(location)
     with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
-        last = newest_block(repository, chain, through)
+        last = newest_block(repository, chain, through, may_repair=True)
         _report(last)
         if may_write:
             for written in append_blocks(repository, chain, after=last, through=through):
-                _report(written.last)
+                _report(last := written.last)
+        if last is None:
+            return
+        check = RepositoryCheck(
+            repository, chain, chain_dir.parent, through=through, now_s=time.time()
+        )
+        try:
+            result = check.run(last, lambda: _report(last))
+        finally:
+            check.save()
+    counts = result.rewritten_blocks, result.unchecked_blocks, result.has_due_work
+    sys.stdout.write("checked {} {} {:d}\n".format(*counts))
+    sys.stdout.flush()
+    if result.damage is not None:
+        raise result.damage
 
 
 def _report(last: Block | None) -> None:
@@ -47,5 +66,5 @@ if __name__ == "__main__":
     os.nice(_NICENESS)
     try:
         main(Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), may_write=sys.argv[4] == "write")
-    except (RepositoryError, StorageError) as error:
+    except (RepositoryError, StorageError, OSError) as error:
         sys.exit(" ".join(str(error).split()))

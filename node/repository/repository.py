@@ -2,11 +2,12 @@
 
     manifest.json     the format and the cluster
     segments/...      consecutive blocks, compressed
+    recovery-keys/... the indexes of the blocks that register a recovery key
 
 A segment's name depends only on its first block, and a name can be created only once. Exactly one
 segment therefore follows each segment, even with concurrent writers. The repository is complete
 after every write, and needs no lock and no cleanup. Names sort newest first, so the first page of
-a listing locates the end of the chain.
+a sorted listing locates the end of the chain.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import sys
 from bisect import bisect_right
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -26,8 +28,10 @@ from bitnexus.consensus.block import InvalidBlockError, decode_block
 from bitnexus.node.config import GENESIS_FILE, split_bucket
 from bitnexus.node.repository.errors import (
     DamagedRepositoryError,
+    MissingManifestError,
     NotARepositoryError,
     NotInRepositoryError,
+    RepositoryUnavailableError,
 )
 from bitnexus.node.repository.objects import MAX_OBJECT_BYTES, DirectoryObjects
 
@@ -37,7 +41,7 @@ else:
     from backports import zstd
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Sequence
+    from collections.abc import Generator, Iterable, Iterator, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.repository.objects import Objects
@@ -45,8 +49,16 @@ if TYPE_CHECKING:
 FORMAT: Final = "bitnexus-repository/1"
 MANIFEST: Final = "manifest.json"
 SEGMENTS: Final = "segments"
+RECOVERY_KEYS: Final = "recovery-keys"
+PAGE_NAMES: Final = 1_000
+"""The length of a page of an S3 listing."""
+REWRITE_ADVICE: Final = (
+    "A backup never replaces an object. Move that object out of the repository and keep it, so "
+    "that the next run can write it again, or back up to a new repository"
+)
 _LAST_INDEX: Final = 10**15 - 1
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENTS}/[0-9]{{11}}/[0-9]{{4}}-block-([0-9]{{1,15}})\.zst")
+_REGISTRATION_NAME: Final = re.compile(rf"{RECOVERY_KEYS}/block-([0-9]{{1,15}})")
 _READ_AHEAD: Final = 16
 """The number of segments that are downloaded concurrently."""
 
@@ -95,7 +107,7 @@ class Repository:
                 return None
             if (raw := self.objects.read(MANIFEST)) is None:  # a writer may have just created it
                 detail = f"it contains {name}, but no {MANIFEST}"
-                raise NotARepositoryError(f"{self.location} is not a backup repository: {detail}")
+                raise MissingManifestError(f"{self.location} is not a backup repository: {detail}")
         try:
             manifest = msgspec.json.decode(raw, type=RepositoryManifest)
         except (ValueError, RecursionError) as error:
@@ -103,6 +115,8 @@ class Repository:
                 detail = f"{self.location} is a full backup, not a repository. Use --data-dir"
                 raise NotARepositoryError(f"{detail} to read it") from error
             detail = f"{self.location} is not a backup repository: {MANIFEST}: {error}"
+            if next(self.objects.names(SEGMENTS), None) is not None:
+                detail += f". {REWRITE_ADVICE}"
             raise NotARepositoryError(detail) from error
         if manifest.format != FORMAT:
             detail = f"has the format {manifest.format!r}, but this version supports only {FORMAT}"
@@ -110,10 +124,8 @@ class Repository:
         return manifest
 
     def starts(self) -> Iterator[int]:
-        """Yield the first block index of each segment, newest first. Other objects are ignored."""
-        for name in self.objects.names(SEGMENTS):
-            if (found := _SEGMENT_NAME.fullmatch(name)) and name == segment_name(int(found[1])):
-                yield int(found[1])
+        """Yield the first block index of each segment, newest first, from a complete listing."""
+        return iter(sorted(_starts_in(self.objects.names(SEGMENTS)), reverse=True))
 
     def add(self, blocks: Sequence[Block]) -> int | None:
         """Write one segment and return its size, or None if a segment already starts there."""
@@ -122,14 +134,27 @@ class Repository:
         content = zstd.compress(plain, options={zstd.CompressionParameter.checksum_flag: 1})
         return len(content) if self.objects.create(segment_name(blocks[0].index), content) else None
 
+    def registrations(self) -> set[int]:
+        """Return the indexes of the blocks that are marked as registrations of a recovery key."""
+        names = self.objects.names(RECOVERY_KEYS)
+        return {int(found[1]) for found in map(_REGISTRATION_NAME.fullmatch, names) if found}
+
+    def mark_registration(self, index: int) -> None:
+        """Mark a block as a registration of a recovery key."""
+        self.objects.create(f"{RECOVERY_KEYS}/block-{index}", b"%d\n" % index)
+
+    def first_of(self, first: int) -> Block:
+        """Return the first block of the segment that starts with block `first`."""
+        return self._decode(first, self._frames(first), 0)
+
     def last_of(self, first: int) -> Block:
         """Return the last block of the segment that starts with block `first`."""
         frames = self._frames(first)
         return self._decode(first, frames, len(frames) - 1)
 
     def block(self, index: int) -> Block:
-        """Return one block. The cost grows with its distance from the end of the chain."""
-        first = next((first for first in self.starts() if first <= index), None)
+        """Return one block."""
+        first = next(Listing(self.objects).starts(index), None)
         if first is None or index - first >= len(frames := self._frames(first)):
             raise NotInRepositoryError(f"{self.location} does not contain block {index}")
         return self._decode(first, frames, index - first)
@@ -137,11 +162,7 @@ class Repository:
     def block_at(self, timestamp_us: int) -> Block:
         """Return the last block that was sealed at or before a time."""
         starts = sorted(self.starts())
-
-        def time_of(first: int) -> int:
-            return self._decode(first, self._frames(first), 0).timestamp_us
-
-        count = bisect_right(starts, timestamp_us, key=time_of)
+        count = bisect_right(starts, timestamp_us, key=lambda at: self.first_of(at).timestamp_us)
         if count == 0:
             raise NotInRepositoryError(f"{self.location} has no block at or before that time")
         first = starts[count - 1]
@@ -154,17 +175,28 @@ class Repository:
 
     def blocks(self, starts: Sequence[int]) -> Generator[Block]:
         """Yield the blocks of these ascending segments from block 0, in bounded memory."""
-        expected, waiting = 0, iter(starts)
-        with ThreadPoolExecutor(_READ_AHEAD, "repository") as pool:
-            downloads = (pool.submit(self.objects.read, segment_name(first)) for first in waiting)
-            ahead = deque(islice(downloads, _READ_AHEAD))
-            for first in starts:
+        expected = 0
+        with closing(self.downloads(starts, ahead=_READ_AHEAD)) as downloads:
+            for first, content in zip(starts, downloads, strict=True):
                 self._check_follows(first, expected=expected)
-                frames = self._unpack(first, ahead.popleft().result())
-                ahead.extend(islice(downloads, 1))
+                frames = self.unpack(first, content)
                 for position in range(len(frames)):
                     yield self._decode(first, frames, position)
                 expected += len(frames)
+
+    def downloads(self, starts: Sequence[int], *, ahead: int) -> Generator[bytes | None]:
+        """Yield the content of each segment in order, with `ahead` concurrent downloads."""
+        with ThreadPoolExecutor(ahead, "repository") as pool:
+            waiting = (pool.submit(self.objects.read, segment_name(first)) for first in starts)
+            started = deque(islice(waiting, ahead))
+            for first in starts:
+                try:
+                    content = started.popleft().result()
+                except RepositoryUnavailableError as error:
+                    detail = f"{error}. Make {segment_name(first)} readable"
+                    raise RepositoryUnavailableError(detail) from error
+                started.extend(islice(waiting, 1))
+                yield content
 
     def _check_follows(self, first: int, *, expected: int) -> None:
         if first > expected:
@@ -173,10 +205,10 @@ class Repository:
             raise self._damage(first, "overlaps the previous segment")
 
     def _frames(self, first: int) -> list[bytes]:
-        return self._unpack(first, self.objects.read(segment_name(first)))
+        return self.unpack(first, self.objects.read(segment_name(first)))
 
-    def _unpack(self, first: int, content: bytes | None) -> list[bytes]:
-        """Return the encoded blocks of a segment."""
+    def unpack(self, first: int, content: bytes | None) -> list[bytes]:
+        """Return the encoded blocks of a downloaded segment."""
         if content is None:
             raise self._damage(first, "is missing")
         decompressor = zstd.ZstdDecompressor()
@@ -203,3 +235,38 @@ class Repository:
     def _damage(self, first: int, what: str, position: int = 0) -> DamagedRepositoryError:
         detail = f"{segment_name(first)} {what}"
         return DamagedRepositoryError(self.location, first + position, detail)
+
+
+class Listing:
+    """Finds segments with as few requests as the store allows. Methods raise RepositoryError.
+
+    If the first page is full and sorted, further pages are requested on demand. Otherwise all
+    names are listed at once, because stores such as Storj list their keys in no order.
+    """
+
+    def __init__(self, objects: Objects) -> None:
+        self._objects = objects
+        names = objects.names(SEGMENTS)
+        page = list(islice(names, PAGE_NAMES))
+        self._known = sorted(_starts_in(page))
+        self.known_from = 0
+        """Segments that start at or after this block are found without a further request."""
+        if len(page) == PAGE_NAMES and page == sorted(page) and self._known:
+            self.known_from = self._known[0]
+        else:
+            self._known = sorted([*self._known, *_starts_in(names)])
+
+    def starts(self, through: int = _LAST_INDEX) -> Iterator[int]:
+        """Yield the first block index of each segment up to `through`, newest first."""
+        for position in reversed(range(bisect_right(self._known, through))):
+            yield self._known[position]
+        if end := min(self.known_from, through + 1):
+            names = self._objects.names(SEGMENTS, after=segment_name(end))
+            yield from (first for first in _starts_in(names) if first < end)
+
+
+def _starts_in(names: Iterable[str]) -> Iterator[int]:
+    """Yield the first block index of each segment name. Other names are ignored."""
+    for name in names:
+        if (found := _SEGMENT_NAME.fullmatch(name)) and name == segment_name(int(found[1])):
+            yield int(found[1])

@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import re
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
 
 from obstore.exceptions import AlreadyExistsError, BaseError, PermissionDeniedError
 from obstore.store import S3Store
@@ -33,6 +34,9 @@ _REQUEST_TIMEOUT: Final = timedelta(minutes=2)
 _MAX_DETAIL: Final = 400
 """The character limit of an error. A proxy may respond with a whole web page."""
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_TEXT_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
+_REGION_VARIABLES: Final = ("AWS_REGION", "AWS_DEFAULT_REGION")
+_URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]*)?(/[\w.~%/-]*)?", re.ASCII)
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
 
 
@@ -41,10 +45,8 @@ class S3Objects:
 
     def __init__(self, location: str, *, bucket: str, prefix: str) -> None:
         self._location = location
+        _clean_environment(location)
         endpoint = next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), None)
-        if endpoint is not None and not re.match(r"https?://[^\s/]+\S*$", endpoint):
-            detail = "the S3 endpoint must be a URL that starts with http:// or https://"
-            raise RepositoryUnavailableError(f"{location}: {detail}. Check AWS_ENDPOINT_URL")
         is_plain = endpoint is not None and endpoint.startswith("http://")
         with self._errors():
             self._store = S3Store(
@@ -56,13 +58,14 @@ class S3Objects:
                 retry_config=RETRIES,
             )
 
-    def names(self, directory: str) -> Iterator[str]:
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
         """Yield the names under `directory`. A page is requested only when it is needed."""
         with self._errors():
-            for (entry,) in self._store.list(directory or None, chunk_size=1):
-                # Consoles create an empty object for a directory.
-                if entry["size"] or entry["path"].endswith((".json", ".zst")):
-                    yield entry["path"]
+            for page in self._store.list(directory or None, offset=after or None, chunk_size=100):
+                for entry in page:
+                    # Consoles create an empty object for a directory.
+                    if entry["size"] or entry["path"].endswith((".json", ".zst")):
+                        yield entry["path"]
 
     def read(self, name: str) -> bytes | None:
         """Return an object, or None if it does not exist."""
@@ -118,3 +121,32 @@ class S3Objects:
             found = _S3_ERROR.search(text)
             detail = " ".join((text if found is None else f"{found[1]}: {found[2]}").split())
             raise RepositoryUnavailableError(f"{self._location}: {detail[:_MAX_DETAIL]}") from error
+
+
+def _clean_environment(location: str) -> None:
+    """Strip the `AWS_*` variables and remove the empty ones. Raises RepositoryUnavailableError.
+
+    Secret files end in a line break, and Compose passes an unset variable as an empty value.
+    obstore reads the environment itself, so the environment must change.
+    """
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        if not (value := os.environ[name].strip()):
+            del os.environ[name]
+            continue
+        os.environ[name] = value
+        if (expected := _expected_form(name, value)) is not None:
+            raise RepositoryUnavailableError(f"{location}: {name} must be {expected}")
+
+
+def _expected_form(name: str, value: str) -> str | None:
+    """Return the required form if a value fits into no header or URL, which makes obstore panic."""
+    if name in _TEXT_VARIABLES and not value.isprintable():
+        return "one line without control characters"
+    if name in _REGION_VARIABLES and not re.fullmatch(r"[\w.-]+", value, re.ASCII):
+        return "a region name, such as us-east-1"
+    if name in _ENDPOINT_VARIABLES:
+        with suppress(ValueError):  # from an invalid port or address
+            if _URL.fullmatch(value) and urlsplit(value).port != 0:
+                return None
+        return "a URL that starts with http:// or https://"
+    return None

@@ -7,9 +7,21 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.membership.changes import ChangeKind, change_kind
 from bitnexus.consensus.membership.members import genesis_of
-from bitnexus.node.repository.errors import OtherChainError, RepositoryUnavailableError
-from bitnexus.node.repository.repository import FORMAT, MANIFEST, RepositoryManifest
+from bitnexus.node.repository.errors import (
+    DamagedRepositoryError,
+    MissingManifestError,
+    OtherChainError,
+    RepositoryUnavailableError,
+)
+from bitnexus.node.repository.repository import (
+    FORMAT,
+    MANIFEST,
+    REWRITE_ADVICE,
+    Listing,
+    RepositoryManifest,
+)
 from bitnexus.storage.chain.sealers import check_signed
 
 if TYPE_CHECKING:
@@ -35,20 +47,30 @@ class Written:
     size_bytes: int = 0
 
 
-def newest_block(repository: Repository, chain: ChainStore, through: int) -> Block | None:
-    """Return the repository's last block, or None if it has no block. Writes nothing.
+def newest_block(
+    repository: Repository, chain: ChainStore, through: int, *, may_repair: bool = False
+) -> Block | None:
+    """Return the repository's last block, or None if it has no block.
 
     `through` is a committed block of `chain`. The repository may end before or after that block.
+    With `may_repair`, a lost manifest is rewritten if the last segment belongs to `chain`.
 
     Raises:
         OtherChainError: the repository contains another cluster or another branch.
         RepositoryError, StorageError: the repository or the chain cannot be read.
     """
-    manifest = repository.manifest()
+    try:
+        manifest = repository.manifest()
+    except MissingManifestError:
+        if not may_repair or (first := next(Listing(repository.objects).starts(), None)) is None:
+            raise
+        last = _checked_end(repository, first, chain, through)
+        _create_manifest(repository, chain)
+        return last
     if manifest is None:
         return None
     _check_cluster(repository, manifest, chain)
-    first = next(repository.starts(), None)
+    first = next(Listing(repository.objects).starts(), None)
     return None if first is None else _checked_end(repository, first, chain, through)
 
 
@@ -60,7 +82,14 @@ def append_blocks(
     Raises the same errors as `newest_block`.
     """
     if after is None:
-        _initialize(repository, chain)
+        _create_manifest(repository, chain)
+    # Every run checks this, because the repository may have been copied to another server.
+    if repository.objects.create(MANIFEST, _manifest_of(chain)):
+        raise RepositoryUnavailableError(
+            f"{repository.location}: the server ignores If-None-Match, so concurrent backups "
+            "could overwrite each other. Use a server that supports conditional writes"
+        )
+    _mark_registrations(repository, chain, through)
     while (first := 0 if after is None else after.index + 1) <= through:
         blocks = _read_segment(chain, first, through)
         size_bytes = repository.add(blocks)
@@ -72,17 +101,29 @@ def append_blocks(
             yield Written(after, len(blocks), size_bytes)
 
 
-def _initialize(repository: Repository, chain: ChainStore) -> None:
-    """Create the manifest, and check that the storage refuses to create it twice."""
-    own = RepositoryManifest(FORMAT, genesis_of(chain.block(0)).name, chain.cluster_id.hex())
-    content = msgspec.json.format(msgspec.json.encode(own)) + b"\n"
-    repository.objects.create(MANIFEST, content)
+def _create_manifest(repository: Repository, chain: ChainStore) -> None:
+    repository.objects.create(MANIFEST, _manifest_of(chain))
     _check_cluster(repository, repository.manifest(), chain)
-    if repository.objects.create(MANIFEST, content):
-        raise RepositoryUnavailableError(
-            f"{repository.location}: the server ignores If-None-Match, so concurrent backups "
-            "could overwrite each other. Use a server that supports conditional writes"
-        )
+
+
+def _manifest_of(chain: ChainStore) -> bytes:
+    own = RepositoryManifest(FORMAT, genesis_of(chain.block(0)).name, chain.cluster_id.hex())
+    return msgspec.json.format(msgspec.json.encode(own)) + b"\n"
+
+
+def _mark_registrations(repository: Repository, chain: ChainStore, through: int) -> None:
+    """Mark the registrations of recovery keys, so that a restore can check its key at once.
+
+    The marks precede their segments. Block 0 is marked last, to show that no mark is omitted.
+    """
+    marked = repository.registrations()
+    for index in reversed((0, *chain.change_indexes())):
+        if (
+            index <= through
+            and index not in marked
+            and (index == 0 or change_kind(chain.block(index)) is ChangeKind.SET_RECOVERY_KEY)
+        ):
+            repository.mark_registration(index)
 
 
 def _check_cluster(
@@ -100,14 +141,19 @@ def _checked_end(repository: Repository, first: int, chain: ChainStore, through:
 
     One comparison suffices, because a block's hash covers all earlier blocks.
     """
-    last = repository.last_of(first)
-    common = last if last.index <= through else repository.block(through)
+    try:
+        last = repository.last_of(first)
+        common = last if last.index <= through else repository.block(through)
+    except DamagedRepositoryError as error:
+        what = f"{error.what}. {REWRITE_ADVICE}"
+        raise DamagedRepositoryError(repository.location, error.index, what) from error
     own = chain.header(common.index).hash
     if common.hash != own:
         raise OtherChainError(
             f"{repository.location} contains another branch of the chain: its block {common.index} "
-            f"is {common.hash.hex()}, not {own.hex()}. A recovery has discarded blocks. Keep that "
-            "repository, and back up to a new repository"
+            f"is {common.hash.hex()}, not {own.hex()}. Two histories of this cluster exist. Stop "
+            "the abandoned history first. Then keep that repository, and back up to a new "
+            "repository"
         )
     return last
 

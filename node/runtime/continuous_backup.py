@@ -1,9 +1,9 @@
 """Runs a node's periodic backups to its repository, and reports their age.
 
-The leader writes. Every other node only reads the end of the repository, so each node reports what
-is really stored, and invalid credentials raise an alarm before that node becomes the leader. Each
-run is a child process (`node.repository.process`), so slow storage never delays a commit. Runs of
-an old and a new leader may overlap, which the repository allows.
+The leader appends. Every node reads the end of the repository and checks a part of it, so each node
+reports what is really stored, and invalid credentials raise an alarm before that node becomes the
+leader. Each run is a child process (`node.repository.process`), so slow storage never delays a
+commit. Runs of an old and a new leader may overlap, which the repository allows.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import re
 import subprocess
 import sys
 import time
+from collections import deque
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -20,19 +21,19 @@ import structlog
 
 from bitnexus.node.index.process_handle import child_environment
 from bitnexus.node.outcomes import BackupStatus
-from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
-    from bitnexus.consensus.block import Block
     from bitnexus.node.config import NodeConfig
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 30.0
-"""The longest delay after a failed run."""
+"""The longest delay after a failed run, and after a check that left work for the next run."""
 IDLE_S: Final = 3_600.0
-"""How often a node checks the repository while it contains every block."""
+"""The longest delay between two runs, even if the ledger is idle or the interval is longer."""
+UNCHECKED_S: Final = 86_400.0
+"""The alarm is raised if the check has been behind its schedule for this long."""
 STALL_S: Final = 600.0
 """A run that completes no segment within this time is killed."""
 ALARM_INTERVALS: Final = 3
@@ -40,6 +41,7 @@ ALARM_INTERVALS: Final = 3
 ALARM_MARGIN_S: Final = 60
 _EXIT_S: Final = 5.0
 _PROGRESS: Final = re.compile(rb"(-1|[0-9]+) ([0-9]+)\n")
+_CHECKED: Final = re.compile(rb"checked ([0-9]+) ([0-9]+) ([01])\n")
 _PROGRAM: Final = "bitnexus.node.repository.process"
 
 _log = structlog.get_logger("backup")
@@ -54,7 +56,7 @@ class ContinuousBackup:
         *,
         is_leader: Callable[[], bool],
         applied_index: Callable[[], int],
-        block: Callable[[int], Awaitable[Block]],
+        clock_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
         assert config.backup_repository is not None, "backups must be configured"
@@ -62,26 +64,34 @@ class ContinuousBackup:
         self._config = config
         self._is_leader = is_leader
         self._applied_index = applied_index
-        self._block = block
+        self._clock_s = clock_s
         self._wall_s = wall_s
         self._index = -1
         self._sealed_s: float | None = None
-        self._waiting_since_s: float | None = wall_s()
-        """The time of the oldest block without a backup. Before the first report, the startup."""
+        self._startup_s: float | None = clock_s()
+        """None once the node has read the end of the repository."""
+        self._waiting: deque[tuple[int, float]] = deque()
+        """The last index of each group of blocks without a backup, and when it was first seen."""
         self._started_s: float | None = None
-        self._has_written = False
-        """True if the last run was a leader's run."""
+        self._appended_s: float | None = None
+        """The start of this leader's last appending run, or None if it may append at once."""
+        self._has_due_check = False
+        self._unchecked_blocks = self._rewritten_blocks = 0
+        self._unchecked_since_s: float | None = None
         self._errors = 0
         self._last_error: str | None = None
 
     @property
     def status(self) -> BackupStatus:
         """The state of the repository when this node last read or wrote it."""
+        self._note_waiting()
+        now_s = self._clock_s()
+        since_s = self._waiting[0][1] if self._waiting else now_s
         return BackupStatus(
             index=self._index,
-            age_s=None if self._sealed_s is None else self._since(self._sealed_s),
+            age_s=None if self._sealed_s is None else max(0, int(self._wall_s() - self._sealed_s)),
             lag_blocks=max(0, self._applied_index() - self._index),
-            lag_s=0 if self._waiting_since_s is None else self._since(self._waiting_since_s),
+            lag_s=int(now_s - (since_s if self._startup_s is None else self._startup_s)),
             last_error=self._last_error,
         )
 
@@ -95,11 +105,13 @@ class ContinuousBackup:
             "backup_lag_s": status.lag_s,
             "backup_failing": int(status.last_error is not None),
             "backup_errors_total": self._errors,
+            "backup_unchecked_blocks": self._unchecked_blocks,
+            "backup_rewritten_blocks_total": self._rewritten_blocks,
         }
 
     @property
     def alarm(self) -> str | None:
-        """The BACKUP alarm if the last run failed or a block has waited too long."""
+        """The BACKUP alarm if the last run failed, or a backup or a check is overdue."""
         status = self.status
         newest = "No backed-up block is known"
         if status.age_s is not None:
@@ -111,21 +123,39 @@ class ContinuousBackup:
                 f"BACKUP: a block has waited {status.lag_s} s for its backup. {newest}. Check that "
                 "the leader has the same backup_repository, and the speed of that storage"
             )
+        since_s = self._unchecked_since_s
+        if since_s is not None and self._clock_s() - since_s > UNCHECKED_S:
+            return (
+                f"BACKUP: the check of {self._location} has been behind for a day, and "
+                f"{self._unchecked_blocks} blocks are unchecked. Use faster storage, or run "
+                "`bitnexus verify --backup-of` daily"
+            )
         return None
 
     async def run(self) -> NoReturn:
         """Start each run when it is due, until cancelled."""
         while True:
-            await self.step(asyncio.get_running_loop().time())
+            await self.step()
             await asyncio.sleep(POLL_S)
 
-    async def step(self, now_s: float) -> None:
-        """Perform a run if one is due at the monotonic time `now_s`."""
-        await self._note_waiting()
-        if not self._is_due(now_s):
+    async def step(self) -> None:
+        """Perform a run if one is due."""
+        self._note_waiting()
+        now_s = self._clock_s()
+        if not self._is_leader():
+            self._appended_s = None  # otherwise frequent elections could postpone every backup
+        may_append = self._is_leader() and (
+            self._appended_s is None
+            or self._last_error is not None
+            or now_s - self._appended_s >= self._config.backup_interval_s
+        )
+        pause_s = self._pause_s(may_append=may_append)
+        if self._started_s is not None and now_s - self._started_s < pause_s:
             return
-        self._started_s, self._has_written = now_s, self._is_leader()
-        error = await self._run_child()
+        self._started_s = now_s
+        if may_append:
+            self._appended_s = now_s
+        error = await self._run_child("write" if may_append else "check")
         if error is not None and error != self._last_error:
             _log.warning("backup_failed", error=error)
         elif error is None and self._last_error is not None:
@@ -133,29 +163,33 @@ class ContinuousBackup:
         self._errors += error is not None
         self._last_error = error
 
-    def _is_due(self, now_s: float) -> bool:
-        if self._started_s is None:
-            return True
-        pause_s: float = self._config.backup_interval_s
+    def _pause_s(self, *, may_append: bool) -> float:
+        """Return the time from the start of the last run to the next run."""
+        interval_s = self._config.backup_interval_s
         if self._last_error is not None:
-            pause_s = min(pause_s, RETRY_S)
-        elif self._applied_index() <= self._index:
-            pause_s = max(pause_s, IDLE_S)
-        elif self._is_leader() and not self._has_written:
-            return True  # otherwise frequent elections could postpone every backup
-        return now_s - self._started_s >= pause_s
+            return min(interval_s, RETRY_S)
+        pause_s = RETRY_S if self._has_due_check else IDLE_S
+        if not self._waiting:
+            return pause_s
+        if self._is_leader():
+            return 0 if may_append else pause_s
+        return min(interval_s, pause_s)
 
-    async def _note_waiting(self) -> None:
-        if self._waiting_since_s is None and self._applied_index() > self._index:
-            try:
-                self._waiting_since_s = (await self._block(self._index + 1)).timestamp_us / 1e6
-            except StorageError:  # the node repairs the block and raises its own alarm
-                self._waiting_since_s = self._wall_s()
+    def _note_waiting(self) -> None:
+        """Record when blocks were applied. Block times are not used, because clocks can step."""
+        applied, now_s, waiting = self._applied_index(), self._clock_s(), self._waiting
+        while waiting and waiting[0][0] <= self._index:
+            waiting.popleft()
+        if applied <= (waiting[-1][0] if waiting else self._index):
+            return
+        # A group spans 1% of the lag, so that a long outage needs little memory.
+        if waiting and now_s - waiting[-1][1] < max(POLL_S, (now_s - waiting[0][1]) / 100):
+            now_s = waiting.pop()[1]
+        waiting.append((applied, now_s))
 
-    async def _run_child(self) -> str | None:
+    async def _run_child(self, mode: str) -> str | None:
         """Perform one run and return its error, or None after a success."""
         program = (sys.executable, "-P", "-m", _PROGRAM, str(self._config.chain_dir))
-        mode = "write" if self._has_written else "check"
         try:
             # Popen uses vfork. uvloop's own fork blocks the loop for 30 ms per 500 MB of memory.
             child = subprocess.Popen(  # noqa: ASYNC220, S603 - see above; the program is our own
@@ -190,14 +224,28 @@ class ContinuousBackup:
         )
         with closing(pipe):
             while line := await asyncio.wait_for(output.readline(), STALL_S):
-                if (progress := _PROGRESS.fullmatch(line)) is None:
+                if progress := _PROGRESS.fullmatch(line):
+                    self._note_end(int(progress[1]), sealed_s=int(progress[2]) / 1e6)
+                elif checked := _CHECKED.fullmatch(line):
+                    self._note_check(*map(int, checked.groups()))
+                else:
                     message = line.decode(errors="replace").strip()
-                    continue
-                self._index = int(progress[1])
-                self._sealed_s = None if self._index < 0 else int(progress[2]) / 1e6
-                self._waiting_since_s = None
-                await self._note_waiting()
         return message
 
-    def _since(self, then_s: float) -> int:
-        return max(0, int(self._wall_s() - then_s))
+    def _note_end(self, index: int, *, sealed_s: float) -> None:
+        if index < self._index:
+            _log.warning("backup_shortened", index=index, previous_index=self._index)
+            self._appended_s = None
+        self._index, self._startup_s = index, None
+        self._sealed_s = None if index < 0 else sealed_s
+        self._note_waiting()
+
+    def _note_check(self, rewritten_blocks: int, unchecked_blocks: int, is_due: int) -> None:
+        if rewritten_blocks:
+            _log.warning("backup_rewritten", blocks=rewritten_blocks)
+        self._rewritten_blocks += rewritten_blocks
+        self._unchecked_blocks, self._has_due_check = unchecked_blocks, bool(is_due)
+        if not unchecked_blocks:
+            self._unchecked_since_s = None
+        elif self._unchecked_since_s is None:
+            self._unchecked_since_s = self._clock_s()

@@ -818,7 +818,6 @@ class Node(AccountMethods):
                 self.config,
                 is_leader=lambda: self._raft.leadership is not None,
                 applied_index=lambda: self.applied_index,
-                block=self._queries.block,
             )
             self._run_task(opened, self._backup.run())
         dsn = self.config.postgres_dsn

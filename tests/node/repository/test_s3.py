@@ -1,11 +1,15 @@
 """Backups to a real S3 server that throttles, fails, pages its listings or forbids overwriting."""
 
 import itertools
+import os
+import re
 from datetime import timedelta
 
 import pytest
 
+from bitnexus.node.repository import repository as repository_module
 from bitnexus.node.repository import s3 as s3_module
+from bitnexus.node.repository.repository import Listing, open_repository, segment_name
 from tests.node.archive_stage import bytes_of
 from tests.node.cli_stage import run
 from tests.node.repository.stage import back_up, restored, try_backup
@@ -77,17 +81,18 @@ def test_an_outage_fails_the_run_and_the_next_run_continues(s3, society, node_at
     assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
 
 
-def test_a_backup_reads_one_page_and_a_restore_reads_all(s3, society, node_at, tmp_path):
+def test_a_backup_lists_one_page_and_a_restore_lists_all(s3, society, node_at, tmp_path):
+    node = node_at(30)
+    back_up(node, s3.location)
+    s3.requests.clear()
+    back_up(node, s3.location)
+    assert ["GET", "GET", "GET", "PUT", "GET", "GET"] == [method for method, _ in s3.requests]
     s3.respond = lambda one: (
         one.forward_unsigned(query="&max-keys=2") if is_listing(one.path) else one.forward()
     )
-    back_up(node_at(29), s3.location)
-    s3.requests.clear()
-    back_up(node_at(30), s3.location)
-    assert ["GET", "GET", "GET", "PUT"] == [method for method, _ in s3.requests]
     s3.requests.clear()
     assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
-    assert sum(is_listing(path) for _, path in s3.requests) >= 4
+    assert sum(is_listing(path) for _, path in s3.requests) >= 3
 
 
 def test_a_bucket_that_forbids_overwriting_and_deleting_works(s3, society, node_at, tmp_path):
@@ -109,6 +114,72 @@ def test_a_server_without_conditional_writes_is_refused(s3, node_at):
         result = try_backup(node, s3.location)
         assert (30, True) == (result.code, "ignores If-None-Match" in result.error)
     assert not any("block-" in path for _, path in s3.requests)
+
+
+def test_a_copy_on_a_server_without_conditional_writes_is_refused(s3, node_at):
+    back_up(node_at(10), s3.location)
+    s3.respond = lambda request: request.forward_unsigned(without=["if-none-match"])
+    result = try_backup(node_at(30), s3.location)
+    assert (30, True) == (result.code, "ignores If-None-Match" in result.error)
+    assert not any("block-11" in path for _, path in s3.requests)
+
+
+@pytest.mark.parametrize("page_names", [4, 1_000])
+def test_an_unsorted_listing_gives_the_same_results(
+    s3, society, node_at, tmp_path, monkeypatch, page_names
+):
+    def list_oldest_first(request):
+        status, headers, body = request.forward()
+        rows = re.findall(rb"<Contents>.*?</Contents>", body) if is_listing(request.path) else []
+        return status, headers, body.replace(b"".join(rows), b"".join(reversed(rows)))
+
+    monkeypatch.setattr(repository_module, "PAGE_NAMES", page_names)
+    s3.respond = list_oldest_first
+    back_up(node_at(20), s3.location)
+    node = node_at(30)
+    assert 10 == back_up(node, s3.location)["new_blocks"]
+    assert segment_name(0) == next(open_repository(s3.location).objects.names("segments"))
+    assert "behind" not in run("verify", "--repository", s3.location, "--backup-of", node).stdout
+    assert bytes_of(society.blocks[:26]) == restored(s3.location, tmp_path / "new", "--until", 25)
+
+
+@pytest.mark.parametrize("is_directory", [True, False])
+def test_a_listing_continues_at_any_block(s3, tmp_path, monkeypatch, is_directory):
+    monkeypatch.setattr(repository_module, "PAGE_NAMES", 2)
+    objects = open_repository(str(tmp_path / "local") if is_directory else s3.location).objects
+    starts = [90_000, 30_001, 30_000, 29_999, 20_005, 10_000, 9_999, 7, 0]
+    for first in starts:
+        objects.create(segment_name(first), b"segment")
+    listing = Listing(objects)
+    assert 30_001 == listing.known_from
+    for through in (*starts, 100_000, 50_000, 20_004, 15_000, 6):
+        assert [first for first in starts if first <= through] == list(listing.starts(through))
+
+
+def test_line_breaks_and_empty_variables_are_ignored(s3, node_at, monkeypatch):
+    for name in ("AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, f"{os.environ[name]}\r\n")
+    for name in ("ENDPOINT_URL_S3", "ENDPOINT", "SESSION_TOKEN", "DEFAULT_REGION", "ALLOW_HTTP"):
+        monkeypatch.setenv(f"AWS_{name}", "")
+    monkeypatch.setenv("AWS_REGION", "\n")
+    assert 2 == back_up(node_at(2), s3.location)["through"]
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ACCESS_KEY_ID", "two\nlines"),
+        ("AWS_SESSION_TOKEN", "two\nlines"),
+        ("AWS_REGION", "two words"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:two"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:99999/two"),
+    ],
+)
+def test_an_invalid_variable_is_named_without_its_value(s3, node_at, monkeypatch, name, value):
+    monkeypatch.setenv(name, value)
+    result = try_backup(node_at(2), s3.location)
+    assert (30, True, False) == (result.code, name in result.error, "two" in result.error)
+    assert [] == s3.requests
 
 
 def test_a_wrong_key_is_reported_without_the_key(s3, node_at, monkeypatch):
