@@ -52,6 +52,12 @@ class FileRequest:
             help="The text encoding, such as cp1252. (default: detect UTF-8, UTF-16 or UTF-32)",
         ),
     ] = None
+    bank_account: Annotated[
+        str | None,
+        file_option(
+            metavar="NUMBER", help="The account to read, if a CAMT, MT940 or OFX file has several."
+        ),
+    ] = None
     decimal: Annotated[
         Literal["comma", "point"] | None, _of_table(help="The decimal mark in amounts like 1.250.")
     ] = None

@@ -8,6 +8,7 @@ code pages, so that the user can specify the right one.
 from __future__ import annotations
 
 import codecs
+import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -30,6 +31,14 @@ _WITHOUT_BOM: Final = {
 }
 """Maps the pattern of zeros in the first four bytes to a UTF-16 encoding. Assumes ASCII text."""
 _LIKELY: Final = ("cp1252", "cp850", "cp1250", "cp1251", "mac-roman", "cp932", "gb18030")
+_JAPANESE: Final = {
+    # Two consecutive kana or common kanji, or a word in half-width katakana.
+    "cp932": rb"(?:[\x82\x83\x88-\x98][\x40-\xfc]){2}|[\xb1-\xbf][\xa6-\xdf]*[\xde\xdf]",
+    # Chinese text is valid EUC-JP too, but has no kana.
+    "euc_jp": rb"(?:[\xa4\xa5][\xa1-\xf6]|\xa1\xbc){2}",
+}
+"""The byte sequences that are typical of Japanese text in each encoding."""
+_SAMPLE_BYTES: Final = 1 << 16
 _SHOWN_READINGS: Final = 4
 _SHOWN_CHARACTERS: Final = 12
 _READ_BYTES: Final = 1 << 20
@@ -126,6 +135,10 @@ class _Decoder:
         where = f"line {line}: byte 0x{data[start]:02x}"
         if self._is_named or self._encoding != UTF_8:
             return TextFileError(f"{where} is not valid {self._encoding}", is_encoding=True)
+        if japanese := _japanese(data[data.rfind(b"\n", 0, start) + 1 :][:_SAMPLE_BYTES]):
+            name, sample = japanese
+            detail = f"{where} is not UTF-8 text. It appears to be Japanese: {sample!r} in {name}"
+            return TextFileError(detail, is_encoding=True)
         around = data[max(0, start - _SHOWN_CHARACTERS) : start + _SHOWN_CHARACTERS]
         around = max(around.splitlines(), key=lambda part: not part.isascii())
         readings = "; ".join(
@@ -133,6 +146,23 @@ class _Decoder:
         )
         detail = f"{where} is not UTF-8 text. The text around it reads {readings}"
         return TextFileError(detail, is_encoding=True)
+
+
+def _japanese(data: bytes) -> tuple[str, str] | None:
+    """Return the encoding and the first words, if `data` is Japanese text."""
+    for name, words in _JAPANESE.items():
+        try:
+            text = codecs.getincrementaldecoder(name)().decode(data)
+        except UnicodeDecodeError:
+            continue
+        foreign = [one for one in text if not one.isascii()]
+        # Text in other encodings mostly decodes to the rare kanji of JIS level 2.
+        rare = sum(
+            one.encode("cp932", "replace") > b"\x98\x72" for one in foreign if one < "\uff00"
+        )
+        if re.search(words, data) and rare <= len(foreign) // 10:
+            return name, text[text.index(foreign[0]) :][:_SHOWN_CHARACTERS].splitlines()[0]
+    return None
 
 
 def _readings(part: bytes) -> dict[str, list[str]]:

@@ -1,11 +1,13 @@
 """Detects the format of an import file and opens it.
 
-A file that starts with `{` or `[`, or has a JSON file name, is JSON. A ZIP archive or a compound
-file is a workbook. Any other file is CSV or TSV.
+A ZIP archive or a compound file is a workbook. CAMT.053, MT940 and OFX are recognized by their
+first tags. A file that starts with `{` or `[`, or has a JSON file name, is JSON. Any other file is
+CSV or TSV.
 """
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -23,6 +25,12 @@ if TYPE_CHECKING:
     from bitnexus.node.imports.tables import Table
 
 _JSON_NAMES: Final = (".json", ".jsonl", ".ndjson")
+_HEAD_BYTES: Final = 8 << 10
+_STATEMENT_FORMATS: Final = {
+    "OFX": r"(?is)\s*(?:OFXHEADER\s*:|(?=<).*<OFX>)",
+    "CAMT.053": r"\s*<(?:\?xml|!DOCTYPE|!--|(?:\w+:)?Document\b)",
+    "MT940": r"(?s)(?:.*(?:[\r\n\x01]|\{4:))?:2[05]:[^\r\n]*[\r\n]+:(?:2[158]C?|60[FM]|NS):",
+}
 
 
 def open_file(
@@ -40,7 +48,14 @@ def open_file(
         return utf8_chunks(stream, options.encoding)
 
     stream.seek(0)
-    if stream.read(4) in {ZIP_SIGNATURE, XLS_SIGNATURE}:
+    start = stream.read(_HEAD_BYTES)
+    if statement_format := _statement_format(start):
+        from bitnexus.node.imports.statements import table  # noqa: PLC0415 - not for JSON
+
+        return table.open_statement(stream, statement_format, options)
+    if options.bank_account is not None:
+        raise TableError("--bank-account applies only to CAMT.053, MT940 and OFX files")
+    if start[:4] in {ZIP_SIGNATURE, XLS_SIGNATURE}:
         return _open_table(stream, None, options)
     head = next(chunks(), b"").lstrip()
     if head[:1] not in b"{[" and not name.lower().endswith(_JSON_NAMES):
@@ -61,6 +76,14 @@ def open_table(stream: BinaryIO, name: str, options: FileOptions) -> Table:
     opened = open_file(stream, name, options, needs_table=True)
     assert not callable(opened), "JSON was rejected"
     return opened
+
+
+def _statement_format(start: bytes) -> str | None:
+    """Return the name of a bank statement format, whatever the encoding of the file is."""
+    if start[:4] in {ZIP_SIGNATURE, XLS_SIGNATURE}:
+        return None
+    text = start.replace(b"\0", b"").decode("ascii", "ignore")
+    return next((name for name, head in _STATEMENT_FORMATS.items() if re.match(head, text)), None)
 
 
 def _open_table(

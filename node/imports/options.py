@@ -51,6 +51,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     debit_values: str | None = None
     unsettled: Literal["skip", "record"] | None = None
     sheet: str | None = None
+    bank_account: str | None = None
     header_row: Annotated[int, msgspec.Meta(ge=0, le=1000)] | None = None
     skip_rows: str | None = None
     keep_rows: str | None = None

@@ -1,0 +1,144 @@
+"""Reads ISO 20022 bank-to-customer statements (CAMT.053) of any schema version."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NoReturn
+from xml.etree.ElementTree import Element, TreeBuilder
+from xml.parsers import expat
+
+from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.statements.model import (
+    BankEntry,
+    BankStatement,
+    parse_amount,
+    parse_day,
+    usable_id,
+)
+
+if TYPE_CHECKING:
+    from decimal import Decimal
+
+_NOT_BOOKED: Final = frozenset({"PDNG", "INFO", "FUTR"})
+
+
+def read_camt(text: str) -> list[BankStatement]:
+    """Return the statements of an XML document. Raises TableError."""
+    return _Reader().read(text)
+
+
+class _Reader:
+    """Converts each entry as soon as it ends, so that the tree of a large file stays small."""
+
+    def __init__(self) -> None:
+        self._tree = TreeBuilder()
+        self._statements: list[BankStatement] = []
+        self._entries: list[BankEntry] = []
+        self._pending: list[str] = []
+        self._currencies: set[str] = set()
+
+    def read(self, text: str) -> list[BankStatement]:
+        parser = expat.ParserCreate(namespace_separator=" ")
+        parser.buffer_text = True
+        parser.StartDoctypeDeclHandler = _refuse_doctype
+        parser.StartElementHandler = lambda name, values: self._tree.start(_local(name), values)
+        parser.EndElementHandler = self._end
+        parser.CharacterDataHandler = self._tree.data
+        try:
+            parser.Parse(text.lstrip(), True)  # noqa: FBT003 - positional only
+        except expat.ExpatError as error:
+            raise TableError(f"the file is not well-formed XML: {error}") from error
+        except TableError as error:
+            raise TableError(f"line {parser.CurrentLineNumber}: {error}") from error
+        if not self._statements:
+            root = self._tree.close()
+            name = next((one for one in root if root.tag == "Document"), root).tag
+            raise TableError(
+                f"the file is XML with the element <{name:.50}>, but has no CAMT.053 statement "
+                "(<BkToCstmrStmt> with <Stmt>). Download the account statement as CAMT.053"
+            )
+        return self._statements
+
+    def _end(self, name: str) -> None:
+        element = self._tree.end(_local(name))
+        if element.tag == "Ntry":
+            self._add_entry(element)
+            element.clear()
+        elif element.tag == "Stmt":
+            self._statements.append(self._statement(element))
+            self._entries, self._pending, self._currencies = [], [], set()
+            element.clear()
+
+    def _add_entry(self, entry: Element) -> None:
+        status, amount = _text(entry, "Sts/Cd", "Sts/Prtry", "Sts"), _signed(entry)
+        if status in _NOT_BOOKED:
+            self._pending.append(f"{amount:f} with the status {status}")
+            return
+        if status != "BOOK":
+            raise TableError(f"the entry's status <Sts> is {status[:50]!r}. Expected BOOK or PDNG")
+        self._currencies.add(_currency(entry))
+        # A batch is one entry of the account. Its details describe the individual payments.
+        details = entry.findall("NtryDtls/TxDtls")
+        single = details[0] if len(details) == 1 else Element("")
+        is_reversal = _text(entry, "RvslInd") in {"true", "1"}
+        party = "RltdPties/Cdtr" if (amount < 0) != is_reversal else "RltdPties/Dbtr"
+        day = _text(entry, "BookgDt/Dt", "BookgDt/DtTm", "ValDt/Dt", "ValDt/DtTm")
+        remittance = " ".join(one.text or "" for one in single.iterfind("RmtInf/Ustrd")).strip()
+        self._entries.append(
+            BankEntry(
+                parse_day(day, "the booking date <BookgDt>"),
+                amount,
+                # NtryRef is not used, because many banks number the entries of each file from 1.
+                usable_id(_text(entry, "AcctSvcrRef") or _text(single, "Refs/AcctSvcrRef")),
+                remittance or _text(entry, "AddtlNtryInf") or _text(single, "AddtlTxInf"),
+                usable_id(_text(single, "RmtInf/Strd/CdtrRefInf/Ref", "Refs/EndToEndId")),
+                _text(single, f"{party}/Nm", f"{party}/Pty/Nm"),
+                _text(single, f"{party}Acct/Id/IBAN", f"{party}Acct/Id/Othr/Id"),
+            )
+        )
+
+    def _statement(self, statement: Element) -> BankStatement:
+        balances: dict[str, list[Decimal]] = {}
+        for balance in statement.iterfind("Bal"):
+            code = _text(balance, "Tp/CdOrPrtry/Cd", "Tp/Cd")
+            if code in {"OPBD", "PRCD", "CLBD"}:
+                balances.setdefault(code, []).append(_signed(balance))
+                self._currencies.add(_currency(balance))
+        currencies = (self._currencies - {""}) or {_text(statement, "Acct/Ccy")}
+        if len(currencies) > 1:
+            raise TableError(f"the statement mixes the currencies {', '.join(sorted(currencies))}")
+        openings = balances.get("OPBD") or balances.get("PRCD")
+        return BankStatement(
+            _text(statement, "Acct/Id/IBAN", "Acct/Id/Othr/Id"),
+            currencies.pop(),
+            self._entries,
+            openings[0] if openings else None,
+            balances["CLBD"][-1] if "CLBD" in balances else None,
+            tuple(self._pending),
+        )
+
+
+def _refuse_doctype(*_: object) -> NoReturn:
+    raise TableError("the file has a DOCTYPE, which can declare XML entities and is not allowed")
+
+
+def _local(name: str) -> str:
+    return name.rpartition(" ")[2]
+
+
+def _text(element: Element, *paths: str) -> str:
+    """Return the first text at one of the paths that is not blank."""
+    return next(filter(None, (element.findtext(path, "").strip() for path in paths)), "")
+
+
+def _signed(element: Element) -> Decimal:
+    """Return the amount of an entry or a balance. A reversal states its own direction too."""
+    amount, side = parse_amount(_text(element, "Amt"), "<Amt>"), _text(element, "CdtDbtInd")
+    if side not in {"CRDT", "DBIT"}:
+        raise TableError(f"<CdtDbtInd> is {side[:50]!r}. Expected CRDT or DBIT")
+    if amount < 0:
+        raise TableError(f"<Amt> {amount:f} is negative, but only <CdtDbtInd> may state the sign")
+    return amount.copy_negate() if side == "DBIT" and amount else amount
+
+
+def _currency(element: Element) -> str:
+    return next((one.get("Ccy", "") for one in element.iterfind("Amt")), "")

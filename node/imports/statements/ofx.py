@@ -1,0 +1,170 @@
+"""Reads the bank and credit card statements of OFX 1 (SGML) and OFX 2 (XML) files.
+
+One parser reads both, because banks also omit end tags in files that claim to be XML.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+from xml.etree.ElementTree import Element
+
+from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.statements.model import (
+    BankEntry,
+    BankStatement,
+    parse_amount,
+    parse_day,
+    usable_id,
+)
+
+if TYPE_CHECKING:
+    from decimal import Decimal
+
+_TOKEN: Final = re.compile(
+    r"<!\[CDATA\[(?P<data>.*?)(?:\]\]>|\Z)|<!--.*?(?:-->|\Z)|<(?P<declaration>![A-Za-z])"
+    r"|<(?P<end>/?)(?P<tag>[A-Za-z][\w.]{0,63})\s*(?P<empty>/?)>|(?P<text>.[^<]*)",
+    re.DOTALL,
+)
+_CHARACTER: Final = re.compile(r"&(?:amp|lt|gt|quot|apos|nbsp|#[0-9]{1,7}|#x[0-9a-fA-F]{1,6});")
+_DEBIT_TYPES: Final = frozenset({"DEBIT", "CHECK", "PAYMENT", "POS", "ATM", "FEE", "SRVCHG"})
+
+
+def read_ofx(text: str, unsigned: str | None) -> list[BankStatement]:
+    """Return the statements of a file. `unsigned` is the option --unsigned. Raises TableError."""
+    root = _parse(text)
+    if root.find(".//INVSTMTRS") is not None:
+        raise TableError("the file is an OFX investment statement, which cannot be imported")
+    found = [one for one in root.iter() if one.tag in {"STMTRS", "CCSTMTRS"}]
+    if not found:
+        message = _text(root, ".//STATUS/MESSAGE")
+        cause = f". The bank's message is {message[:200]!r}" if message else ""
+        raise TableError(f"the OFX file has no bank or credit card statement{cause}")
+    listed = sum(len(one.findall("BANKTRANLIST/STMTTRN/TRNAMT")) for one in found)
+    if listed != len(root.findall(".//TRNAMT")) - len(root.findall(".//STMTTRNP/TRNAMT")):
+        raise TableError("an amount is outside <BANKTRANLIST><STMTTRN>, or an end tag is missing")
+    return [_statement(one, unsigned) for one in found]
+
+
+def _parse(text: str) -> Element:
+    """Build the element tree. An element without an end tag has text but no children."""
+    stack, is_open = [Element("")], Counter[str]()
+    parts: list[str] = []
+    for token in _TOKEN.finditer(text):
+        if token["declaration"]:
+            raise TableError(
+                "the file has a DOCTYPE or declares XML entities, which is not allowed"
+            )
+        if token["tag"] is None:
+            plain = _CHARACTER.sub(lambda one: html.unescape(one[0]), token["text"] or "")
+            parts.append(token["data"] or plain)
+            continue
+        if stack[-1].text is None:
+            stack[-1].text = "".join(parts).strip()
+        parts, tag = [], token["tag"].upper()
+        if not token["end"] and not token["empty"]:
+            stack.append(Element(tag))
+            is_open[tag] += 1
+        elif token["end"] and is_open[tag]:
+            children = []
+            while stack[-1].tag != tag:
+                children.append(stack.pop())
+            is_open.subtract([tag, *(one.tag for one in children)])
+            # A closed element stays on the stack until its parent ends. The slash marks it.
+            stack[-1].extend(_closed(one) for one in reversed(children))
+            stack[-1].tag = f"/{tag}"
+    if is_open["OFX"] or not any(one.tag == "/OFX" for one in stack):
+        raise TableError("the file ends before </OFX>. Download it again")
+    stack[0].extend(map(_closed, stack[1:]))
+    return stack[0]
+
+
+def _closed(element: Element) -> Element:
+    element.tag = element.tag.removeprefix("/")
+    return element
+
+
+def _statement(statement: Element, unsigned: str | None) -> BankStatement:
+    currency = _text(statement, "CURDEF").upper()
+    listed = statement.findall("BANKTRANLIST/STMTTRN")
+    booked = [one for one in listed if _type(one) != "HOLD"]
+    pending = [one for one in listed if _type(one) == "HOLD"] + statement.findall(".//STMTTRNP")
+    entries = [_entry(one, currency) for one in booked]
+    entries = _with_signs(entries, [_type(one) for one in booked], unsigned)
+    closing, warning = _closing(statement, entries)
+    return BankStatement(
+        _text(statement, "*/ACCTID"),
+        currency,
+        entries,
+        closing=closing,
+        pending=tuple(f"{_text(one, 'TRNAMT')} {_text(one, 'NAME')}".strip() for one in pending),
+        warning=warning,
+    )
+
+
+def _entry(entry: Element, currency: str) -> BankEntry:
+    identifier = _text(entry, "FITID")
+    where = f"transaction {identifier[:50]!r}:"
+    if _text(entry, "CORRECTFITID"):
+        raise TableError(f"{where} corrections of earlier transactions cannot be imported")
+    # With ORIGCURRENCY, the amount is already converted. With CURRENCY, it is not.
+    if (own := _text(entry, "CURRENCY/CURSYM").upper()) not in {"", currency}:
+        raise TableError(f"{where} the amount is in {own:.20}, but the account is in {currency}")
+    name = _text(entry, "NAME") or _text(entry, "PAYEE/NAME")
+    return BankEntry(
+        parse_day(_text(entry, "DTPOSTED"), f"{where} <DTPOSTED>"),
+        parse_amount(_text(entry, "TRNAMT"), f"{where} <TRNAMT>"),
+        usable_id(identifier),
+        " ".join(filter(None, dict.fromkeys([name, _text(entry, "MEMO")]))),
+        usable_id(_text(entry, "CHECKNUM")) or usable_id(_text(entry, "REFNUM")),
+        name,
+        _text(entry, "*/ACCTID"),
+    )
+
+
+def _with_signs(
+    entries: list[BankEntry], types: list[str], unsigned: str | None
+) -> list[BankEntry]:
+    """Check the signs against the types, because some banks write debits without a sign."""
+    pairs = list(zip(entries, types, strict=True))
+    if unsigned == "debit":
+        signs = dict.fromkeys(_DEBIT_TYPES, -1) | {"CREDIT": 1}
+        return [
+            one._replace(amount=one.amount.copy_sign(signs[kind])) if kind in signs else one
+            for one, kind in pairs
+        ]
+    # In a file with signs, a positive amount of another debit type is a refund.
+    doubted = {"DEBIT"} if any(one.amount < 0 for one in entries) else _DEBIT_TYPES
+    for one, kind in pairs if unsigned is None else ():
+        if kind in doubted and one.amount > 0:
+            raise TableError(
+                f"transaction {one.entry_id[:50]!r} has the type {kind}, but the positive amount "
+                f"{one.amount:f}. Pass `--unsigned debit` to take the direction from the types, or "
+                "`--unsigned credit` if positive amounts are money in"
+            )
+    return entries
+
+
+def _closing(statement: Element, entries: list[BankEntry]) -> tuple[Decimal | None, str | None]:
+    """Return the balance after the last entry, or a warning if it belongs to another day."""
+    amount, time = _text(statement, "LEDGERBAL/BALAMT"), _text(statement, "LEDGERBAL/DTASOF")
+    if not amount or not entries:
+        return None, None
+    day, last = time.replace("-", "")[:8], max(one.day for one in entries).replace("-", "")
+    end = _text(statement, "BANKTRANLIST/DTEND").replace("-", "")[:8]
+    if last <= day <= max(end, last):
+        return parse_amount(amount, "<BALAMT>"), None
+    return None, (
+        f"the file's balance {amount:.50} is dated {day!r}, but its transactions end on "
+        f"{max(end, last)!r}, so that balance is not used."
+    )
+
+
+def _type(entry: Element) -> str:
+    return _text(entry, "TRNTYPE").upper()
+
+
+def _text(element: Element, path: str) -> str:
+    return element.findtext(path, "").strip()

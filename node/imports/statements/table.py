@@ -1,0 +1,208 @@
+"""Presents the statements of one account as a table."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from decimal import Decimal
+from functools import reduce
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES, MAX_REFERENCE_BYTES
+from bitnexus.node.amounts import EXACT
+from bitnexus.node.files.text import TextFileError, decode_text
+from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.options import CONSTANT, NO_COLUMN
+from bitnexus.node.imports.rows import NumberCell
+from bitnexus.node.imports.statements.camt import read_camt
+from bitnexus.node.imports.statements.ofx import read_ofx
+from bitnexus.node.imports.tables import Record, Skipped, Table
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import BinaryIO
+
+    from bitnexus.node.imports.entries import Fault
+    from bitnexus.node.imports.options import FileOptions
+    from bitnexus.node.imports.rows import Row
+    from bitnexus.node.imports.statements.model import BankEntry, BankStatement
+
+MAX_FILE_BYTES: Final = 64 << 20
+_DECLARED: Final = re.compile(rb"""<\?xml[^>]*encoding=["']([\w-]+)|CHARSET: *([\w-]+)""")
+_DETAILS: Final = ("memo", "reference", "entry_id", "counterparty", "counterparty_account")
+_HEADER: Final = ["date", "amount", "balance", *_DETAILS]
+_ACCEPTED_OPTIONS: Final = frozenset(
+    {"user", "kind", "account", "counter_account", "bank_account", "source", "encoding"}
+    | {"currency", "balance", "unsettled", "skip_rows", "id_from"}
+)
+
+
+def open_statement(stream: BinaryIO, name: str, options: FileOptions) -> Table:
+    """Read a file in the format `name`. Raises TableError or TextFileError."""
+    accepted = _ACCEPTED_OPTIONS | ({"unsigned"} if name == "OFX" else set())
+    given = [one for one in options.__struct_fields__ if getattr(options, one) is not None]
+    if flags := [options.flag(one) for one in given if one not in accepted]:
+        raise TableError(f"the file is {name}, which defines its fields. Omit {', '.join(flags)}")
+    if options.unsettled == "record":
+        raise TableError(f"pending entries of {name} files are never booked. Omit --unsettled")
+    if not (options.user and options.kind) or (options.user, options.kind) == ("to", "from"):
+        raise TableError(
+            f"the file is a bank statement ({name}). Pass `--account NAME --counter-account NAME` "
+            "to `bitnexus import`, or `--user =NAME --kind =KIND` to `bitnexus submit`"
+        )
+    text = _decode(stream, options.encoding)
+    if name == "MT940":
+        from bitnexus.node.imports.statements.swift import read_mt940  # noqa: PLC0415 - slow
+
+        statements = read_mt940(text)
+    else:
+        statements = read_ofx(text, options.unsigned) if name == "OFX" else read_camt(text)
+    return StatementTable(name, _of_one_account(statements, options.bank_account), options)
+
+
+class StatementTable(Table):
+    """The booked entries of one bank account. Rows are numbered from 1 in booking order."""
+
+    def __init__(self, name: str, statements: list[BankStatement], options: FileOptions) -> None:
+        """Raises TableError if the entries contradict the balances."""
+        statements = sorted(statements, key=lambda one: _period(one.entries))
+        self._format, self._statements = name, statements
+        entries = [one for part in statements for one in _oldest_first(part.entries)]
+        self._entries = sorted(entries, key=lambda one: one.day)
+        self._opening = None if options.balance == NO_COLUMN else _checked_opening(statements)
+        currency = statements[0].currency and CONSTANT + statements[0].currency
+        if currency and (options.currency or currency).upper() != currency:
+            raise TableError(f"the statement is in {currency[1:]}. Omit --currency")
+        fixed = msgspec.structs.replace(
+            options,
+            **{role: role for role in ("date", "amount", "memo", "reference")},
+            **dict.fromkeys(("sign", "status"), NO_COLUMN),
+            balance=NO_COLUMN if self._opening is None else "balance",
+            currency=currency or options.currency or NO_COLUMN,
+            decimal="point",
+            unsigned="credit",
+            keep_rows=f"1-{len(entries) + 1}",  # a payee can be named like a total
+        )
+        super().__init__(self._entry_rows, fixed)
+
+    def describe(self) -> list[tuple[str, str]]:
+        """Return the format, the bank account and the ledger's accounts, for the preview."""
+        own = {self.options.flag(role)[2:] for role in ("user", "kind")}
+        roles = [pair for pair in super().describe() if pair[0] in own]
+        return [("format", self._format), ("bank-account", _label(self._statements[0])), *roles]
+
+    def read(self) -> Iterator[Record | Skipped | Fault]:
+        """Yield the booked entries, and then the pending entries as skipped rows."""
+        for outcome in super().read():
+            if isinstance(outcome, Record):
+                entry = self._entries[outcome.row - 1]
+                # The bank's id replaces the text, which can change between downloads. The date
+                # and the amount still count, because some banks reuse their ids.
+                cells = [f"id {entry.entry_id}"] if entry.entry_id else list(entry[3:])
+                payload = {key: value for key, value in outcome.payload.items() if value}
+                yield outcome._replace(cells=cells, payload=payload)
+            else:
+                yield outcome
+        pending = (text for one in self._statements for text in one.pending)
+        for row, text in enumerate(pending, len(self._entries) + 1):
+            yield Skipped(row, f"not booked yet: {text:.100}")
+        self.warnings += [one.warning for one in self._statements if one.warning]
+
+    def _entry_rows(self) -> Iterator[Row]:
+        yield 0, _HEADER
+        balance = self._opening
+        for row, entry in enumerate(self._entries, 1):
+            balance = None if balance is None else EXACT.add(balance, entry.amount)
+            numbers = (NumberCell("" if n is None else f"{n:f}") for n in (entry.amount, balance))
+            details = (_cut(getattr(entry, name), name) for name in _DETAILS)
+            yield row, [entry.day, *numbers, *details]
+
+
+def _decode(stream: BinaryIO, encoding: str | None) -> str:
+    """Decode a file. Its declared encoding is a fallback, because UTF-8 is often mislabeled."""
+    stream.seek(0)
+    data = stream.read(MAX_FILE_BYTES + 1)
+    if len(data) > MAX_FILE_BYTES:
+        raise TableError(
+            f"the statement is larger than {MAX_FILE_BYTES >> 20} MiB. Download shorter periods"
+        )
+    try:
+        return decode_text(data, encoding)
+    except TextFileError as error:
+        if encoding is not None or (found := _DECLARED.search(data[:1024])) is None:
+            raise
+        try:
+            declared = codecs.lookup((found[1] or found[2]).decode()).name
+            return decode_text(data, "cp932" if declared == "shift_jis" else declared)
+        except (LookupError, TextFileError):
+            raise error from None
+
+
+def _of_one_account(statements: list[BankStatement], wanted: str | None) -> list[BankStatement]:
+    def matches(one: BankStatement) -> bool:
+        return wanted is None or _compact(wanted) in {_compact(one.account), _compact(_label(one))}
+
+    chosen = list(filter(matches, statements))
+    if len({_label(one) for one in chosen}) != 1:
+        labels = list(dict.fromkeys(map(_label, statements)))
+        choices = " or ".join(f"`--bank-account {label!r}`" for label in labels[:20])
+        cause = "several bank accounts" if chosen else f"no bank account {wanted!r}"
+        raise TableError(f"the file has {cause}. Pass {choices}")
+    return chosen
+
+
+def _label(statement: BankStatement) -> str:
+    return f"{statement.account:.50} {statement.currency:.16}".strip()
+
+
+def _compact(label: str) -> str:
+    return label.replace(" ", "").upper()
+
+
+def _period(entries: list[BankEntry]) -> tuple[str, str]:
+    days = [one.day for one in entries] or [""]
+    return min(days), max(days)
+
+
+def _oldest_first(entries: list[BankEntry]) -> list[BankEntry]:
+    return entries[::-1] if entries and entries[0].day > entries[-1].day else entries
+
+
+def _checked_opening(statements: list[BankStatement]) -> Decimal | None:
+    """Check each statement, and that it continues the previous one. Return the opening balance."""
+    ends: list[tuple[Decimal, Decimal, str]] = []
+    before: Decimal | None = None
+    for one in statements:
+        total = reduce(EXACT.add, (entry.amount for entry in one.entries), Decimal(0))
+        opening = one.opening
+        if opening is None:
+            opening = before if one.closing is None else EXACT.subtract(one.closing, total)
+        if opening is None:
+            if one.entries:
+                return None
+            continue
+        closing = EXACT.add(opening, total)
+        if one.closing not in {None, closing}:
+            raise TableError(
+                f"the statement opens with {opening:f} and its entries add up to {total:f}, which "
+                f"gives {closing:f}, but it closes with {one.closing:f}. Download it again"
+            )
+        if one.entries:
+            ends.append((opening, closing, _period(one.entries)[0]))
+            before = closing
+    for (_, closing, _), (opening, _, day) in pairwise(ends):
+        if closing != opening:
+            raise TableError(
+                f"the statement with entries from {day} opens with {opening:f}, but the previous "
+                f"statement closes with {closing:f}. A statement is missing or repeated"
+            )
+    return ends[0][0] if ends else None
+
+
+def _cut(text: str, name: str) -> str:
+    """Return a text on one line, shortened to fit a field of a transfer."""
+    limit = MAX_REFERENCE_BYTES if name == "reference" else MAX_MEMO_BYTES
+    return " ".join(text.split()).encode()[:limit].decode(errors="ignore")
