@@ -158,10 +158,7 @@ _SQUARE = bytes.maketrans(b"{}", b"[]")
 
 
 def _is_valid_json(decoded: object, *, has_suspects: bool) -> bool:
-    """Return True if a payload survives a JSON round trip, has no NUL and is not too deep.
-
-    False is inconclusive, for example for a string that contains the escape sequence of NUL.
-    """
+    """Return True if a payload survives a JSON round trip, has no NUL and is not too deep."""
     try:
         text = msgspec.json.encode(decoded)
         # JSON turns bytes into strings and non-finite floats into null.
@@ -169,7 +166,7 @@ def _is_valid_json(decoded: object, *, has_suspects: bool) -> bool:
             return False
     except (*_ENCODE_ERRORS, *DECODE_ERRORS):
         return False
-    if _NUL_ESCAPE in text:
+    if _NUL_ESCAPE in text.replace(b"\\\\", b""):  # an escaped backslash starts no escape
         return False
     brackets = _STRINGS.sub(b"", text).translate(_SQUARE, _NO_BRACKETS)
     for _ in range(MAX_PAYLOAD_DEPTH):

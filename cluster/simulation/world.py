@@ -28,7 +28,7 @@ from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.record import Trace
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
-from bitnexus.node.member.books import CACHED_ACCOUNTS, READS_PER_PUMP
+from bitnexus.node.member.books import CACHED_ACCOUNTS, READ_US, WORK_PER_PUMP_US
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
 from bitnexus.storage.errors import StorageError
@@ -118,11 +118,11 @@ class World:
         self.limits = scenario.stream("world").choice(choices)
         # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
         random = scenario.stream("books")
-        cached, reads = (
+        cached, work_us = (
             random.choice((CACHED_ACCOUNTS, 4, 0)),
-            random.choice((READS_PER_PUMP, 3, 1)),
+            random.choice((WORK_PER_PUMP_US, 3 * READ_US, READ_US)),
         )
-        self._books_limits, self._books_random = (cached, reads), random
+        self._books_limits, self._books_random = (cached, work_us), random
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
         sites = self._make_machines()
@@ -209,9 +209,9 @@ class World:
 
         Random damage would rarely hit a block that is read for a decision.
         """
-        books, random = machine.running.books.applied, self._books_random
-        books.max_cached, books.reads_per_pump = self._books_limits
-        machine.running.books.signatures.per_slice = self._signatures_per_slice
+        books, random = machine.running.books, self._books_random
+        books.applied.max_cached, books.work_per_pump_us = self._books_limits
+        books.signatures.per_slice = self._signatures_per_slice
         is_healed = self.queue.now_us >= self.scenario.seconds * MICROS_PER_SECOND
         if self.scenario.rates().get(SimulatedFault.CORRUPT_READ) and not is_healed:
             subject = ACCOUNT + random.choice(list(ACCOUNTS))

@@ -3,12 +3,15 @@
 The leader, followers, catch-up and `verify` all run `BlockState.decide`, so they can disagree only
 if their states differ. Records without a condition or a signature come first in a block. Their
 positions therefore equal their positions in the lists that programs for format 1 read.
+
+Both sides have a budget of work (`work.py`). When it is spent, a leader ends its block, and a
+follower pauses and later continues at the same transaction.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import cached_property, partial
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.fast_path import accept_transfers, remaining
@@ -36,6 +39,13 @@ from bitnexus.consensus.accounts.results import (
 )
 from bitnexus.consensus.accounts.rules import Declined, decide
 from bitnexus.consensus.accounts.table import AccountTable
+from bitnexus.consensus.accounts.work import (
+    SIMPLE_TRANSFER_US,
+    Budget,
+    BudgetSpentError,
+    accounts_named,
+    work_us,
+)
 from bitnexus.consensus.block import (
     MAX_BLOCK_BYTES,
     MAX_BLOCK_TRANSACTIONS,
@@ -58,7 +68,7 @@ from bitnexus.consensus.transaction import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import Decision, Result
@@ -85,6 +95,8 @@ class BlockChanges:
         self.status_changes: dict[bytes, StatusChange] = {}
         self.declined = 0
         """The number of declines. The fast path only accepts, so it need not count."""
+        self.is_simple = True
+        """False if any decision has not taken the fast path."""
 
     @classmethod
     def of(cls, block: Block) -> BlockChanges:
@@ -122,6 +134,7 @@ class BlockChanges:
         """Append the encoded decision `raw`, which records `operation` and `results`."""
         self.decisions[operation.id] = raw
         self.declined += not is_accepted
+        self.is_simple = False
         for result, part in zip(results, decode_stored(raw).parts[1:], strict=True):
             if isinstance(result, AccountState):
                 self.states.put(result.name, part[SALT_BYTES:])
@@ -135,15 +148,21 @@ class BlockState:
     """The books in the middle of a block: the state `before` it, plus its changes so far."""
 
     def __init__(
-        self, before: Books, records: Sequence[bytes], timestamp_us: int, cache: Cache | None = None
+        self,
+        before: Books,
+        records: Sequence[bytes],
+        timestamp_us: int,
+        budget: Budget | None = None,
     ) -> None:
-        """A `cache` of the accounts in `before` enables the fast path for simple transfers."""
+        """Each decision spends some of the `budget`, which is unlimited by default."""
         self.changes = BlockChanges(records)
+        self.budget = budget or Budget()
         self.free_bytes = 0
         """The space that is left for new decisions."""
-        self._cache = cache
         self._before = before
         self._timestamp_us = timestamp_us
+        self._accounts = 0
+        """The number of accounts that the current operation and its original involve."""
 
     def account(self, name: str) -> AccountState | None:
         """See `Books.account`."""
@@ -153,7 +172,10 @@ class BlockState:
     def decision(self, operation_id: bytes) -> Decision | None:
         """See `Books.decision`."""
         raw = self.changes.decisions.get(operation_id)
-        return self._before.decision(operation_id) if raw is None else decode_decision(raw)
+        original = self._before.decision(operation_id) if raw is None else decode_decision(raw)
+        if original is not None:
+            self._accounts += max(accounts_named(original.operation), len(original.results))
+        return original
 
     def status_change(self, transfer_id: bytes) -> StatusChange | None:
         """See `Books.status_change`."""
@@ -165,23 +187,153 @@ class BlockState:
         return self.changes.last_records.get(user_id) or self._before.last_record(user_id)
 
     def decide(self, operation: Operation) -> tuple[str, Sequence[Result]]:
-        """Return the verdict and the results of the next operation, without adding them."""
-        try:
-            return ACCEPTED, decide(operation, self, self._timestamp_us)
-        except Declined as declined:
-            return declined.reason.value, [declined.facts]
+        """Return the verdict and the results of the next operation, without adding them.
 
-    def add_simple(self, run: Sequence[bytes], salts: Iterator[bytes] | None = None) -> int:
-        """Add the leading transfers that `fast_path.accept_transfers` accepts, and count them."""
-        if self._cache is None:
+        Only a finished operation spends the budget, so an operation of any size can finish.
+        """
+        self._accounts = accounts_named(operation)
+        try:
+            verdict, results = ACCEPTED, decide(operation, self, self._timestamp_us)
+        except Declined as declined:
+            verdict, results = declined.reason.value, [declined.facts]
+        self.budget.left_us -= work_us(operation, self._accounts)
+        return verdict, results
+
+    def add_simple(
+        self, run: Sequence[bytes], cache: Cache | None, salts: Iterator[bytes] | None = None
+    ) -> int:
+        """Add the leading transfers that `fast_path.accept_transfers` accepts, and count them.
+
+        Without a `cache` of the accounts before the block, the fast path is not used.
+        """
+        if cache is None or self.budget.is_spent:
             return 0
-        tables = self.changes.states, *self._cache
+        tables = self.changes.states, *cache
         decisions = accept_transfers(
             run, tables, self._before.account, salts=salts, free_bytes=self.free_bytes
         )
         self.changes.decisions.update(zip(transaction_ids(decisions), decisions, strict=True))
         self.free_bytes -= sum(map(len, decisions)) + len(decisions) * TRANSACTION_OVERHEAD_BYTES
+        self.budget.left_us -= len(decisions) * SIMPLE_TRANSFER_US
         return len(decisions)
+
+
+class BlockBuilder:
+    """Decides the leader's next block: its plain records, then expiries, then operations.
+
+    If the budget ends before the block's first operation is decided, the methods raise
+    BudgetSpentError. Otherwise the block ends with the operations that were decided.
+    """
+
+    def __init__(
+        self,
+        requests: Sequence[bytes],
+        before: Books,
+        *,
+        timestamp_us: int,
+        salts: Iterator[bytes],
+        budget: Budget | None = None,
+    ) -> None:
+        """`requests` are valid plain records and operations with unused ids, oldest first.
+
+        `salts` yields unpredictable 16-byte values.
+        """
+        records, self._operations = _split(requests)
+        self._state = state = BlockState(before, records, timestamp_us, budget)
+        state.free_bytes = MAX_BLOCK_BYTES - sum(map(len, records))
+        state.free_bytes -= (len(records) + 1) * TRANSACTION_OVERHEAD_BYTES
+        self.budget = state.budget
+        self.expiries = 0
+        """The number of expiries in the block."""
+        self._salts = salts
+        self._has_advanced = False
+
+    def expire(self, hold_id: bytes) -> bool:
+        """Expire a due hold, unless it has ended. Return False if the block has no space for it."""
+        return self._add(_expiry(hold_id, operation_id=next(self._salts)), decode_operation)
+
+    def finish(
+        self,
+        cache: Cache | None = None,
+        check: Callable[[bytes], Operation | None] = decode_operation,
+    ) -> BlockChanges:
+        """Add as many operations as fit, and never an operation without the operations before it.
+
+        `check` decodes each operation that does not take the fast path, or returns None to omit it.
+        """
+        take = partial(self._state.add_simple, cache=cache, salts=self._salts)
+        for _, request in remaining(self._operations, take):
+            if not self._add(request, check):
+                break
+        return self._state.changes
+
+    def _add(self, request: bytes, check: Callable[[bytes], Operation | None]) -> bool:
+        """Decide one operation. Return False if the block must end before it."""
+        state = self._state
+        try:
+            self.budget.require()
+            operation = check(request)
+            decided = None if operation is None else state.decide(operation)
+        except BudgetSpentError:
+            if self._has_advanced or state.changes.decisions:
+                return False
+            raise
+        self._has_advanced = True
+        if operation is None or decided is None:
+            return True
+        verdict, results = decided
+        is_accepted, is_expiry = verdict == ACCEPTED, isinstance(operation.terms, Expire)
+        if is_expiry and not is_accepted:
+            return True
+        parts = [next(self._salts) + data for data in (request, *map(encode_result, results))]
+        raw = ENCODER.encode((operation.id, verdict, parts))
+        if len(raw) + TRANSACTION_OVERHEAD_BYTES > state.free_bytes:
+            return False
+        state.free_bytes -= len(raw) + TRANSACTION_OVERHEAD_BYTES
+        state.changes.add(raw, operation, results, is_accepted=is_accepted)
+        self.expiries += is_expiry
+        return True
+
+
+class DecisionCheck:
+    """Decides a sealed block again. The caller verifies the signatures and that no id is reused."""
+
+    def __init__(
+        self, block: Block, before: Books, *, chain_format: int, budget: Budget | None = None
+    ) -> None:
+        """`chain_format` is the format in effect before the block. Raises InvalidBlockError."""
+        self.block = block
+        self._position = count_plain(block.transactions)
+        records = block.transactions[: self._position]
+        if records and not _are_records(records):
+            detail = (
+                "a transaction is neither a plain record nor a decision after the plain records"
+            )
+            raise InvalidBlockError(Rule.DECISION, detail)
+        if len(records) < len(block.transactions) and chain_format < ACCOUNTS_FORMAT:
+            raise InvalidBlockError(Rule.DECISION, f"chain format {chain_format} has no decisions")
+        self._state = BlockState(before, records, block.timestamp_us, budget)
+
+    def run(self, cache: Cache | None = None) -> BlockChanges:
+        """Return the block's changes. Raises InvalidBlockError if a decision differs.
+
+        After BudgetSpentError or an error of the books, another call continues the check.
+        """
+
+        def take(run: Sequence[bytes]) -> int:
+            taken = self._state.add_simple(run, cache)
+            self._position += taken
+            return taken
+
+        for _, raw in remaining(self.block.transactions[self._position :], take):
+            self._state.budget.require()
+            try:
+                _check_decision(raw, self._state)
+            except InvalidTransactionError as error:
+                detail = f"transaction {self._position}: {error}"
+                raise InvalidBlockError(Rule.DECISION, detail) from None
+            self._position += 1
+        return self._state.changes
 
 
 def decide_block(
@@ -192,61 +344,19 @@ def decide_block(
     due_holds: Sequence[bytes],
     salts: Iterator[bytes],
     cache: Cache | None = None,
-    max_slow: int = MAX_BLOCK_TRANSACTIONS,
 ) -> BlockChanges:
-    """Decide the leader's next block, which holds the `records` and then the `decisions` returned.
-
-    `requests` are valid plain records and operations with unused ids, oldest first. The block takes
-    as many as fit, and never takes an operation without the operations before it. The holds among
-    `due_holds` that are still open expire first. `salts` yields unpredictable 16-byte values.
-    The block ends after `max_slow` operations that did not take the fast path.
-    """
-    records, operations = _split(requests[: MAX_BLOCK_TRANSACTIONS - len(due_holds)])
-    expiries = [_expiry(hold_id, operation_id=next(salts)) for hold_id in due_holds]
-    state = BlockState(before, records, timestamp_us, cache)
-    state.free_bytes = MAX_BLOCK_BYTES - sum(map(len, records))
-    state.free_bytes -= (len(records) + 1) * TRANSACTION_OVERHEAD_BYTES
-    slow = remaining(expiries + operations, partial(state.add_simple, salts=salts))
-    for _, request in islice(slow, len(expiries) + max_slow):
-        operation = decode_operation(request)
-        verdict, results = state.decide(operation)
-        is_accepted = verdict == ACCEPTED
-        if not is_accepted and isinstance(operation.terms, Expire):
-            continue
-        parts = [next(salts) + data for data in (request, *map(encode_result, results))]
-        raw = ENCODER.encode((operation.id, verdict, parts))
-        state.free_bytes -= len(raw) + TRANSACTION_OVERHEAD_BYTES
-        if state.free_bytes < 0:
-            break
-        state.changes.add(raw, operation, results, is_accepted=is_accepted)
-    return state.changes
+    """Run a `BlockBuilder` without a budget. The `due_holds` that are still open expire first."""
+    requests = requests[: MAX_BLOCK_TRANSACTIONS - len(due_holds)]
+    builder = BlockBuilder(requests, before, timestamp_us=timestamp_us, salts=salts)
+    all(map(builder.expire, due_holds))
+    return builder.finish(cache)
 
 
 def check_decisions(
     block: Block, before: Books, *, chain_format: int, cache: Cache | None = None
 ) -> BlockChanges:
-    """Decide a block again, and return its changes. Raises InvalidBlockError if it differs.
-
-    `chain_format` is the format in effect before the block. The caller verifies the signatures, and
-    checks that no id is reused.
-    """
-    count = count_plain(block.transactions)
-    records, decisions = block.transactions[:count], block.transactions[count:]
-    if records and not _are_records(records):
-        detail = "a transaction is neither a plain record nor a decision after the plain records"
-        raise InvalidBlockError(Rule.DECISION, detail)
-    if not decisions:
-        return BlockChanges(records)
-    if chain_format < ACCOUNTS_FORMAT:
-        raise InvalidBlockError(Rule.DECISION, f"chain format {chain_format} has no decisions")
-    state = BlockState(before, records, block.timestamp_us, cache)
-    for number, raw in remaining(decisions, state.add_simple):
-        try:
-            _check_decision(raw, state)
-        except InvalidTransactionError as error:
-            detail = f"transaction {count + number}: {error}"
-            raise InvalidBlockError(Rule.DECISION, detail) from None
-    return state.changes
+    """Run a `DecisionCheck` without a budget. Raises InvalidBlockError."""
+    return DecisionCheck(block, before, chain_format=chain_format).run(cache)
 
 
 def unique_ids(listed: Sequence[bytes], count: int) -> set[bytes]:
@@ -305,9 +415,10 @@ def _split(requests: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
             continue
         operations.append(raw)
         if _CONDITION_TAG in raw or _RECORD_TERMS in raw:  # faster than decoding every operation
-            operation = decode_operation(raw)
-            if isinstance(operation.terms, RecordTerms):
-                conditional_users.add(operation.user_id)
+            with suppress(InvalidTransactionError):  # `BlockBuilder.finish` checks it later
+                operation = decode_operation(raw)
+                if isinstance(operation.terms, RecordTerms):
+                    conditional_users.add(operation.user_id)
     return records, operations
 
 

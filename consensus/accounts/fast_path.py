@@ -8,6 +8,7 @@ Accounts stay in their encoded form, because decoding them costs more than decid
 from __future__ import annotations
 
 from array import array
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,6 +16,7 @@ import msgspec
 
 from bitnexus.consensus.accounts.results import encode_result
 from bitnexus.consensus.accounts.table import AccountTable
+from bitnexus.consensus.accounts.work import BudgetSpentError
 from bitnexus.consensus.compiled import LIBRARY, Output, packed, pointers_to
 
 if TYPE_CHECKING:
@@ -104,9 +106,10 @@ def accept_transfers(
     simple, postings, missing = _scan(inputs, tables, are_decided=salts is None)
     if missing:
         tables = *tables, AccountTable()
-        for name in dict.fromkeys(missing):
-            if (account := read_account(name)) is not None:
-                tables[-1].put(name, encode_result(account))
+        with suppress(BudgetSpentError):  # the library stops at the first account that is unread
+            for name in dict.fromkeys(missing):
+                if (account := read_account(name)) is not None:
+                    tables[-1].put(name, encode_result(account))
     drawn = None if salts is None else b"".join(islice(salts, simple + postings))
     # A decision's header in the output is as large as its overhead in a block.
     output = Output(

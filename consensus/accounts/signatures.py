@@ -114,6 +114,11 @@ def maybe_signed(transactions: Collection[bytes]) -> list[bytes]:
     return [_request_of(raw) for raw in marked if not raw.startswith(RECORD_MARK)]
 
 
+def max_signatures(raw: bytes) -> int:
+    """Return an upper bound on the signatures in a canonical transaction, without decoding it."""
+    return raw.count(_SIGNATURE_START)
+
+
 def _request_of(raw: bytes) -> bytes:
     return decode_stored(raw).parts[0][SALT_BYTES:] if is_decision(raw) else raw
 

@@ -10,7 +10,7 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from uuid import UUID
 
-from bitnexus.consensus.accounts.blocks import BlockChanges, check_decisions, unique_ids
+from bitnexus.consensus.accounts.blocks import BlockChanges, DecisionCheck, unique_ids
 from bitnexus.consensus.accounts.results import (
     count_plain,
     decode_account,
@@ -18,6 +18,7 @@ from bitnexus.consensus.accounts.results import (
 )
 from bitnexus.consensus.accounts.rules import Books
 from bitnexus.consensus.accounts.table import AccountTable
+from bitnexus.consensus.accounts.work import Budget
 from bitnexus.consensus.block import InvalidBlockError, Rule
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored, has_decisions
 from bitnexus.consensus.fast_codec import are_plain
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 _SPARE_ACCOUNTS: Final = 20_000
 """About this many accounts of applied blocks stay in the tail, because removing one is slow."""
+_REBUILT_BYTES_PER_US: Final = 30
+"""The speed of reading a block's changes from its results."""
 
 
 class AppliedBooks(Books, Protocol):
@@ -46,6 +49,15 @@ class AppliedBooks(Books, Protocol):
         """Return the first id that is in an applied block, or None."""
 
 
+class AppliedBlock(NamedTuple):
+    """The ids in a block, and the new states of the accounts that it changes."""
+
+    ids: list[bytes]
+    states: AccountTable | None = None
+    is_simple: bool = True
+    """True if the block is known to have only plain records and simple transfers."""
+
+
 class _Unapplied(NamedTuple):
     block: Block
     changes: BlockChanges
@@ -54,11 +66,14 @@ class _Unapplied(NamedTuple):
 class Tail:
     """The books as of the block that was last passed to `move_to`."""
 
-    def __init__(self, log: Log, applied: AppliedBooks) -> None:
+    def __init__(self, log: Log, applied: AppliedBooks, budget: Budget | None = None) -> None:
         self.applied_operations: Counter[str] = Counter()
         """How many `accepted` and `declined` operations `take_applied` has removed."""
         self._log = log
         self._applied = applied
+        self._budget = budget or Budget()
+        self._check: DecisionCheck | None = None
+        """The unfinished check of a block. The block's hash determines the state before it."""
         self._applied_index = log.applied_index
         self._blocks: deque[_Unapplied] = deque()
         self._ids: set[bytes] = set()
@@ -96,6 +111,7 @@ class Tail:
         """Make the tail end at the log's block `index`, which must not be below the applied index.
 
         Return False if blocks that are only on disk must be applied first, as after a restart.
+        Also return False if the budget is spent first.
         """
         assert index >= self._applied_index, "the applied state cannot be rolled back"
         if self._blocks:
@@ -104,18 +120,27 @@ class Tail:
                 self._clear()
         for missing in range(self._applied_index + len(self._blocks) + 1, index + 1):
             block = self._log.recent_block(missing)
-            if block is None:
+            if block is None or self._budget.is_spent:
                 return False
+            if has_decisions(block.transactions):
+                self._budget.left_us -= block.size_bytes // _REBUILT_BYTES_PER_US
             self.append(block, BlockChanges.of(block))
         return True
 
     def verify(self, block: Block) -> None:
-        """Check the next block's transactions, and append it. Raises InvalidBlockError."""
+        """Check the next block's transactions, and append it. Raises InvalidBlockError.
+
+        After BudgetSpentError or an error of the applied books, another call continues the check.
+        """
         if not has_decisions(block.transactions) and are_plain(block.transactions):
             changes = BlockChanges(block.transactions)
         else:
-            chain_format = self._log.roster.format_at(block.index - 1)
-            changes = check_decisions(block, self, chain_format=chain_format, cache=self.cache)
+            if self._check is None or self._check.block.hash != block.hash:
+                chain_format = self._log.roster.format_at(block.index - 1)
+                self._check = DecisionCheck(
+                    block, self, chain_format=chain_format, budget=self._budget
+                )
+            changes, self._check = self._check.run(self.cache), None
             _check_records(changes.records)
         ids = unique_ids(changes.ids, len(block.transactions))
         shared = ids & self._ids
@@ -133,31 +158,31 @@ class Tail:
         if changes.decisions:
             self._accounts.merge(changes.states)
 
-    def take_applied(self, block: Block) -> tuple[list[bytes], AccountTable | None]:
-        """Remove the block that is being applied. Return its ids and the accounts it changes."""
+    def take_applied(self, block: Block) -> AppliedBlock:
+        """Remove the block that is being applied, and return its effects."""
         assert block.index == self._applied_index + 1, "blocks are applied in order"
         self._applied_index = block.index
         if not self._blocks or self._blocks[0].block.hash != block.hash:
             self._clear()
             if not has_decisions(block.transactions):
-                return transaction_ids(block.transactions), None
+                return AppliedBlock(transaction_ids(block.transactions))
             decisions = block.transactions[count_plain(block.transactions) :]
             declined = sum(decode_stored(raw).verdict != ACCEPTED for raw in decisions)
             self._count(len(decisions), declined)
             states = AccountTable()
             states.put_results(block.transactions)
-            return transaction_ids(block.transactions), states
+            return AppliedBlock(transaction_ids(block.transactions), states, is_simple=False)
         changes = self._blocks.popleft().changes
         if self._blocks:
             self._ids.difference_update(changes.ids)
         else:
             self._clear()
         if not changes.decisions:
-            return changes.ids, None
+            return AppliedBlock(changes.ids)
         self._count(len(changes.decisions), changes.declined)
         if len(self._accounts) > _SPARE_ACCOUNTS + 2 * len(self._ids):
             self._drop_applied_accounts()
-        return changes.ids, changes.states
+        return AppliedBlock(changes.ids, changes.states, changes.is_simple)
 
     def _drop_applied_accounts(self) -> None:
         self._accounts = AccountTable()

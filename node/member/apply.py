@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from bitnexus.consensus.accounts.tail import AppliedBlock
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.member.deduplication import Deduplicator
@@ -30,9 +31,9 @@ class BlockApplier:
         """Call `on_settled` with True if this membership block commits, or False if it is lost."""
         self._changes.append((block, on_settled))
 
-    def apply(self, block: Block, ids: list[bytes]) -> int:
-        """Apply the next committed block, given its ids, and return their number."""
-        self._recent.add(block, ids)
+    def apply(self, block: Block, applied: AppliedBlock) -> int:
+        """Apply the next committed block, and return the number of its transactions."""
+        ids = self._recent.add(block, applied.ids, is_simple=applied.is_simple)
         if self._recent.duplicate is not None:
             self._raft.raise_alarm(str(self._recent.duplicate))
         if self._changes:

@@ -1,9 +1,10 @@
 """A member's books: decides the leader's blocks and verifies the blocks of other members.
 
 An account's applied state is its newest result in the chain, which the index locates. A bounded
-cache holds recently used accounts. A read that misses the cache blocks the event loop, so each pump
-has a budget for such reads. When the budget is spent or a block is damaged, the work is postponed
-and nothing is decided. Damage is therefore never mistaken for a missing account.
+cache holds recently used accounts. Deciding and reading both block the event loop, so each pump has
+one budget for them (`consensus/accounts/work.py`). When it is spent, a leader seals what it has
+decided, and a follower continues its check in the next pump. A damaged block postpones the work,
+so damage is never mistaken for a missing account.
 
 The cache has two generations. When the newer generation is full, it replaces the older generation,
 so the accounts that have not changed since the previous replacement are evicted together.
@@ -14,30 +15,37 @@ than such reads. Once the cache holds every account, nothing is read any more.
 
 from __future__ import annotations
 
-from itertools import islice
+from bisect import bisect_right
+from functools import partial
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.consensus.accounts.blocks import decide_block
+from bitnexus.consensus.accounts.blocks import BlockBuilder
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.accounts.results import (
     decode_account,
     decode_decision,
-    encode_result,
+    states_in,
 )
-from bitnexus.consensus.accounts.signatures import maybe_signed
+from bitnexus.consensus.accounts.signatures import max_signatures, maybe_signed
 from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.accounts.tail import Tail
+from bitnexus.consensus.accounts.work import OPERATION_US, Budget, BudgetSpentError
 from bitnexus.consensus.block import InvalidBlockError, Rule, transaction_id
 from bitnexus.consensus.decisions import OPERATION_MARK, has_decisions, is_decision
+from bitnexus.node.member.expiries import ExpirySchedule
+from bitnexus.node.member.forward_checks import valid_operation
 from bitnexus.node.member.signature_checks import SignatureChecks
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.recent import Place
-from bitnexus.storage.index.subjects import ACCOUNT, HOLD_KEY, TRANSFER
+from bitnexus.storage.index.subjects import ACCOUNT, TRANSFER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
+    from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
+    from bitnexus.consensus.accounts.tail import AppliedBlock
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.log import Log
     from bitnexus.consensus.raft import Raft
@@ -46,17 +54,13 @@ if TYPE_CHECKING:
 CACHED_ACCOUNTS: Final = 1_100_000
 _CACHED_BYTES: Final = 128 << 20
 """The capacity of each of the cache's two generations, in accounts and in bytes."""
-READS_PER_PUMP: Final = 100
-"""The budget of a pump, in reads that miss the cache."""
-_READ_US: Final = 150
-"""The usual duration of a read. A read that waits for the disk costs more of the budget."""
-DECISIONS_PER_READ: Final = 8
-"""The number of decisions that cost as much of the budget as one read."""
+WORK_PER_PUMP_US: Final = 15_000
+"""The budget of a pump, and therefore the most work that a leader puts into one block."""
+READ_US: Final = 50
+"""The least work of a read that misses the cache. A slower read costs its measured duration."""
 DECISIONS_PER_BLOCK: Final = 1_000
-"""The limit on requests in a block with operations. Twice as many would stall the event loop."""
-EXPIRIES_PER_BLOCK: Final = 200
-SLOW_DECISIONS_PER_BLOCK: Final = 400
-"""The limit on operations that do not take the fast path. Deciding each takes about 30 µs."""
+"""The limit on requests in a block with operations. It bounds one call of the fast path."""
+SIGNATURES_PER_BLOCK: Final = 1_000
 SCANNED_PER_READ: Final = 200
 """The number of transactions that take as long to scan as one read of an account.
 
@@ -67,6 +71,8 @@ _MAX_SCAN_CREDIT: Final = 200_000
 SCANNED_PER_PUMP: Final = 3_000
 _SCANNED_PER_BLOCK: Final = 25
 """The number of transactions that take as long to scan as an empty block."""
+_SCANNED_BYTES: Final = 300
+"""A larger transaction counts as one for every this many bytes."""
 _SCANNED_PER_FIND: Final = 10
 """A scan that finds an account in fewer transactions than this takes precedence over reads."""
 _PUMPS_PER_RETRY: Final = 12
@@ -83,8 +89,16 @@ class DiskReads(NamedTuple):
     """Only measures the duration of reads."""
 
 
-class _BudgetSpentError(Exception):
-    """A read must wait for the next pump."""
+class Sealed(NamedTuple):
+    """The ids in a new block, and the ids of the requests that must be dropped.
+
+    Only a faulty member forwards such a request. Sealing it would cost the leader its place.
+    """
+
+    ids: Collection[bytes] = ()
+    invalid: Sequence[bytes] = ()
+    forged: Sequence[bytes] = ()
+    """The requests with an invalid signature."""
 
 
 class IndexedBooks:
@@ -94,14 +108,15 @@ class IndexedBooks:
         self,
         lookup: Lookup,
         log: Log,
+        budget: Budget,
         *,
         read: Callable[[Place], bytes],
         read_block: Callable[[int], Sequence[bytes]],
         clock_us: Callable[[], int],
     ) -> None:
         """`read` returns one verified transaction, and `read_block` all those of a block."""
-        self.budget = self.reads_per_pump = READS_PER_PUMP
         self.max_cached = CACHED_ACCOUNTS
+        self._budget = budget
         self._lookup = lookup
         self._read = read
         self._clock_us = clock_us
@@ -137,11 +152,11 @@ class IndexedBooks:
         if account is not None or self._has_all_accounts:
             return account
         if (raw := self._find(ACCOUNT + name, before=Place(self._unscanned + 1, 0))) is not None:
-            changed = decode_decision(raw).accounts if is_decision(raw) else []
-            account = next((one for one in changed if one.name == name), None)
-            if account is None:
+            state = states_in([raw]).get(name)
+            if state is None:
                 raise IndexMismatchError(f"the index lists a wrong entry for account {name!r}")
-            self.cache[0].put(name, encode_result(account))
+            self.cache[0].put(name, state)
+            account = decode_account(state)
         return account
 
     def decision(self, operation_id: bytes) -> Decision | None:
@@ -208,11 +223,12 @@ class IndexedBooks:
             accounts.merge(states, replaces=False)
             added = len(accounts) - before
             self._unscanned -= 1
-            cost = _SCANNED_PER_BLOCK + len(transactions)
+            size_bytes = sum(map(len, transactions))
+            cost = _SCANNED_PER_BLOCK + max(len(transactions), size_bytes // _SCANNED_BYTES)
             scanned += cost
             self._scan_credit = min(credit - cost + added * SCANNED_PER_READ, _MAX_SCAN_CREDIT)
         if self._pauses and (len(accounts) - known) * _SCANNED_PER_FIND > scanned:
-            self._pauses, self.budget = self._pauses - 1, 0
+            self._pauses, self._budget.left_us = self._pauses - 1, 0
 
     @property
     def _has_all_accounts(self) -> bool:
@@ -225,10 +241,9 @@ class IndexedBooks:
     def _find(self, key: str | bytes, before: Place | None = None) -> bytes | None:
         """Return a subject's newest transaction (`before` a place), or the one with an id."""
         if key not in self._found:
-            if self.budget <= 0:
+            if self._budget.is_spent:
                 self._pauses = _PUMPS_PER_RETRY - 1
-                raise _BudgetSpentError
-            self.budget -= 1
+                raise BudgetSpentError
             started_us = self._clock_us()
             if isinstance(key, bytes):
                 (place,) = self._lookup.places([key])
@@ -236,7 +251,7 @@ class IndexedBooks:
                 places = self._lookup.history(key, after=before, limit=1, newest_first=True)
                 place = places[0] if places else None
             self._found[key] = None if place is None else self._read(place)
-            self.budget -= (self._clock_us() - started_us) // _READ_US
+            self._budget.left_us -= max(READ_US, self._clock_us() - started_us)
             if before is not None:
                 self._scan_credit += SCANNED_PER_READ
         return self._found[key]
@@ -257,9 +272,12 @@ class MemberBooks:
         self._lookup = lookup
         self._read_row = reads.row
         self._on_damage = on_damage
+        self.work_per_pump_us = WORK_PER_PUMP_US
+        self.budget = Budget(WORK_PER_PUMP_US)
         self.applied = IndexedBooks(
             lookup,
             raft.log,
+            self.budget,
             read=self._read,
             read_block=lambda index: (
                 reads.transactions(index) or raft.log.block(index).transactions
@@ -267,17 +285,14 @@ class MemberBooks:
             clock_us=reads.clock_us,
         )
         self.signatures = SignatureChecks(raft.appends.cluster_id)
-        self._tail = Tail(raft.log, self.applied)
+        self.expiries = ExpirySchedule(raft, lookup)
+        self._tail = Tail(raft.log, self.applied, self.budget)
         self.applied_operations = self._tail.applied_operations
-        self._expired_through = b""
-        """The key of the last hold that this leader has tried to expire."""
-        self._next_holds: list[bytes] | None = None
-        """The keys of the indexed holds after that hold, or None if they must be read again."""
 
     @property
     def is_out_of_budget(self) -> bool:
         """True if postponed work can continue in the next pump."""
-        return self.applied.budget <= 0 or self.signatures.budget <= 0
+        return self.budget.is_spent or self.signatures.budget <= 0
 
     @property
     def has_work(self) -> bool:
@@ -286,7 +301,7 @@ class MemberBooks:
 
     def begin_pump(self) -> None:
         """Renew the budget, and continue to fill the cache unless that could delay an election."""
-        self.applied.budget = self.applied.reads_per_pump
+        self.budget.left_us = self.work_per_pump_us
         self.signatures.begin_pump()
         try:
             if self.applied.is_scanning and self._raft.leader is not None:
@@ -309,91 +324,79 @@ class MemberBooks:
                 raise InvalidBlockError(Rule.DECISION, next(iter(faults.values())))
         try:
             self._tail.verify(block)
-        except _BudgetSpentError:
+        except BudgetSpentError:
             return False
         except DamagedBlockError as error:
             self._on_damage(error)
             return False
-        if block.transactions and is_decision(block.transactions[-1]):
-            self.applied.budget -= len(block.transactions) // DECISIONS_PER_READ
         return True
 
-    def seal(self, requests: Mapping[bytes, bytes]) -> Collection[bytes] | None:
-        """Seal the due expiries and as many requests as fit. None may be `forged`. Leader only.
+    def seal(self, requests: Mapping[bytes, bytes], now_us: int) -> Sealed | None:
+        """Seal the due expiries and as many of the oldest requests as fit. Leader only.
 
-        Return the ids in the new block, or None if sealing must be repeated later.
+        Return None if sealing must be repeated later.
         """
-        raft, due = self._raft, self.due_holds()
-        if not due and max(requests.values()) < OPERATION_MARK:
+        raft = self._raft
+        has_operations = max(requests.values(), default=b"") >= OPERATION_MARK
+        if not has_operations and self.expiries.due_us() > now_us:
             raft.propose(tuple(requests.values()))
-            return requests
+            return Sealed(requests)
         if self.is_out_of_budget or not self._tail.move_to(raft.log.last_index):
             return None
+        oldest = list(islice(requests.values(), DECISIONS_PER_BLOCK))
+        if maybe_signed(oldest):
+            signatures = list(accumulate(map(max_signatures, oldest)))
+            del oldest[max(1, bisect_right(signatures, SIGNATURES_PER_BLOCK)) :]
+            if (forged := self.forged(oldest)) is None:
+                return None
+            if forged:
+                return Sealed(forged=forged)
+        return self._decide(oldest, now_us)
+
+    def forged(self, requests: Sequence[bytes]) -> list[bytes] | None:
+        """Return the ids of the requests with an invalid signature, or None to be called again."""
+        faults = self.signatures.faults(maybe_signed(requests))
+        return None if faults is None else list(map(transaction_id, faults))
+
+    def reset_expiries(self) -> None:
+        """Forget the expiries of an earlier term, because the leader has changed."""
+        self.expiries = ExpirySchedule(self._raft, self._lookup)
+
+    def apply(self, block: Block) -> AppliedBlock:
+        """Advance the applied state to the next committed block."""
+        applied = self._tail.take_applied(block)
+        self.applied.apply(applied.states)
+        return applied
+
+    def _decide(self, requests: Sequence[bytes], now_us: int) -> Sealed | None:
+        raft, invalid = self._raft, list[bytes]()
+        builder = BlockBuilder(
+            requests,
+            self._tail,
+            timestamp_us=raft.next_timestamp_us,
+            salts=raft.salts(),
+            budget=self.budget,
+        )
         try:
-            changes = decide_block(
-                list(islice(requests.values(), DECISIONS_PER_BLOCK)),
-                self._tail,
-                timestamp_us=raft.next_timestamp_us,
-                due_holds=[HOLD_KEY.unpack(key)[1] for key in due],
-                salts=raft.salts(),
-                cache=self._tail.cache,
-                max_slow=SLOW_DECISIONS_PER_BLOCK,
-            )
-        except _BudgetSpentError:
+            self.expiries.add_slice(builder, now_us)
+            changes = builder.finish(self._tail.cache, partial(self._check, invalid))
+        except BudgetSpentError:
             return None
         except DamagedBlockError as error:
             self._on_damage(error)
             return None
-        if due:
-            self._expired_through, self._next_holds = due[-1], None
-        self.applied.budget -= len(changes.decisions) // DECISIONS_PER_READ
+        self.expiries.sealed(raft.log.last_index + 1, builder.expiries, now_us)
         if changes.records or changes.decisions:
-            self._tail.append(
-                raft.propose((*changes.records, *changes.decisions.values())), changes
-            )
-        return changes.ids
+            block = raft.propose((*changes.records, *changes.decisions.values()))
+            self._tail.append(block, changes)
+        return Sealed(changes.ids, invalid=invalid)
 
-    def forged(self, requests: Mapping[bytes, bytes]) -> list[bytes] | None:
-        """Return the ids of the requests with an invalid signature, or None to be called again.
-
-        Only a faulty member forwards such a request. Sealing it would cost this leader its place.
-        """
-        if max(requests.values(), default=b"") < OPERATION_MARK:
-            return []
-        if self.signatures.budget <= 0:
-            return None
-        faults = self.signatures.faults(maybe_signed(requests.values()))
-        return None if faults is None else list(map(transaction_id, faults))
-
-    def due_holds(self) -> list[bytes]:
-        """Return the keys of the next holds whose deadline has passed. Some may have ended.
-
-        Only indexed holds are found, so an expiry can be a second late. Correctness does not depend
-        on it, because the rules decline a capture from the deadline on.
-        """
-        if self._next_holds is None:
-            log = self._raft.log
-            if log.roster.format_at(log.applied_index) < ACCOUNTS_FORMAT:
-                self._next_holds = []  # the index cannot have a hold before `rescan_holds`
-                return []
-            after = self._expired_through
-            self._next_holds = self._lookup.open_holds(after=after, limit=EXPIRIES_PER_BLOCK)
-        if not self._next_holds:
-            return []
-        later = HOLD_KEY.pack(self._raft.next_timestamp_us + 1, b"")
-        return (
-            [key for key in self._next_holds if key < later] if self._next_holds[0] < later else []
-        )
-
-    def rescan_holds(self) -> None:
-        """Search the holds from the start, because the index or the leader has changed."""
-        self._expired_through, self._next_holds = b"", None
-
-    def apply(self, block: Block) -> list[bytes]:
-        """Advance the applied state to the next committed block, and return the block's ids."""
-        ids, states = self._tail.take_applied(block)
-        self.applied.apply(states)
-        return ids
+    def _check(self, invalid: list[bytes], request: bytes) -> Operation | None:
+        operation = valid_operation(request)
+        if operation is None:
+            invalid.append(transaction_id(request))
+            self.budget.left_us -= OPERATION_US + len(request)
+        return operation
 
     def _read(self, place: Place) -> bytes:
         log = self._raft.log

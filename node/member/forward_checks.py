@@ -5,12 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import Expire, check_operation
 from bitnexus.consensus.block import (
+    MAX_TRANSACTION_BYTES,
     RESERVED_KINDS,
+    TRANSACTION_ID_BYTES,
     InvalidTransactionError,
     check_transaction,
+    transaction_id,
 )
 from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.fast_codec import are_plain
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Sequence
 
+    from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.messages import ForwardRefusal
     from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission
 
@@ -31,17 +34,24 @@ def valid_transactions(
 ) -> Identified:
     """Return the valid (id, transaction) pairs, and count the invalid pairs in `dropped`.
 
-    Operations are valid only if the chain's format `has_accounts`.
+    Operations are valid only if the chain's format `has_accounts`. Only their size is checked,
+    because a message can hold 150,000 postings. `valid_operation` follows when they are sealed.
     """
-    records = [raw for _, raw in pairs if raw < OPERATION_MARK]
-    operations = [raw for _, raw in pairs if raw >= OPERATION_MARK]
-    are_simple = not operations or (has_accounts and count_simple(operations) == len(operations))
-    if are_simple and are_plain(records):
+    if are_plain([raw for _, raw in pairs]):
         return pairs
     valid = [one for one in pairs if _is_valid(one[1], has_accounts=has_accounts)]
     if len(valid) < len(pairs):
         dropped["forwarded transaction is invalid"] += len(pairs) - len(valid)
     return valid
+
+
+def valid_operation(raw: bytes) -> Operation | None:
+    """Decode a queued operation. Return None if it is invalid or is an expiry."""
+    try:
+        operation = check_operation(raw)
+    except InvalidTransactionError:
+        return None
+    return None if isinstance(operation.terms, Expire) else operation
 
 
 def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None:
@@ -52,17 +62,18 @@ def settle_refusal(pending: PendingSubmissions, refusal: ForwardRefusal) -> None
             no_space, detail="NOSPACE: the leader rejected the transaction because disks are full"
         )
     batches: dict[Submission, None] = {}
-    for transaction_id in refusal.transaction_ids:
-        batches.update(dict.fromkeys(pending.refuse(transaction_id, refusal.number, refusal_of)))
+    for refused in refusal.transaction_ids:
+        batches.update(dict.fromkeys(pending.refuse(refused, refusal.number, refusal_of)))
     for batch in batches:
         # The rest of an ordered batch must not be resent without the refused transactions.
         pending.expire(batch, cause="the leader refused a part of the batch")
 
 
 def _is_valid(raw: bytes, *, has_accounts: bool) -> bool:
+    if raw.startswith(OPERATION_MARK):
+        has_id = len(transaction_id(raw)) == TRANSACTION_ID_BYTES
+        return has_accounts and has_id and len(raw) <= MAX_TRANSACTION_BYTES
     try:
-        if raw.startswith(OPERATION_MARK):
-            return has_accounts and not isinstance(check_operation(raw).terms, Expire)
-        return check_transaction(raw).kind not in RESERVED_KINDS
+        return are_plain([raw]) or check_transaction(raw).kind not in RESERVED_KINDS
     except InvalidTransactionError:
         return False

@@ -447,7 +447,7 @@ class Replica:
 
     def flushed(self, index: int) -> bool:
         """Drop blocks up to `index` from the in-memory index. Call again if this returns False."""
-        self.books.rescan_holds()
+        self.books.expiries.rescan()
         return self._recent.drop_through(index)
 
     # Outputs
@@ -497,7 +497,7 @@ class Replica:
             self._mempool.clear()
             self._dedup.reset(is_leader=leadership is not None)
             self._pace = SealingPace()
-            self.books.rescan_holds()
+            self.books.reset_expiries()
         self._leader, self._leader_term = leader, self.raft.term
         self._forward_queue.clear()
         if leader is not None:
@@ -558,11 +558,14 @@ class Replica:
         time.
         """
         self.seal_us = NEVER_US
-        if not self.raft.may_propose or not self._has_unsealed() or self.raft.lacks_disk_space:
+        if not self.raft.may_propose:
             return False
-        log = self.raft.log
+        log, expiries = self.raft.log, self.books.expiries
         for _ in range(SEALS_PER_PUMP):
-            if not self._has_unsealed() or self._recent.transactions >= RECENT_TRANSACTIONS:
+            if not self._mempool and (due_us := expiries.due_us()) > self._now_us:
+                self.seal_us = due_us
+                return False
+            if self.awaits_index or self.raft.lacks_disk_space:
                 return False
             is_full = self._mempool.fills_block
             limit = PIPELINE_BLOCKS if is_full else SMALL_PIPELINE_BLOCKS
@@ -573,7 +576,7 @@ class Replica:
                 due_us = self._pace.due_us(
                     self._now_us,
                     queued=len(self._mempool),
-                    unapplied=len(self._dedup.unapplied),
+                    unapplied=len(self._dedup.unapplied) - expiries.unapplied,
                     blocks_in_flight=log.last_index - log.commit_index + to_apply,
                     decoding=self._decoding(),
                 )
@@ -585,24 +588,20 @@ class Replica:
         return True
 
     def _seal_next(self) -> bool:
-        """Seal the oldest requests, or drop those with invalid signatures. False if postponed."""
-        requests = self._mempool.next_block()
-        if (forged := self.books.forged(requests)) is None:
+        """Seal the oldest requests, or drop the invalid requests. Return False if postponed."""
+        sealed = self.books.seal(self._mempool.next_block(), self._now_us)
+        if sealed is None:
             return False
-        if forged:
-            self.dropped["forwarded signature is invalid"] += len(forged)
-            self._mempool.remove(forged)
-            return True
-        sealed = self.books.seal(requests)
-        if sealed:
-            self._mempool.remove(sealed)
+        for what, ids in (("transaction", sealed.invalid), ("signature", sealed.forged)):
+            if ids:
+                self.dropped[f"forwarded {what} is invalid"] += len(ids)
+                self._mempool.remove(ids)
+        if sealed.ids:
+            self._mempool.remove(sealed.ids)
             self._pace.sealed(self._now_us)
-            self._dedup.unapplied.update(sealed)
+            self._dedup.unapplied.update(sealed.ids)
             self.blocks_sealed += 1
-        return sealed is not None
-
-    def _has_unsealed(self) -> bool:
-        return bool(self._mempool or self.books.due_holds())
+        return True
 
     # Forwarding
 
@@ -677,7 +676,7 @@ class Replica:
         if before and not left:
             self._resends.clear()  # avoid wake-ups with nothing to resend
         if self._leadership is not None:
-            self._pace.answered(count, self._now_us)
+            self._pace.answered(count - self.books.expiries.applied(block.index), self._now_us)
 
     # Reads
 

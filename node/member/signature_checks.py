@@ -1,8 +1,8 @@
 """Verifies clients' signatures in bounded slices, and each signed operation only once.
 
 A member meets an operation up to twice: in a client's request, and when it seals or verifies the
-block. A block can hold 10,000 signatures, which take longer to verify than an election timeout.
-Each pump therefore verifies one slice, and the block waits until all of its slices are done.
+block. A valid block can hold 10,000 signatures, which take longer to verify than an election
+timeout. Each pump therefore verifies one slice, and the block waits until all its slices are done.
 """
 
 from __future__ import annotations

@@ -50,6 +50,8 @@ MAX_UNREAD_TRANSACTIONS: Final = 32_768
 MAX_UNREAD_BYTES: Final = 32 << 20
 """Limits on the blocks whose user ids are not decoded yet. Decoding is deferred until a history
 query, so without such queries most blocks are evicted before they are decoded."""
+_SLOW_BYTES: Final = 30
+"""Decoding this many bytes of decisions in Python takes as long as one simple transaction."""
 
 # Canonical msgpack of a transaction: array of 4 (1 byte), bin8 of 16 (2 bytes), the id, and then
 # the user id as a string of the shortest form.
@@ -191,6 +193,8 @@ class _Entry:
     index: int
     ids: list[bytes]
     size_bytes: int
+    weight: int
+    """The cost of decoding the block, in simple transactions."""
     transactions: Sequence[bytes]
     users: list[str] | None = None
 
@@ -253,8 +257,13 @@ class RecentIndex:
     def __contains__(self, transaction_id: bytes) -> bool:
         return transaction_id in self._places
 
-    def add(self, block: Block, ids: list[bytes] | None = None) -> list[bytes]:
-        """Append the next block to the window and return its ids, which the caller may supply."""
+    def add(
+        self, block: Block, ids: list[bytes] | None = None, *, is_simple: bool = True
+    ) -> list[bytes]:
+        """Append the next block to the window and return its ids, which the caller may supply.
+
+        A block `is_simple` if it has only plain records and simple transfers.
+        """
         assert self.last_index in {None, block.index - 1}, "the window has no gaps"
         ids = ids or ids_of(block)
         start = block.index << POSITION_BITS
@@ -263,10 +272,11 @@ class RecentIndex:
         firsts = list(map(self._places.setdefault, ids, places))
         if len(self._places) < known + len(ids):
             own = self._record_duplicate([*zip(ids, firsts, places, strict=True)])
-        entry = _Entry(block.index, own, block.size_bytes, block.transactions)
+        weight = len(own) if is_simple else block.size_bytes // _SLOW_BYTES
+        entry = _Entry(block.index, own, block.size_bytes, weight, block.transactions)
         self._entries.append(entry)
         self._unread.append(entry)
-        self._unread_transactions += len(own)
+        self._unread_transactions += weight
         self._unread_bytes += entry.size_bytes
         # Bound the backlog, so that a history query decodes for a few milliseconds at most.
         while (
@@ -304,7 +314,7 @@ class RecentIndex:
     def _take_unread(self) -> _Entry:
         """Pop the oldest entry whose user ids are not decoded yet."""
         entry = self._unread.popleft()
-        self._unread_transactions -= len(entry.ids)
+        self._unread_transactions -= entry.weight
         self._unread_bytes -= entry.size_bytes
         return entry
 

@@ -23,6 +23,7 @@ from bitnexus.consensus.accounts.signatures import maybe_signed, signed_bytes
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored
 from bitnexus.consensus.messages import Forward
 from bitnexus.consensus.payload import ENCODER
+from bitnexus.node.member.books import WORK_PER_PUMP_US
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.effects import Envelope
 from bitnexus.node.member.replica import Replica
@@ -108,7 +109,7 @@ def recorded_operations(log):
 def seal_theft(replica, attack, pending):
     """Seals a block that accepts the attack's operation. Returns False if that is not possible."""
     raft, tail = replica.raft, replica.books._tail
-    replica.books.applied.budget = 100
+    replica.books.budget.left_us = WORK_PER_PUMP_US
     if not tail.move_to(raft.log.last_index):
         return False
 

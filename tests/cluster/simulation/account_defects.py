@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.accounts import rules
-from bitnexus.consensus.accounts.blocks import BlockState
+from bitnexus.consensus.accounts.blocks import BlockBuilder, BlockState
 from bitnexus.consensus.accounts.operations import Reverse
 from bitnexus.consensus.accounts.results import AccountState, TransferStatus
 from bitnexus.consensus.accounts.table import AccountTable
@@ -22,7 +22,7 @@ from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is
 from bitnexus.consensus.messages import Forward
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.operations import simple_postings, transfer_operation
-from bitnexus.node.member import books, build_outcome
+from bitnexus.node.member import build_outcome
 from bitnexus.node.member.books import IndexedBooks, MemberBooks
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.replica import Replica
@@ -130,14 +130,14 @@ def skips_unapplied(method):
 def drops_declines(right):
     """The leader removes the declined operations from its queue without recording them."""
 
-    def decide_block(*given, **named):
+    def finish(*given, **named):
         changes = right(*given, **named)
         for key, raw in list(changes.decisions.items()):
             if decode_stored(raw).verdict == "insufficient_funds":
                 DROPPED.append(changes.decisions.pop(key))
         return changes
 
-    return decide_block
+    return finish
 
 
 def reports_dropped_declines(right):
@@ -152,6 +152,10 @@ def reports_dropped_declines(right):
         return more
 
     return seal
+
+
+def seals_only_with_requests(right):
+    return lambda self: bool(self._mempool) and right(self)
 
 
 # Ordered batches
@@ -286,7 +290,7 @@ ACCOUNT_DEFECTS = (
     ),
     rule_defect(
         "a decline is reported but not recorded",
-        ((books, "decide_block", drops_declines), (Replica, "_seal", reports_dropped_declines)),
+        ((BlockBuilder, "finish", drops_declines), (Replica, "_seal", reports_dropped_declines)),
         "a receipt points",
     ),
     account_defect(
@@ -303,7 +307,7 @@ ACCOUNT_DEFECTS = (
     ),
     rule_defect(
         "an idle leader expires no hold",
-        ((Replica, "_has_unsealed", replaced(lambda self: bool(self._mempool))),),
+        ((Replica, "_seal", seals_only_with_requests),),
         "is due, but still open",
         seconds=3.0,
         first_seed=2,

@@ -54,9 +54,8 @@ def test_an_evicted_account_is_read_again_and_never_scanned_from_an_older_block(
     assert bank.balances("bank") == {(0, 0)}
 
 
-@pytest.mark.parametrize("limit", ["SLOW_DECISIONS_PER_BLOCK", "DECISIONS_PER_BLOCK"])
-def test_a_block_ends_after_the_limit_of_decisions(bank, monkeypatch, limit):
-    monkeypatch.setattr(books, limit, 2)
+def test_a_block_ends_after_the_limit_of_decisions(bank, monkeypatch):
+    monkeypatch.setattr(books, "DECISIONS_PER_BLOCK", 2)
     before = bank.leader.applied_index
     assert bank.decide(*(open_operation(name, currency="EUR") for name in "abcde")) == ["ok"] * 5
     assert bank.leader.applied_index == before + 3
@@ -120,7 +119,7 @@ def test_a_follower_without_budget_does_not_hash_a_block_that_it_would_postpone(
     receive = follower.receive
 
     def receive_without_budget(*given):
-        follower.books.applied.budget = 0
+        follower.books.budget.left_us = 0
         receive(*given)
 
     monkeypatch.setattr(follower, "receive", receive_without_budget)

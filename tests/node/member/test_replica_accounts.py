@@ -197,7 +197,7 @@ def test_results_that_exceed_a_block_continue_in_the_next_block(bank):
 def test_a_cold_cache_postpones_blocks_without_losing_them(bank, monkeypatch):
     names = [f"user{number}" for number in range(40)]
     bank.decide(*(open_operation(name, currency="EUR") for name in names))
-    monkeypatch.setattr(books, "READS_PER_PUMP", 3)
+    monkeypatch.setattr(books, "WORK_PER_PUMP_US", 3 * books.READ_US)
     monkeypatch.setattr(books, "CACHED_ACCOUNTS", 2)
     bank.restart_all()
     for _ in range(2):
@@ -230,7 +230,7 @@ def test_an_idle_leader_expires_a_hold_once(bank):
     bank.run_for(2 * SECOND_US)
     assert bank.balances("ada") == {(1000, 0)}
     last_index = bank.leader.applied_index
-    bank.leader.books.rescan_holds()  # the index still lists the hold
+    bank.leader.books.expiries.rescan()  # the index still lists the hold
     bank.run_for(SECOND_US)
     assert bank.leader.applied_index == last_index
     assert bank.decide(follow_up_operation("capture", hold)) == ["hold_expired"]
@@ -301,7 +301,7 @@ def seal_an_overdraft(bank, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(rules, "_check_floors", lambda _changes: None)
         payment = pay("ada", "shop", "1")
-        bank.leader.books.seal({payment[3:19]: payment})
+        bank.leader.books.seal({payment[3:19]: payment}, bank.now_us)
 
 
 @pytest.mark.parametrize(
@@ -330,8 +330,7 @@ def test_a_leader_with_an_invalid_block_is_replaced(bank, monkeypatch, fault, ca
 
 def test_a_member_far_behind_verifies_fetched_decisions(bank, monkeypatch):
     monkeypatch.setattr("bitnexus.consensus.log.WINDOW_BLOCKS", 2)
-    monkeypatch.setattr(books, "DECISIONS_PER_READ", 1)
-    monkeypatch.setattr(books, "READS_PER_PUMP", 2)
+    monkeypatch.setattr(books, "WORK_PER_PUMP_US", 1)
     behind = bank.followers()[0].raft.member
     bank.flush()
     bank.crash(behind)

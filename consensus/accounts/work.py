@@ -1,0 +1,57 @@
+"""Estimates the work of deciding operations, so that a member can stop before a heartbeat is late.
+
+Work is counted in microseconds of a typical server. It is estimated from the size of an operation
+and is not measured, so a simulated run is repeatable. It never affects a verdict or the validity of
+a block. It determines only where a leader ends a block and where a follower pauses.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.accounts.operations import Transfer
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.accounts.operations import Operation
+
+OPERATION_US: Final = 35
+"""Validating and deciding an operation in Python, without its postings and its payload."""
+SIMPLE_TRANSFER_US: Final = 15
+"""Deciding a transfer on the fast path, and hashing, sending and applying it."""
+ACCOUNT_US: Final = 5
+"""A posting, a version condition or a result."""
+PAYLOAD_BYTES_PER_US: Final = 5
+"""The speed of validating the slowest kind of payload, which consists of empty lists."""
+
+
+class BudgetSpentError(Exception):
+    """The work must continue after the budget is renewed."""
+
+
+class Budget:
+    """The work that is still allowed. Work that has started can make it negative."""
+
+    def __init__(self, left_us: float = inf) -> None:
+        self.left_us = left_us
+
+    @property
+    def is_spent(self) -> bool:
+        """True if no new work may start."""
+        return self.left_us <= 0
+
+    def require(self) -> None:
+        """Raise BudgetSpentError if no new work may start."""
+        if self.left_us <= 0:
+            raise BudgetSpentError
+
+
+def accounts_named(operation: Operation) -> int:
+    """Count the postings and the version conditions of an operation."""
+    terms = operation.terms
+    return len(terms.postings) + len(terms.if_version) if isinstance(terms, Transfer) else 0
+
+
+def work_us(operation: Operation, accounts: int) -> int:
+    """Estimate the work of an operation that involves this many accounts."""
+    return OPERATION_US + accounts * ACCOUNT_US + len(operation.payload) // PAYLOAD_BYTES_PER_US

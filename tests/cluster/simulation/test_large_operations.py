@@ -1,0 +1,70 @@
+"""Operations of the largest size cause no election on simulated machines with a slow processor."""
+
+import pytest
+
+from bitnexus.cluster.chaos.teller import BankRequest, Teller
+from bitnexus.cluster.simulation.faults import Scenario
+from bitnexus.cluster.simulation.machine import Machine
+from bitnexus.cluster.simulation.world import World
+from bitnexus.consensus.accounts import rules
+from bitnexus.node.member.books import WORK_PER_PUMP_US
+from bitnexus.node.member.mempool import QueueLimits
+
+POSTING_US = 25
+"""The virtual time that a machine needs to decide a posting, five times the real time."""
+NAMES = [f"payee{number}" for number in range(49)]
+WIDE = [("bank", "-499", "EUR"), *((NAMES[number % 49], "1", "EUR") for number in range(499))]
+
+
+@pytest.fixture(autouse=True)
+def slow_processors(monkeypatch):
+    spent_us, net, iterate = [0], rules._net, Machine._iterate
+
+    def counted(postings, books):
+        spent_us[0] += POSTING_US * len(postings)
+        return net(postings, books)
+
+    def iterate_and_pause(self, action):
+        iterate(self, action)
+        if spent_us[0] and self._output is None:
+            self.pause(spent_us[0])
+            spent_us[0] = 0
+
+    monkeypatch.setattr(rules, "_net", counted)
+    monkeypatch.setattr(Machine, "_iterate", iterate_and_pause)
+
+
+@pytest.fixture(autouse=True)
+def one_burst_of_wide_holds(monkeypatch):
+    burst = []
+
+    def draw(teller):
+        if unopened := [name for name in ("bank", *NAMES) if name not in teller.versions]:
+            fields = {"currency": "EUR", "floor": None}
+            return [BankRequest(teller._new_id(), "open", name, fields) for name in unopened]
+        if burst:
+            return [teller._transfer([("bank", "-1", "EUR"), (NAMES[0], "1", "EUR")])]
+        burst.extend(teller._transfer(WIDE, hold_s=1) for _ in range(60))
+        return burst
+
+    monkeypatch.setattr(Teller, "_draw", draw)
+
+
+def run(cached, work_us=WORK_PER_PUMP_US):
+    world = World(Scenario(0, 3, 4.0, "calm", clients=2, workload="accounts"), readable=False)
+    world.limits = QueueLimits()
+    world._books_limits = cached, work_us
+    world.run()
+    return world
+
+
+@pytest.mark.parametrize("cached", [1_000, 0], ids=["warm", "cold"])
+def test_a_burst_of_wide_holds_and_their_expiries_causes_no_election(cached):
+    world = run(cached)
+    assert world.trace.coverage["leaders elected"] == 1
+    assert world.watch.replay.bank.accounts["bank"].version > 120
+    assert world.watch.replay.bank.accounts["bank"].held == 0
+
+
+def test_the_burst_causes_an_election_without_a_budget():
+    assert run(1_000, work_us=10**9).trace.coverage["leaders elected"] > 1
